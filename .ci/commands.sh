@@ -8,7 +8,7 @@ readonly SEARCH_TESTS=(--test models --test sim --test schedules --test clusters
 readonly SEEDED_BUG_TESTS=(--test mutants --test sim)
 # All steps share one optimized build. It contains the seeded bugs, which only the searches can switch on.
 readonly OPTIMIZED=(--profile sim --locked --features model/mutants)
-readonly GATEWAY=(--manifest-path tools/kvredis/Cargo.toml --target-dir target --locked)
+readonly GATEWAY=(-p kvredis --locked)
 
 # ---------------------------------------------------------------------------------------------------- tools
 
@@ -51,13 +51,18 @@ install_tools() {
   retry as_root apt-get -q install -y --no-install-recommends iproute2 util-linux e2fsprogs strace
 }
 
-# Installs Go and its gRPC library, for the examples in docs/how-to/other-languages.md, and the clients
-# that test TLS.
+# Installs Node.js, Go and its gRPC library, for the examples in docs/how-to/other-languages.md, and the
+# clients that test TLS.
 install_languages() {
-  if command -v protoc-gen-go-grpc >/dev/null && [ -d /usr/share/gocode/src/google.golang.org/grpc ]; then return; fi
+  local packages=()
+  if ! command -v npm >/dev/null; then packages+=(nodejs npm); fi
+  if ! command -v protoc-gen-go-grpc >/dev/null || [ ! -d /usr/share/gocode/src/google.golang.org/grpc ]; then
+    packages+=(golang-go golang-google-grpc-dev golang-google-protobuf-dev protoc-gen-go protoc-gen-go-grpc
+      protobuf-compiler python3-venv openssl curl)
+  fi
+  if [ ${#packages[@]} = 0 ]; then return; fi
   retry as_root apt-get -q update
-  retry as_root apt-get -q install -y --no-install-recommends golang-go golang-google-grpc-dev \
-    golang-google-protobuf-dev protoc-gen-go protoc-gen-go-grpc protobuf-compiler python3-venv openssl curl
+  retry as_root apt-get -q install -y --no-install-recommends "${packages[@]}"
 }
 
 # Installs Chromium, Firefox and Node.js, for the tests of the console and the laboratory.
@@ -84,14 +89,8 @@ build_optimized() {
     "${SEARCH_TESTS[@]}" "${SEEDED_BUG_TESTS[@]}"
 }
 
-build_gateway() {
-  retry cargo fetch "${GATEWAY[@]:0:2}" --locked
-  cargo build "${GATEWAY[@]}"
-}
-
 check_gateway() {
   install_languages
-  cargo fmt "${GATEWAY[@]:0:2}" --check
   cargo clippy "${GATEWAY[@]}" --all-targets -- -D warnings
   cargo test "${GATEWAY[@]}"
   tests/scripts/redis.sh
@@ -263,6 +262,7 @@ simulated_clusters() {
   target/sim/sim --seeds "2000000000000000..$((2000000000000000 + COMBINATIONS))"
   target/sim/sim --seeds "6000000000000000..$((6000000000000000 + CONSTRAINED))"
   target/sim/sim --seeds "8000000000000000..$((8000000000000000 + CONSTRAINED))"
+  target/sim/sim --seeds "10000000000000000..$((10000000000000000 + CONSTRAINED))"
   if target/sim/sim --seeds 0..2 --canary >/dev/null; then
     echo "the canary didn't fail"
     return 1

@@ -1,4 +1,4 @@
-# Publishes the course, the manual and the laboratory on GitHub Pages. docs/how-to/publish-site.md has the setup.
+# Publishes the course, the manual and the laboratory on GitHub Pages. docs/contributing/publish-site.md has the setup.
 name: Site
 
 on:

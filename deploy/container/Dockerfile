@@ -2,8 +2,7 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --locked --profile dist -p kvserver -p kvctl -p kvmon -p kvmirror \
-    && cargo build --locked --profile dist --manifest-path tools/kvredis/Cargo.toml --target-dir target \
+RUN cargo build --locked --profile dist -p kvserver -p kvctl -p kvmon -p kvmirror -p kvredis \
     && bash deploy/container/files.sh target/dist /image
 
 FROM scratch

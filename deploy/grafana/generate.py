@@ -20,7 +20,7 @@ def query(expression: str) -> prometheus.Dataquery:
     def select(metric: re.Match[str]) -> str:
         return metric[1] + '{cluster="$cluster"' + (", " if metric[2] else "}")
 
-    selected = re.sub(r"\b((?:synod|process)[_:][\w:]+|up\b)(\{)?", select, expression)
+    selected = re.sub(r"\b((?:synod|kvredis|process)[_:][\w:]+|up\b)(\{)?", select, expression)
     return prometheus.Dataquery().datasource(SOURCE).ref_id("A").expr(selected)
 
 
@@ -69,7 +69,7 @@ BUDGET_USED = "sum_over_time(synod:budget_spent:1m[30d]) / clamp_min(sum_over_ti
 NODES_DOWN = 'sum(1 - up{job="synod"})'
 TCP_LOSS = 'synod:probe_loss:ratio1m{method="tcp"}'
 ROUNDS = rate("synod_mirror_rounds_total", "cluster")
-TENANT = "{{tenant}}"
+TENANT, GATEWAY = "{{tenant}}", "{{instance}}"
 UNITS = rate("synod_tenant_units_total", "tenant, kind")
 RATE_LIMITS = 'label_replace(synod:tenant_limit{resource=~".*_rate"}, "kind", "$1", "resource", "(.*)_rate")'
 
@@ -101,6 +101,8 @@ DASHBOARDS = {
         graph("Delay of replicas, p99", "s", "{{target}}", quantile(0.99, "synod_canary_replica_seconds", "target")),
         graph("Commit time, p99", "s", NODE, quantile(0.99, "synod_commit_seconds", "node")),
         graph("Queued writes", "none", GROUP, "sum by (group) (synod_queued_requests)"),
+        graph("Writes refused as busy", "ops", GROUP, rate("synod_writes_busy_total", "group")),
+        graph("Writes slowed", "none", GROUP, "max by (group) (synod_writes_slowed)"),
         graph("Data", "bytes", GROUP, "max by (group) (synod_replica_state_bytes)"),
         graph("Shards", "none", GROUP, 'synod:group_shards{group!="0"}'),
         graph("Oldest move", "s", "age", "max(synod_oldest_move_seconds)"),
@@ -148,6 +150,17 @@ DASHBOARDS = {
         graph("Calls", "ops", TENANT + " {{kind}}", rate("synod_tenant_calls_total", "tenant, kind")),
         graph("Refused attempts", "ops", TENANT + " {{code}}", rate("synod_tenant_refusals_total", "tenant, code")),
         graph("Usage samples in an hour", "none", NODE, "increase(synod_usage_collections_total[1h])"),
+    ],
+    "gateways": [
+        number("Gateways without their cluster", "none", "", "sum(1 - kvredis_cluster_up)"),
+        graph("Commands", "ops", "{{command}}", rate("kvredis_commands_total", "command")),
+        graph("Errors", "ops", "{{code}}", rate("kvredis_errors_total", "code")),
+        graph("Connections", "none", GATEWAY, "kvredis_connections"),
+        graph("Blocked connections", "none", GATEWAY, "kvredis_blocked_connections"),
+        graph("Conflicts", "ops", GATEWAY, rate("kvredis_conflicts_total", "instance")),
+        graph("Buffers, of --memory", "percentunit", GATEWAY, "kvredis_buffer_bytes / kvredis_buffer_limit_bytes"),
+        graph("Swept pages", "ops", GATEWAY, rate("kvredis_swept_pages_total", "instance")),
+        graph("Dropped subscribers", "ops", GATEWAY, rate("kvredis_dropped_subscribers_total", "instance")),
     ],
     "mirrors": [
         mirror_graph("Lag of the secondary", "s", "synod:mirror_lag_seconds"),

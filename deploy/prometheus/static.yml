@@ -36,3 +36,9 @@ scrape_configs:
   #   static_configs:
   #     - targets: ["127.0.0.1:7501"]
   #       labels: {cluster: demo}
+
+  # For `kvredis --metrics 127.0.0.1:7601`.
+  # - job_name: synod-gateway
+  #   static_configs:
+  #     - targets: ["127.0.0.1:7601"]
+  #       labels: {cluster: demo}

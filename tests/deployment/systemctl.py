@@ -21,8 +21,11 @@ def is_active():
 def execute(key, **env):
     paths = (Path(top, f"systemd/system/{name}.service") for top in ("/etc", "/lib"))
     unit = dict(re.findall(r"(?m)^(\w+)=(.*)", next(filter(Path.exists, paths)).read_text()))
-    if file := unit.get("EnvironmentFile"):
-        env.update(word.split("=", 1) for word in shlex.split(Path(file).read_text(), comments=True))
+    file = unit.get("EnvironmentFile")
+    # A dash marks a file that may be missing.
+    if file and (not file.startswith("-") or Path(file[1:]).exists()):
+        text = Path(file.removeprefix("-")).read_text()
+        env.update(word.split("=", 1) for word in shlex.split(text, comments=True))
     if state := unit.get("StateDirectory"):
         subprocess.run(["install", "-d", "-m700", "-o", unit["User"], f"/var/lib/{state}"], check=True)
     command = shlex.split(re.sub(r"\$(\w+)", lambda match: env.get(match[1], ""), unit.get(key, "true")))

@@ -95,7 +95,7 @@ def test_the_role_upgrades_under_load_but_never_risks_the_majority(cluster, star
 
     loads = [start("sh", "-ec", LOAD, "-", *KVCTL, cwd=tmp_path) for _ in range(2)]
     wait(lambda: (tmp_path / "acknowledged").read_text())
-    cluster.play()
+    cluster.play(synod_hold_upgrade=True)
     (tmp_path / "stop").touch()
     assert [load.wait(300) for load in loads] == [0, 0]
     counts = sorted(map(int, (tmp_path / "acknowledged").read_text().split()))
@@ -105,6 +105,9 @@ def test_the_role_upgrades_under_load_but_never_risks_the_majority(cluster, star
     assert run(*cluster.hosts[1], "kvmirror", "--version") == f"kvmirror {VERSION}"
     assert not any(node["drained"] for node in json.loads(run(*KVCTL, "-ojson", "node", "list"))["nodes"])
     assert f"version={VERSION} commit=" in run(*cluster.hosts[1], "cat", "/var/log/synod-deployments.log")
+    upgrade = json.loads(run(*KVCTL, "-ojson", "upgrade", "status"))
+    assert upgrade["can_go_back"] and [node["held"] for node in upgrade["nodes"]] == [True] * 3
+    assert not json.loads(run(*KVCTL, "-ojson", "upgrade", "finish"))["held"]
 
 
 def test_the_role_reloads_certificates_and_users(cluster, tmp_path):

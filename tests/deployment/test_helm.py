@@ -73,6 +73,31 @@ def test_the_chart_has_the_repositorys_version_rules_and_dashboards():
     assert set(dashboards.values()) == {path.read_text() for path in ROOT.glob("deploy/grafana/dashboards/*.json")}
 
 
+def test_the_chart_holds_an_upgrade_only_if_asked():
+    for value, expected in [("true", "true"), ("false", None), ("null", None)]:
+        objects = yaml.safe_load_all(run("helm", "template", CHART, f"--set=holdUpgrade={value}"))
+        (pod,) = [it["spec"]["template"]["spec"] for it in objects if it["kind"] == "StatefulSet"]
+        variables = {it["name"]: it.get("value") for it in pod["containers"][0]["env"]}
+        assert variables.get("KVSERVER_HOLD_UPGRADE") == expected
+
+
+def test_only_the_budget_of_one_or_two_pods_always_lets_a_broken_pod_go():
+    for replicas, policy in [(1, "AlwaysAllow"), (2, "AlwaysAllow"), (3, None)]:
+        objects = yaml.safe_load_all(run("helm", "template", CHART, f"--set=replicas={replicas},founders={replicas}"))
+        (budget,) = [it["spec"] for it in objects if it["kind"] == "PodDisruptionBudget"]
+        assert budget.get("unhealthyPodEvictionPolicy") == policy
+
+
+def test_gateways_need_tls_or_the_permission_to_do_without():
+    assert "--allow-plaintext" in run("helm", "template", CHART, "--set=gateway.replicas=2", fails=True)
+    values = "--set=gateway.replicas=2,gateway.flags={--allow-plaintext,--redeliver}"
+    objects = [it for it in yaml.safe_load_all(run("helm", "template", "a", CHART, values)) if it]
+    kinds = {it["kind"]: it for it in objects if it["metadata"]["name"] == "a-synod-redis"}
+    pod = kinds["Deployment"]["spec"]["template"]
+    assert kinds["Service"]["spec"]["selector"] == pod["metadata"]["labels"]
+    assert pod["spec"]["containers"][0]["command"] == ["kvredis", "--allow-plaintext", "--redeliver"]
+
+
 def test_the_chart_refuses_values_that_cant_work():
     assert "at most 40" in run("helm", "template", "r" * 41, CHART, fails=True)
     assert "founders must be" in run("helm", "template", CHART, "--set=replicas=2", fails=True)

@@ -23,11 +23,15 @@ def test_the_package_serves_and_neither_restarts_a_node_nor_deletes_its_data(new
     host = new_host()
     install = [*host, "dpkg", "--install", *PACKAGES.glob("*.deb")]
     run(*install)
-    assert run(*host, "sh", "-c", "systemd-analyze verify kvserver.service kvmon.service kvmirror.service 2>&1") == ""
+    assert run(*host, "bash", "-c", "systemd-analyze verify kv{server,mon,mirror,redis}.service 2>&1") == ""
     run(*host, "tee", "/etc/synod/node.toml", input=NODE)
     run(*host, "tee", "/etc/synod/kvmon.env", input=MONITOR)
     run(*host, "sh", "-ec", "systemctl start kvserver; systemctl start kvmon")
     write_and_read(*host, "kvctl")
+    run(*host, "tee", "/etc/synod/kvredis.env", input='FLAGS="--listen 127.0.0.1:6390 --root shop"')
+    run(*host, "systemctl", "start", "kvredis")
+    wait(lambda: run(*host, "bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/6390; echo SET a 1 >&3; head -n1 <&3") == "+OK")
+    assert run(*host, "kvctl", "get", "shop/0/a") == "1"
     wait(lambda: b"synod_probe_total" in urlopen("http://127.0.0.1:7401/metrics", timeout=60).read())
 
     run(*host, "systemctl", "is-enabled", "kvmirror", fails=True)

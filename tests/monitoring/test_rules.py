@@ -26,8 +26,8 @@ def test_each_alert_fires_stays_quiet_and_has_a_runbook(name):
 
 def test_the_rules_use_only_metrics_that_exist():
     rules = "".join(path.read_text() for path in PROMETHEUS.glob("rules/*.yml"))
-    reference = "".join((ROOT / "docs/reference" / page).read_text() for page in ["metrics.md", "kvmon.md"])
-    for metric in set(re.findall(r"synod[_:][\w:]+", rules)):
+    reference = "".join((ROOT / "docs/reference" / page).read_text() for page in ["metrics.md", "kvmon.md", "redis.md"])
+    for metric in set(re.findall(r"(?:synod|kvredis)[_:][\w:]+", rules)):
         assert f"| `{metric.removesuffix('_bucket')}` |" in reference or f"record: {metric}\n" in rules, metric
 
 

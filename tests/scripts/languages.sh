@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Runs the examples in docs/how-to/other-languages.md, exactly as on the page, against a demo cluster, and the test of a Python cache
-# under faults. Needs Python 3.10 with venv, and the Debian packages golang-go golang-google-grpc-dev
-# golang-google-protobuf-dev protoc-gen-go protoc-gen-go-grpc protobuf-compiler.
+# Runs the examples in docs/how-to/other-languages.md, exactly as on the page, against a demo cluster whose first node is
+# cut off, and the test of a Python cache under faults. Needs Python 3.10 with venv, npm, and the Debian packages
+# golang-go golang-google-grpc-dev golang-google-protobuf-dev protoc-gen-go protoc-gen-go-grpc protobuf-compiler.
 #
 # BIN is the directory of kvctl and kvserver [default: target/debug].
 set -euo pipefail
@@ -29,7 +29,8 @@ expect() {
 
 addresses=$(sed -n 's/^ *endpoints *//p' "$work/demo.log")
 
-mkdir -p "$work/python" "$work/src/shop"
+mkdir -p "$work/python" "$work/src/shop" "$work/node"
+cp crates/wire/proto/synod.proto "$work/node"
 cp crates/wire/proto/synod.proto "$work/python"
 cp crates/wire/proto/synod.proto "$work/src/shop"
 
@@ -38,7 +39,9 @@ python3 -m venv venv
 . venv/bin/activate
 block Python sh | PIP_DISABLE_PIP_VERSION_CHECK=1 bash -e
 block Python python >store.py
+kvctl fault isolate n1
 expect Python "$(python3 store.py "$addresses")" $'hello\n1'
+kvctl fault heal
 pip install --quiet --disable-pip-version-check ruff==0.14.0 mypy==1.18.2
 ruff check --no-cache --line-length 120 "$root/tests/scripts/python" "$root/bench/calls.py"
 mypy --disallow-untyped-defs --ignore-missing-imports --follow-imports=skip "$root/tests/scripts/python" "$root/bench/calls.py"
@@ -65,4 +68,12 @@ func (codec) Unmarshal(b []byte, v interface{}) error  { return proto.Unmarshal(
 func init()                                            { encoding.RegisterCodec(codec{}) }
 GO
 export GO111MODULE=off GOPATH=$work:/usr/share/gocode GOCACHE=${GOCACHE:-$work/cache} GOFLAGS=
-expect Go "$(go run . "${addresses%%,*}")" $'1\n2\n3'
+kvctl fault isolate n1
+expect Go "$(go run . "$addresses")" $'1\n2\n3'
+
+cd "$work/node"
+# Without this file, npm would install into a project above this directory.
+echo '{}' >package.json
+block Node.js sh | bash -e
+block Node.js js >store.mjs
+expect Node.js "$(node store.mjs "$addresses")" $'1\n2\n3'

@@ -25,7 +25,7 @@ generate() {
   "$work/old/bin/python" -m grpc_tools.protoc -I crates/wire/proto --python_out="$1" --pyi_out="$1" synod.proto
 }
 
-prepare old "${OLD_PYTHON:-python3}" grpcio==1.62.3 grpcio-tools==1.62.3 protobuf==4.25.0 pytest==7.4.4
+prepare old "${OLD_PYTHON:-python3}" grpcio==1.62.3 grpcio-tools==1.62.3 protobuf==4.25.0 pytest==7.4.4 gevent==26.9.0
 if [ "${1:-}" = generate ]; then
   generate "$generated"
   exit
@@ -39,7 +39,7 @@ fi
 SYNOD_KVCTL=$(cd "${BIN:-target/debug}" && pwd)/kvctl
 export SYNOD_KVCTL
 prepare new python3 grpcio protobuf 'flit_core<5' pytest==9.2.0 ruff==0.14.0 mypy==1.18.2 \
-  types-grpcio==1.85.0.20261028 types-protobuf==7.37.0.20261223
+  types-grpcio==1.85.0.20261028 types-protobuf==7.37.0.20261223 gevent==26.9.0
 
 cd clients/python
 "$work/new/bin/ruff" check

@@ -54,6 +54,8 @@ pub fn binaries() -> &'static Path {
             "--workspace",
             "--exclude",
             "kvmon",
+            "--exclude",
+            "kvredis",
             "--bin",
             "kvctl",
             "--bin",

@@ -54,6 +54,52 @@ fn a_wrong_file_overwrites_nothing() {
 }
 
 #[test]
+fn the_commands_that_a_refused_failover_advises_work() {
+    let (source, target, nowhere) = (single(), single(), Nodes::plan(Plan::new(1)));
+    let mirror = between(&source, &target);
+    drop(mirror.start());
+    let follow_advice = |side: &str| {
+        let said = mirror.refused(&format!("failover --to {side}"), "LOSS");
+        for command in said.split('`').skip(1).step_by(2) {
+            let line = command.strip_prefix("kvmirror ").unwrap().replace(" mirror.toml", "");
+            mirror.ok(&line.replace("switchover", "switchover --max-pause 40s"));
+        }
+        assert_eq!(mirror.ok("status")[side]["role"], "primary");
+    };
+    follow_advice("target");
+    mirror.ok("failover --to source --accept-loss");
+    follow_advice("target");
+    // The old primary misses this failover.
+    between(&source, &nowhere).ok("failover --to source --accept-loss");
+    follow_advice("target");
+}
+
+#[test]
+fn the_secondary_does_not_hide_that_the_primary_rejects_a_token() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = |name: &str, text: &str| {
+        fs::write(dir.path().join(name), text).unwrap();
+        dir.path().join(name).to_str().unwrap().to_owned()
+    };
+    let token = file("token", "the-token-of-the-client");
+    let (mut source, target) = (single(), single());
+    drop(between(&source, &target).start());
+    source.stop(1);
+    let setting = format!("KVSERVER_AUTH__TOKEN_FILE={}", file("other", "the-token-of-the-primary"));
+    source.node_mut(1).within = vec!["env".to_owned(), setting];
+    source.start_node(1);
+    let endpoints = [target.endpoint(1), source.endpoint(1)].join(",");
+    for command in [&["put", "a", "1"][..], &["scan"], &["scan", "--snapshot"], &["watch"]] {
+        until("the primary's refusal", TIMEOUT, || {
+            let output = kvctl_alone(
+                &[&["-e", &endpoints, "--token-file", &token, "--timeout", "1s"], command].concat(),
+            );
+            (output.status.code() == Some(7)).then_some(())
+        });
+    }
+}
+
+#[test]
 #[ignore = "slow: runs a dozen commands on two clusters"]
 fn an_import_continues_after_a_switchover_and_finds_what_a_failover_has_lost() {
     let (source, target, dir) = (single(), single(), tempfile::tempdir().unwrap());
@@ -131,6 +177,25 @@ fn a_full_cluster_moves_to_a_larger_one() {
     mirror.switch_to("target");
     kvctl(&mirror.endpoints, &["put", "a", "1"]);
     assert_eq!(get(&target, "a"), "1");
+}
+
+#[test]
+#[ignore = "slow: fills two nodes twice"]
+fn a_secondary_with_the_same_limit_follows_when_all_data_of_a_full_store_is_replaced() {
+    let [source, target] = [(); 2].map(|()| start(Plan::new(1).with("--limits.state=4MiB")));
+    let mirror = between(&source, &target);
+    let runtime = runtime();
+    let client = runtime.block_on(connect(source.endpoints()));
+    // The new keys come first in a round, before the deletes of the old ones.
+    for (old, new) in [("c/", "b/"), ("b/", "a/")] {
+        kvctl(&source.endpoints(), &["del", "--prefix", old]);
+        let refusal = (0..).find_map(|key| {
+            runtime.block_on(client.put(format!("{new}{key}").as_bytes(), &[0; 20_000])).err()
+        });
+        assert!(refusal.unwrap().is_state_full());
+        drop(mirror.start());
+    }
+    mirror.ok("verify");
 }
 
 #[test]

@@ -73,3 +73,15 @@ fn a_joining_node_gets_ready_though_its_file_lists_only_a_follower() {
     });
     until("the node is ready", TIMEOUT, || readyz(&nodes, id).starts_with("HTTP/1.1 200").then_some(()));
 }
+
+#[test]
+fn an_endpoint_with_the_http_or_peer_port_is_named() {
+    let nodes = Nodes::start(Plan::new(1));
+    for (port, hint) in [(7300, "answers like an HTTP port"), (7200, "answers like a peer port")] {
+        let endpoint = format!("{}:{port}", nodes.node(1).ip);
+        for command in [&["get", "a"][..], &["status"]] {
+            let line = [&["-e", &endpoint, "--timeout", "200ms"], command].concat();
+            until(hint, TIMEOUT, || tests::stderr(&tests::kvctl_alone(&line)).contains(hint).then_some(()));
+        }
+    }
+}

@@ -16,6 +16,27 @@ const HOUR: Duration = Duration::from_secs(3600);
 const SETTLED: Duration = Duration::from_secs(4);
 
 #[tokio::test]
+async fn a_time_to_live_falls_between_the_batches_of_a_quiet_group() {
+    let cluster = simulated().start().await.unwrap();
+    let client = connect(&cluster, TIMEOUT).await;
+    // A change of the leader loses the time since the last batch.
+    sleep(SETTLED).await;
+    client.put_for(b"lease", b"mine", HOUR).await.unwrap();
+    let began = Instant::now();
+    // Some reads meet a batch that is proposed, but not yet applied.
+    while began.elapsed() < Duration::from_secs(3) {
+        let passed = began.elapsed();
+        let state = client.read_keys(&["lease"], Linearizable).await.unwrap().states.remove(0).unwrap();
+        let client::Ttl::In(ttl) = client.ttl(b"lease", Linearizable).await.unwrap() else {
+            panic!("no TTL")
+        };
+        for ttl in [state.ttl.unwrap(), ttl] {
+            assert!(ttl.abs_diff(HOUR - passed) < Duration::from_millis(60), "{ttl:?} after {passed:?}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn the_largest_read_is_confirmed_by_one_transaction_after_a_move() {
     let cluster = simulated().groups(2).shards(8).start().await.unwrap();
     let client = connect(&cluster, TIMEOUT).await;

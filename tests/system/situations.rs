@@ -22,6 +22,8 @@ const ONCE: ClaimOptions = ClaimOptions { wait: Duration::ZERO, ..WAITING };
 const LONG: Duration = Duration::from_secs(1800);
 /// An action that hasn't ended after this time counts as waiting.
 const PATIENCE: Duration = Duration::from_millis(500);
+/// Number of increments of an action that counts.
+const COUNT: i64 = 8;
 
 /// The clusters of one situation.
 struct World {
@@ -30,19 +32,46 @@ struct World {
     _secondary: Option<Demo>,
     demo: Demo,
     endpoints: Vec<String>,
+    /// Hash tags for the keys of the users, and for those of the group without a majority.
+    tag: String,
+    stuck_tag: String,
     runtime: Runtime,
 }
 
 impl World {
     fn start(situation: &str) -> World {
         let start = |nodes| Demo::start(&["--nodes", nodes, "--groups", "1", "--shards", "4"]);
-        let demo = start(if situation.starts_with("a node") { "3" } else { "1" });
+        let has_three_nodes = situation.starts_with("a node") || situation.starts_with("a group");
+        let demo = start(if has_three_nodes { "3" } else { "1" });
         let secondary = situation.starts_with("the mirror").then(|| start("1"));
         let mirror =
             secondary.as_ref().map(|secondary| Mirror::new(&demo.endpoints(), &secondary.endpoints()));
         let endpoints = mirror.as_ref().map_or_else(|| demo.endpoints(), |mirror| mirror.endpoints.clone());
         let mirroring = mirror.as_ref().map(Mirror::start);
-        World { _mirroring: mirroring, mirror, _secondary: secondary, demo, endpoints, runtime: runtime() }
+        let mut world = World {
+            _mirroring: mirroring,
+            mirror,
+            _secondary: secondary,
+            demo,
+            endpoints,
+            tag: String::new(),
+            stuck_tag: String::new(),
+            runtime: runtime(),
+        };
+        if situation == "a group has no majority" {
+            world.kvctl("group join g2 n3 --wait");
+            world.tag = world.find_tag(1);
+            world.stuck_tag = world.find_tag(2);
+        }
+        world
+    }
+
+    fn find_tag(&self, group: u64) -> String {
+        let is_in_group = |tag: &String| {
+            let places = self.demo.ok(&["--timeout", "60s", "-o", "json", "locate", tag]);
+            serde_json::from_str::<serde_json::Value>(&places).unwrap()["keys"][0]["group"] == group
+        };
+        (0..32).map(|number| format!("{{{number}}}")).find(is_in_group).unwrap()
     }
 
     fn begin(&self, situation: &str, users: &[User]) {
@@ -54,6 +83,8 @@ impl World {
             "all nodes reject the client" => self.restrict_first_node("admin", "NOT_AUTHENTICATED"),
             "the user has no role" => self.restrict_first_node("anonymous", "NOT_ALLOWED"),
             "a node is down" | "all nodes are down" => self.kvctl("fault kill 1"),
+            "a node is cut off" => self.kvctl("fault isolate n1"),
+            "a group has no majority" => self.kvctl("fault pause 3"),
             "the tenant is full" => self.kvctl("tenant set shop --prefix shop/ --keys 0"),
             "the tenant is throttled" => self.throttle(),
             "the mirror has switched over" => drop(self.mirror.as_ref().unwrap().switch_to("target")),
@@ -72,6 +103,7 @@ impl World {
     fn end(&self, situation: &str) {
         match situation {
             "all nodes are down" => self.kvctl("fault start 1"),
+            "a group has no majority" => self.kvctl("fault resume 3"),
             "the tenant is full" | "the tenant is throttled" => self.kvctl("tenant remove shop"),
             _ => panic!("unknown end of the situation: {situation}"),
         }
@@ -147,19 +179,22 @@ fn describe(error: &Error) -> String {
 struct User {
     endpoints: Vec<String>,
     prefix: String,
+    stuck: Vec<u8>,
     client: Client,
     watch: Watch,
     lock: Claim,
 }
 
 impl User {
-    async fn prepare(endpoints: &[String], row: usize) -> Result<User, Error> {
-        let (client, prefix) = (connect(endpoints, LONG).await?, format!("shop/{row}/"));
+    async fn prepare(world: &World, row: usize) -> Result<User, Error> {
+        let client = connect(&world.endpoints, LONG).await?;
+        let prefix = format!("shop/{}{row}/", world.tag);
+        let stuck = format!("{}{row}", world.stuck_tag).into_bytes();
         let key = format!("{prefix}key").into_bytes();
         client.put(&key, b"1").await?;
         let watch = client.watch(WatchedKeys::Key(key), WatchOptions::default()).await?;
         let lock = client.lock(format!("{prefix}held").as_bytes(), ONCE).await?;
-        Ok(User { endpoints: endpoints.to_vec(), prefix, client, watch, lock })
+        Ok(User { endpoints: world.endpoints.clone(), prefix, stuck, client, watch, lock })
     }
 
     /// Returns the reaction to an action.
@@ -174,7 +209,7 @@ impl User {
 
     /// Returns `false` if the action finds the lock lost.
     async fn act(self, action: &str, expected: &str) -> Result<bool, Error> {
-        let User { endpoints, prefix, client, mut watch, lock } = self;
+        let User { endpoints, prefix, stuck, client, mut watch, lock } = self;
         let [key, new] = ["key", "new"].map(|name| format!("{prefix}{name}").into_bytes());
         let soon = Duration::from_millis(1);
         match action {
@@ -186,6 +221,23 @@ impl User {
                 with_short_timeout(&endpoints, expected, put).await?;
             }
             "increment" => assert_eq!(client.incr(&key, 1).await?.value, 2),
+            "put in that group" => drop(client.put(&stuck, b"").await?),
+            "count beside stuck calls" => {
+                let keys = [&new, &stuck];
+                let mut write = Box::pin(client.incr(&stuck, 1));
+                let mut read = Box::pin(client.multi_get(&keys));
+                for count in 1..=COUNT {
+                    assert!(timeout(PATIENCE / 2, &mut write).await.is_err());
+                    assert!(timeout(PATIENCE / 2, &mut read).await.is_err());
+                    assert_eq!(client.incr(&key, 1).await?.value, 1 + count);
+                }
+            }
+            "count after interrupted calls" => {
+                for count in 1..=COUNT {
+                    assert!(timeout(soon, client.incr(&stuck, 1)).await.is_err());
+                    assert_eq!(client.incr(&key, 1).await?.value, 1 + count);
+                }
+            }
             "watch" => drop(client.watch(WatchedKeys::Key(new), WatchOptions::default()).await?),
             "await an expiry" => {
                 client.expire(&key, soon).await?;
@@ -211,7 +263,7 @@ impl User {
 
 fn check(situation: &str, rows: &[[&'static str; 3]]) {
     let world = World::start(situation);
-    let prepare = |row| world.runtime.block_on(User::prepare(&world.endpoints, row)).unwrap();
+    let prepare = |row| world.runtime.block_on(User::prepare(&world, row)).unwrap();
     let users: Vec<User> = (0..rows.len()).map(prepare).collect();
     world.begin(situation, &users);
     let mut waiting = Vec::new();

@@ -269,7 +269,7 @@ async fn a_full_store_keeps_its_locks_reads_watches_and_expiry_and_a_refused_wri
         }
     }
 
-    let error = client.append(b"short", &[7; KIB]).await.unwrap_err();
+    let error = client.append(b"short", &[7; 2 * KIB]).await.unwrap_err();
     assert!(error.is_state_full() && error.outcome == client::Outcome::NotExecuted, "{error}");
     let found = client.get(b"short", client::Consistency::Linearizable).await.unwrap().unwrap();
     assert_eq!((found.value, found.version), (b"x".to_vec(), version));

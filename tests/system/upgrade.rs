@@ -1,5 +1,6 @@
 //! Upgrades a cluster and a mirror of the previous release node by node while clients work. No operation may fail,
-//! replicas of both releases must have the same state, and a downgrade must be possible until the last node is upgraded.
+//! replicas of both releases must have the same state, and a downgrade must be possible until the last node is upgraded, or
+//! for as long as a hold lasts.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -15,6 +16,7 @@ use lzma_rust2::XzReader;
 use paxos::codec;
 use paxos::ids::{Generation, GroupId, Incarnation, NodeId, Slot};
 use paxos::rsm::state_machine::StateMachine as _;
+use serde_json::Value;
 use tests::mirror::Mirror;
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::released::{self, Profile};
@@ -312,4 +314,154 @@ fn a_released_mirror_switches_over_while_its_clusters_are_upgraded() {
         mirror.ok("verify");
     }
     clusters[0].await_agreement(&[1, 2, 3]);
+}
+
+/// Runs a subcommand of `kvctl upgrade`.
+fn upgrade(nodes: &Nodes, command: &str) -> Value {
+    serde_json::from_str(&kvctl(&nodes.endpoints(), &["-o", "json", "upgrade", command])).unwrap()
+}
+
+/// With this limit, a `copy` makes a cluster use the newest formats, unless it has a hold.
+fn small_cluster(nodes: u32) -> Nodes {
+    released_cluster(Plan::new(nodes).with_long_leases().with("--limits.state=32MiB"))
+}
+
+#[test]
+#[ignore = "slow: builds the previous release"]
+fn a_held_mirror_uses_every_released_feature_and_goes_back_node_by_node_under_load() {
+    let old = released::binaries(Profile::Dev).join("kvserver");
+    let mut clusters = [3, 1].map(small_cluster);
+    let [source, target] = clusters.each_ref().map(Nodes::endpoints);
+    for endpoints in [&source, &target] {
+        kvctl(endpoints, &["scan", ""]);
+        limit_tenant(endpoints);
+    }
+    let too_early = kvctl_alone(&["-e", &source.join(","), "upgrade", "hold"]);
+    assert_eq!(too_early.status.code(), Some(4), "{too_early:?}");
+    let mirror = Mirror::new(&source, &target);
+    let _run = mirror.start();
+    let runtime = runtime();
+    let client = runtime.block_on(connect(mirror.endpoints.clone()));
+    let load = Load { clients: 4, keys: 8, pause: Duration::from_millis(20), lost_percent: 0 };
+    let running = load.start(mirror.endpoints.clone());
+
+    // The index of a cluster, and the node to restart.
+    let order = [(1, 1), (0, 1), (0, 2), (0, 3)];
+    for (cluster, id) in order {
+        restart(&mut clusters[cluster], id, None);
+        if id == 1 {
+            assert_eq!(upgrade(&clusters[cluster], "hold")["held"], true);
+        }
+        if (cluster, id) == (0, 1) {
+            assert!(kvctl(&source, &["status"]).contains("the nodes run different releases: 0.4.0 on n2 n3"));
+        }
+    }
+    // The node that got the hold from the operator isn't needed for it.
+    restart(&mut clusters[0], 1, None);
+    for (round, side) in [(1, "target"), (2, "source")] {
+        runtime.block_on(write_everything(&client, round));
+        use_kvctl(tests::binaries(), &clusters[round as usize - 1].endpoints());
+        mirror.switch_to(side);
+    }
+    join_group_3(&source);
+    for nodes in &clusters {
+        let status = upgrade(nodes, "status");
+        assert_eq!(status["can_go_back"], true, "{status}");
+        assert!(status["nodes"].as_array().unwrap().iter().all(|node| node["held"] == true), "{status}");
+    }
+
+    for (round, (cluster, id)) in (3..).zip(order) {
+        restart(&mut clusters[cluster], id, Some(old.clone()));
+        runtime.block_on(write_everything(&client, round));
+    }
+    running.finish().assert_right();
+    mirror.ok("verify");
+    clusters[0].await_agreement(&[1, 2, 3]);
+}
+
+/// All files of a directory and below it, with their contents.
+fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+    let mut paths: Vec<PathBuf> =
+        std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    paths.sort();
+    let read = |path: PathBuf| {
+        if path.is_dir() { files(&path) } else { vec![(path.clone(), std::fs::read(path).unwrap())] }
+    };
+    paths.into_iter().flat_map(read).collect()
+}
+
+#[test]
+#[ignore = "slow: builds the previous release"]
+fn after_new_formats_the_release_refuses_the_directory_and_changes_nothing() {
+    let mut nodes = small_cluster(3);
+    let endpoints = nodes.endpoints();
+    kvctl(&endpoints, &["put", "a", "1"]);
+    for id in nodes.ids() {
+        restart(&mut nodes, id, None);
+        upgrade(&nodes, "hold");
+    }
+    kvctl(&endpoints, &["swap", "a", "b"]);
+    kvctl(&endpoints, &["put", "c", "2"]);
+    assert_eq!(upgrade(&nodes, "finish")["can_go_back"], true);
+    until("all nodes use the new formats", TIMEOUT, || {
+        kvctl(&endpoints, &["swap", "c", "d"]);
+        let status = upgrade(&nodes, "status");
+        status["nodes"].as_array().unwrap().iter().all(|node| node["formats_in_use"] == 11).then_some(())
+    });
+    assert!(kvctl(&endpoints, &["status"]).contains("the cluster can't go back to 0.4.0"));
+
+    for id in nodes.ids() {
+        nodes.stop(id);
+    }
+    for id in nodes.ids() {
+        let before = files(&nodes.node(id).data());
+        nodes.node_mut(id).program = Some(released::binaries(Profile::Dev).join("kvserver"));
+        nodes.start_node(id);
+        assert!(!until("the release ends", TIMEOUT, || nodes.ended(id)).success());
+        assert!(nodes.node(id).log().contains("identity has version 2, this release reads 1"));
+        assert!(files(&nodes.node(id).data()) == before, "the release has changed the directory of n{id}");
+        nodes.node_mut(id).program = None;
+    }
+    nodes.start_all();
+    assert_eq!(kvctl(&endpoints, &["get", "b"]), "1\n");
+    nodes.await_agreement(&nodes.ids());
+}
+
+#[test]
+fn a_single_node_holds_from_its_start_until_the_operator_finishes() {
+    let mut nodes = Nodes::plan(Plan::new(1).with("--limits.state=32MiB"));
+    let endpoints = nodes.endpoints();
+    nodes.node_mut(1).within = vec!["env".to_owned(), "KVSERVER_HOLD_UPGRADE=perhaps".to_owned()];
+    nodes.start_node(1);
+    assert_eq!(until("the node ends", TIMEOUT, || nodes.ended(1)).code(), Some(2));
+    assert!(nodes.node(1).log().contains("KVSERVER_HOLD_UPGRADE: value: expected true or false"));
+
+    nodes.node_mut(1).within = vec!["env".to_owned(), "KVSERVER_HOLD_UPGRADE=true".to_owned()];
+    nodes.start_all();
+    kvctl(&endpoints, &["put", "a", "1"]);
+    kvctl(&endpoints, &["swap", "a", "b"]);
+    let status = upgrade(&nodes, "status");
+    assert_eq!((&status["held"], &status["can_go_back"]), (&true.into(), &true.into()));
+
+    upgrade(&nodes, "finish");
+    restart(&mut nodes, 1, None);
+    kvctl(&endpoints, &["swap", "a", "b"]);
+    let status = upgrade(&nodes, "status");
+    assert_eq!((&status["held"], &status["can_go_back"]), (&false.into(), &false.into()));
+}
+
+/// Release 0.3.0 checks no mark that 0.4.0 accepts, but it refuses a checkpoint with bundles.
+#[test]
+fn a_node_writes_a_checkpoint_as_soon_as_it_has_bundles() {
+    let nodes = Nodes::start(Plan::new(1));
+    let has_checkpoint = || nodes.node(1).data().join("CURRENT").exists();
+    kvctl(&nodes.endpoints(), &["put", "a", "1"]);
+    assert!(!has_checkpoint());
+    // Only a transaction over several groups turns bundles on.
+    let pairs = Vec::from_iter((0..40).map(|number| format!("key{number}=1")));
+    let mput = Vec::from_iter(["mput"].into_iter().chain(pairs.iter().map(String::as_str)));
+    until("a checkpoint", TIMEOUT, || {
+        kvctl(&nodes.endpoints(), &mput);
+        has_checkpoint().then_some(())
+    });
 }

@@ -1,10 +1,10 @@
-//! Checks that the dependencies between crates are those in the architecture map.
+//! Checks that the dependencies between crates are those that `crates/README.md` lists.
 
 use std::collections::BTreeSet;
 
 use super::{Tree, assert_none, the_tree};
 
-const MAP: &str = "ARCHITECTURE.md";
+const MAP: &str = "crates/README.md";
 
 /// Pairs of crates that depend on each other.
 type Arrows<'a> = BTreeSet<(&'a str, &'a str)>;

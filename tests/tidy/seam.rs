@@ -60,6 +60,11 @@ fn leaks(tree: &Tree) -> Vec<String> {
             let used = WORDS.iter().filter(|word| text.contains(**word));
             found.extend(used.map(|word| format!("{path}: {word} doesn't go through runtime::env")));
         }
+        if text.replace("ordered_watch::", "").contains("watch::Sender") || text.contains("watch::channel") {
+            found.push(format!(
+                "{path}: tokio's watch channel wakes in random order; use wire::ordered_watch"
+            ));
+        }
         if !begins_with_any(path, MAY_SELECT) {
             let unbiased = text
                 .split("tokio::select! {")
@@ -90,10 +95,12 @@ fn a_leak_in_the_seam_is_noticed() {
         ("crates/runtime/src/lib.rs", "#[cfg(test)]\nmod tests;\nfn x() { rand::random() }"),
         ("crates/runtime/src/env.rs", "tokio::spawn(x)"),
         ("crates/client/src/stream.rs", select),
+        ("crates/client/src/claim.rs", "watch::Sender::new(0)"),
+        ("crates/client/src/lock.rs", "ordered_watch::Sender::new(0)"),
         ("crates/kvserver/src/ops/readiness.rs", "tokio::select! {\n    biased;\n"),
         ("crates/testcluster/src/host/thread.rs", "std::thread"),
     ]);
-    assert_eq!(leaks(&tree).len(), 4);
+    assert_eq!(leaks(&tree).len(), 5);
 }
 
 /// Finds shipped crates that depend on simulation code.

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io, process};
 
-use crate::{build_gateway, cargo, say_to, target_dir, usage_error};
+use crate::{cargo, say_to, target_dir, usage_error};
 
 pub(crate) const HELP: &str =
     "  --root DIR   installs into DIR/bin [default: $CARGO_INSTALL_ROOT, $CARGO_HOME or ~/.cargo]";
 
-/// The programs of the main workspace.
+/// The programs that need no C++ compiler.
 pub(crate) const PROGRAMS: [&str; 4] = ["kvserver", "kvctl", "kvmon", "kvmirror"];
 
 pub(crate) fn install(args: &[OsString]) -> Result<(), u8> {
@@ -46,16 +46,16 @@ pub(crate) fn install(args: &[OsString]) -> Result<(), u8> {
     Ok(())
 }
 
-/// Builds the optimized programs, and returns their directory.
+/// Builds the optimized programs, and returns their directory. In one build, they share all dependencies.
 pub(crate) fn build() -> Result<PathBuf, u8> {
     let mut args = vec!["build", "--locked", "--profile", "dist"];
     args.extend(PROGRAMS.iter().flat_map(|name| ["-p", name]));
-    cargo(&args)?;
     if has_cpp_compiler() {
-        build_gateway("dist")?;
+        args.extend(["-p", "kvredis"]);
     } else {
         say_to(io::stderr(), "xtask: leaving out kvredis, which needs a C++ compiler\n");
     }
+    cargo(&args)?;
     Ok(target_dir().join("dist"))
 }
 

@@ -120,7 +120,8 @@ const VERBS: &[Verb] = &[
     },
 ];
 
-const GATEWAY_MANIFEST: &str = "tools/kvredis/Cargo.toml";
+/// Selects all packages but the gateway, which needs a C++ compiler and has steps of its own in CI.
+const PACKAGES: [&str; 3] = ["--workspace", "--exclude", "kvredis"];
 
 const REPLAY: &str = "\
 Kinds, as described in docs/contributing/testing.md:
@@ -184,20 +185,20 @@ fn usage_error(text: &str) -> Result<(), u8> {
 
 fn quick() -> Result<(), u8> {
     cargo(&["fmt", "--all", "--check"])?;
-    cargo(&["clippy", "--workspace", "--lib", "--", "-D", "warnings"])?;
-    cargo(&["test", "--workspace", "--lib", "--test", "golden"])
+    cargo_on_packages("clippy", &["--lib", "--", "-D", "warnings"])?;
+    cargo_on_packages("test", &["--lib", "--test", "golden"])
 }
 
 fn check() -> Result<(), u8> {
     lint()?;
-    cargo(&["test", "--workspace"])
+    cargo_on_packages("test", &[])
 }
 
 fn lint() -> Result<(), u8> {
     cargo(&["fmt", "--all", "--check"])?;
-    cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"])?;
-    let mut doc = in_root(cargo_path(), &["doc", "--no-deps", "--workspace"]);
-    doc.env("RUSTDOCFLAGS", "-D warnings");
+    cargo_on_packages("clippy", &["--all-targets", "--", "-D", "warnings"])?;
+    let mut doc = in_root(cargo_path(), &["doc", "--no-deps"]);
+    doc.args(PACKAGES).env("RUSTDOCFLAGS", "-D warnings");
     run(&mut doc)?;
     // Features that other packages enable could hide an impure dependency. This package imports only pure ones, among
     // them `paxos` and `kvstore`.
@@ -205,9 +206,8 @@ fn lint() -> Result<(), u8> {
 }
 
 fn fix() -> Result<(), u8> {
-    cargo(&["clippy", "--fix", "--workspace", "--all-targets", "--allow-dirty", "--allow-staged"])?;
+    cargo_on_packages("clippy", &["--fix", "--all-targets", "--allow-dirty", "--allow-staged"])?;
     cargo(&["fmt", "--all"])?;
-    cargo(&["fmt", "--manifest-path", GATEWAY_MANIFEST])?;
     cargo(&["fmt", "--all", "--manifest-path", "tools/lab/Cargo.toml"])
 }
 
@@ -231,17 +231,11 @@ fn replay(args: &[OsString]) -> Result<(), u8> {
         }
         ["fuzz", input, ref seed @ ..] if seed.len() < 2 => {
             command.env("FUZZ_INPUT", input).envs(seed.first().map(|seed| ("FUZZ_SEED", seed)));
-            command.args(["test", "--workspace", "--lib", "--tests", "fuzz"]);
+            command.arg("test").args(PACKAGES).args(["--lib", "--tests", "fuzz"]);
         }
         ["test", name, seed] => {
-            command.env("SYNOD_SEED", seed).args([
-                "test",
-                "--workspace",
-                name,
-                "--",
-                "--exact",
-                "--include-ignored",
-            ]);
+            command.env("SYNOD_SEED", seed).arg("test").args(PACKAGES);
+            command.args([name, "--", "--exact", "--include-ignored"]);
         }
         _ => return usage_error(&format!("usage: cargo x replay KIND SEED [ARGS]\n\n{REPLAY}\n")),
     }
@@ -258,24 +252,13 @@ fn demo(args: &[OsString]) -> Result<(), u8> {
 
 fn redis(args: &[OsString]) -> Result<(), u8> {
     build_demo()?;
-    build_gateway("dev")?;
+    cargo(&["build", "-p", "kvredis"])?;
     let programs = target_dir().join("debug");
     replace_by(Command::new(programs.join("kvredis")).arg("--demo").arg(programs.join("kvctl")).args(args))
 }
 
 fn build_demo() -> Result<(), u8> {
     cargo(&["build", "-p", "kvserver", "-p", "kvctl", "-p", "test-features"])
-}
-
-/// Builds `kvredis`, which has its own workspace, into the directory of the other programs.
-fn build_gateway(profile: &str) -> Result<(), u8> {
-    let args = ["build", "--locked", "--profile", profile, "--manifest-path", GATEWAY_MANIFEST];
-    let mut directory = target_dir();
-    // With `build.target`, this is the folder of that platform, which Cargo appends again.
-    if directory.with_file_name(".rustc_info.json").exists() && !directory.join(".rustc_info.json").exists() {
-        directory.pop();
-    }
-    run(in_root(cargo_path(), &args).arg("--target-dir").arg(directory))
 }
 
 /// Builds and runs a program of the laboratory's workspace.
@@ -293,6 +276,10 @@ fn ci(steps: &[OsString]) -> Result<(), u8> {
 
 fn cargo(args: &[&str]) -> Result<(), u8> {
     run(&mut in_root(cargo_path(), args))
+}
+
+fn cargo_on_packages(verb: &str, args: &[&str]) -> Result<(), u8> {
+    run(in_root(cargo_path(), &[verb]).args(PACKAGES).args(args))
 }
 
 fn cargo_path() -> OsString {

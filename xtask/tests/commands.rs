@@ -52,14 +52,19 @@ fn any_printed_seed_is_replayed() {
         ("sim 17 --minimize", format!("{sim} --seed 17 --trace --minimize")),
         ("sim a.sim", format!("{sim} --script a.sim --trace")),
         ("model lease", "run --release -p model -- check lease".to_string()),
-        ("fuzz t:00", "+ FUZZ_INPUT=\"t:00\" test --workspace --lib --tests fuzz".to_string()),
+        (
+            "fuzz t:00",
+            "+ FUZZ_INPUT=\"t:00\" test --workspace --exclude kvredis --lib --tests fuzz".to_string(),
+        ),
         (
             "fuzz t:1 7",
-            "+ FUZZ_INPUT=\"t:1\" FUZZ_SEED=\"7\" test --workspace --lib --tests fuzz".to_string(),
+            "+ FUZZ_INPUT=\"t:1\" FUZZ_SEED=\"7\" test --workspace --exclude kvredis --lib --tests fuzz"
+                .to_string(),
         ),
         (
             "test a::b 42",
-            "+ SYNOD_SEED=\"42\" test --workspace a::b -- --exact --include-ignored".to_string(),
+            "+ SYNOD_SEED=\"42\" test --workspace --exclude kvredis a::b -- --exact --include-ignored"
+                .to_string(),
         ),
     ] {
         let args: Vec<&str> = ["replay"].into_iter().chain(args.split(' ')).collect();
@@ -78,7 +83,7 @@ fn the_laboratory_and_the_site_are_built_in_their_own_workspace() {
 }
 
 #[test]
-fn install_builds_each_workspace_once_and_replaces_older_programs() {
+fn install_builds_once_and_replaces_older_programs() {
     // A target directory that only Cargo's configuration names.
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let xtask = dir.path().join("debug/xtask");
@@ -94,7 +99,7 @@ fn install_builds_each_workspace_once_and_replaces_older_programs() {
         install.arg("install").env("CARGO", "true").env("CARGO_INSTALL_ROOT", dir.path().join("a b"));
         let output = install.env("CXX", "c++").output().unwrap();
         assert!(output.status.success(), "{output:?}");
-        assert_eq!(String::from_utf8_lossy(&output.stderr).matches(" build ").count(), 2);
+        assert_eq!(String::from_utf8_lossy(&output.stderr).matches(" build ").count(), 1);
     }
     let files = fs::read_dir(dir.path().join("a b/bin")).unwrap();
     let texts: BTreeSet<_> = files.map(|file| fs::read_to_string(file.unwrap().path()).unwrap()).collect();

@@ -32,8 +32,7 @@ def key(request: pytest.FixtureRequest) -> bytes:
 def relay(shared: Cluster) -> Iterator[Relay]:
     relay = Relay(shared.endpoints[0])
     yield relay
-    relay.server.stop(None).wait()
-    relay.channel.close()
+    relay.close()
 
 
 @pytest.fixture

@@ -42,9 +42,9 @@ def run(*command: str | Path, cwd: Path | None = None) -> str:
 
 
 @contextmanager
-def program(endpoints: list[str], code: str) -> Iterator[subprocess.Popen[str]]:
+def program(endpoints: list[str], code: str, *, before_import: str = "") -> Iterator[subprocess.Popen[str]]:
     """Runs code that has a `client` in another process."""
-    start = f"import os, signal, sys, synod\nclient = synod.Client({endpoints}, timeout={TIMEOUT_S})\n"
+    start = f"{before_import}\nimport os, signal, sys, synod\nclient = synod.Client({endpoints}, timeout={TIMEOUT_S})\n"
     # A shell starts background jobs with SIGINT ignored.
     start += "signal.signal(signal.SIGINT, signal.default_int_handler)\n"
     command = [sys.executable, "-uc", start + textwrap.dedent(code)]
@@ -75,6 +75,8 @@ class Relay(grpc.GenericRpcHandler):
         self.faults: deque[Fault] = deque()
         self.broken: dict[str, Fault] = {}
         self.writes: list[bytes] = []
+        # The method and the client's address of each call.
+        self.calls: list[tuple[str, str]] = []
         self.channel = grpc.insecure_channel(node, [("grpc.enable_http_proxy", 0)])
         self.server = grpc.server(ThreadPoolExecutor(8), [self])
         self.address = f"127.0.0.1:{self.server.add_insecure_port('127.0.0.1:0')}"
@@ -83,6 +85,13 @@ class Relay(grpc.GenericRpcHandler):
     def sessions(self) -> set[bytes]:
         return {pb.IncrRequest.FromString(write).session.client for write in self.writes}
 
+    def count(self, method: str) -> int:
+        return sum(name == method for name, _ in self.calls)
+
+    def close(self) -> None:
+        self.server.stop(None).wait()
+        self.channel.close()
+
     def service(self, details: grpc.HandlerCallDetails) -> Any:
         return grpc.unary_stream_rpc_method_handler(
             lambda request, context: self.relay(details.method, request, context)
@@ -90,13 +99,19 @@ class Relay(grpc.GenericRpcHandler):
 
     def relay(self, path: str, request: bytes, context: grpc.ServicerContext) -> Iterator[bytes]:
         method = path.rpartition("/")[2]
+        self.calls.append((method, context.peer()))
         fault = self.broken.get(method)
         if method not in ("Check", "Get"):
             self.writes.append(request)
             fault = self.faults.popleft() if self.faults else fault
         call: grpc.UnaryStreamMultiCallable[bytes, bytes] = self.channel.unary_stream(path)
         if not fault:
-            yield from call(request)
+            try:
+                yield from call(request)
+            except grpc.RpcError as error:
+                details: Any = error.trailing_metadata()
+                context.set_trailing_metadata(details)
+                context.abort(error.code(), error.details() or "")
             return
         if fault.executes:
             responses = b"".join(call(request))

@@ -4,7 +4,7 @@ import http.client
 import json
 import pickle
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -51,6 +51,38 @@ def test_a_failure_leaves_the_other_operations_alone(client: Client, key: bytes)
     assert (number, raised.value.operation, raised.value.outcome) == (1, 1, Outcome.UNKNOWN)
     assert (type(text), text.outcome) == (synod.PreconditionError, Outcome.EXECUTED)
     assert (type(huge), huge.outcome) == (synod.LimitError, Outcome.NOT_EXECUTED)
+
+
+def describe(error: synod.Error) -> tuple[object, ...]:
+    return type(error), error.code, error.outcome, error.operation
+
+
+@pytest.mark.parametrize("release", ["current", "without batches"])
+def test_an_error_is_the_same_alone_gathered_and_in_a_batch(
+    relay: Relay, relayed: Client, key: bytes, release: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if release == "without batches":
+        relay.broken["Batch"] = Fault(grpc.StatusCode.UNIMPLEMENTED)
+    relayed.batch(Batch().put(key, "text").put(key + b"max", str(2**63 - 1)))
+    calls: list[Callable[[Any], Any]] = [
+        lambda it: it.incr(key),
+        lambda it: it.incr(key + b"max"),
+        lambda it: it.get(bytes(1 << 17)),
+        lambda it: it.delete(bytes(1 << 17)),
+        lambda it: it.cas(bytes(1 << 17), None, ""),
+        lambda it: it.put(key, "", ttl=1e10),
+        lambda it: it.expire(key, 1e10),
+    ]
+    for call in calls:
+        with pytest.raises(synod.BatchError) as batched:
+            relayed.batch(call(Batch()))
+        with pytest.raises(synod.Error) as gathered:
+            call(relayed)
+        with monkeypatch.context() as patch, pytest.raises(synod.Error) as alone:
+            patch.setattr("synod._calls._GATHERED_CALLS_MIN", 1000)
+            call(relayed)
+        assert describe(batched.value.results[0]) == describe(alone.value)
+        assert describe(gathered.value) == describe(alone.value)
 
 
 def test_metrics_count_operations_instead_of_batches(client: Client, shared: Cluster, key: bytes) -> None:
@@ -113,7 +145,7 @@ def test_each_thread_gets_its_own_result_whatever_the_sizes(client: Client, key:
 def test_a_stuck_call_delays_no_other_and_ends_with_its_client(
     relay: Relay, relayed: Client, key: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    gatherer = relayed._caller._gatherer
+    [gatherer] = relayed._caller._gatherers.values()
     relay.faults.append(Fault(executes=True, hangs=True, results=1))
     with ThreadPoolExecutor(3) as pool:
         with monkeypatch.context() as patch:
@@ -129,7 +161,7 @@ def test_a_stuck_call_delays_no_other_and_ends_with_its_client(
     assert isinstance(error, synod.ClosedError) and error.outcome is Outcome.UNKNOWN
 
 
-@pytest.mark.parametrize("broken", ["synod._gather.exchange", "threading.Thread.start"])
+@pytest.mark.parametrize("broken", ["synod._gather.Exchange", "threading.Thread.start"])
 def test_a_call_survives_its_sender(client: Client, key: bytes, monkeypatch: pytest.MonkeyPatch, broken: str) -> None:
     def fail(*_: Any) -> None:
         raise RuntimeError("injected")
@@ -143,7 +175,7 @@ def test_an_interrupted_call_is_not_sent_later(client: Client, key: bytes, monke
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr(client._caller._gatherer, "_ensure_sender", interrupt)
+        patch.setattr("synod._gather.Gatherer._ensure_sender", interrupt)
         client.incr(key)
     assert [client.get(key), client.get(key)] == [None, None]
 

@@ -5,12 +5,13 @@ import os
 import signal
 import tempfile
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack
+from typing import Any
 
 import pytest
 from mirrors import start_mirror
-from support import PACKAGE, TIMEOUT_S, next_event, until
+from support import PACKAGE, TIMEOUT_S, next_event, program, until
 
 import synod
 from synod import Client
@@ -24,6 +25,8 @@ TTL_S = 3600
 LONG_S = 1800
 # An action that hasn't ended after this time counts as waiting.
 PATIENCE_S = 0.5
+# Number of increments of an action that counts.
+COUNT = 8
 
 
 def describe(call: Callable[[], object]) -> str:
@@ -49,13 +52,14 @@ def with_short_timeout(endpoints: list[str], expected: str, call: Callable[[Clie
 class User:
     """The client of one row."""
 
-    def __init__(self, endpoints: list[str], row: int) -> None:
-        self.endpoints = endpoints
-        self.key, self.new = f"shop/{row}/key", f"shop/{row}/new"
+    def __init__(self, world: "World", row: int) -> None:
+        self.endpoints = endpoints = world.endpoints
+        prefix = f"shop/{world.tag}{row}"
+        self.key, self.new, self.stuck = f"{prefix}/key", f"{prefix}/new", f"{world.stuck_tag}{row}"
         self.client = Client(endpoints, timeout=LONG_S)
         self.client.put(self.key, "1")
         self.watch = self.client.watch(self.key, exact=True)
-        self.lock = self.client.lock(f"shop/{row}/held", ttl=TTL_S, wait=0)
+        self.lock = self.client.lock(f"{prefix}/held", ttl=TTL_S, wait=0)
 
     def react(self, action: str, expected: str) -> str:
         if action == "put with a short timeout":
@@ -74,6 +78,12 @@ class User:
                     new.put(self.new, "")
             case "increment":
                 assert client.incr(self.key) == 2
+            case "put in that group":
+                client.put(self.stuck, "")
+            case "count beside stuck calls":
+                self.count_beside_stuck_calls()
+            case "count after interrupted calls":
+                self.count_after_interrupted_calls()
             case "watch":
                 client.watch(self.new, exact=True)
             case "await an expiry":
@@ -101,6 +111,29 @@ class User:
                 raise AssertionError(f"unknown action: {action}")
         return True
 
+    def count_beside_stuck_calls(self) -> None:
+        with ThreadPoolExecutor() as pool, self.client as client:
+            stuck: list[Future[Any]] = [
+                pool.submit(client.incr, self.stuck),
+                pool.submit(client.mget, self.new, self.stuck),
+            ]
+            for count in range(1, COUNT + 1):
+                assert not wait(stuck, PATIENCE_S).done
+                assert client.incr(self.key) == 1 + count
+
+    def count_after_interrupted_calls(self) -> None:
+        code = f"""
+            import concurrent.futures, contextlib
+            signal.signal(signal.SIGALRM, signal.default_int_handler)
+            for count in range(1, {COUNT} + 1):
+                with contextlib.suppress(KeyboardInterrupt):
+                    signal.setitimer(signal.ITIMER_REAL, count / 1000)
+                    client.batch(synod.Batch().incr({self.stuck!r}))
+                print(concurrent.futures.ThreadPoolExecutor().submit(client.incr, {self.key!r}).result())
+        """
+        with program(self.endpoints, code) as process:
+            assert process.communicate(timeout=TIMEOUT_S)[0].split() == [str(2 + count) for count in range(COUNT)]
+
 
 class World:
     """The clusters of one situation."""
@@ -110,9 +143,23 @@ class World:
             self.mirror = stack.enter_context(start_mirror())
             self.endpoints = self.mirror.source + self.mirror.target
         else:
-            size = ("--nodes", "3" if situation.startswith("a node") else "1", "--groups", "1", "--shards", "4")
+            size = (
+                "--nodes",
+                "3" if situation.startswith(("a node", "a group")) else "1",
+                "--groups",
+                "1",
+                "--shards",
+                "4",
+            )
             self.cluster = stack.enter_context(Cluster(stack.enter_context(tempfile.TemporaryDirectory()), *size))
             self.endpoints = self.cluster.endpoints
+        # Hash tags for the keys of the users, and for those of the group without a majority.
+        self.tag = self.stuck_tag = ""
+        if situation == "a group has no majority":
+            self.kvctl("group join g2 n3 --wait")
+            places = json.loads(self.cluster.kvctl("-o", "json", "locate", *(f"{{{n}}}" for n in range(32))))["keys"]
+            tags = {place["group"]: place["key"] for place in places}
+            self.tag, self.stuck_tag = tags[1], tags[2]
 
     def begin(self, situation: str, users: list[User]) -> None:
         match situation:
@@ -125,6 +172,10 @@ class World:
                 self.restrict_first_node("anonymous", "NOT_ALLOWED")
             case "a node is down" | "all nodes are down":
                 self.cluster.kill(1)
+            case "a node is cut off":
+                self.kvctl("fault isolate n1")
+            case "a group has no majority":
+                self.cluster.pause(3)
             case "the tenant is full":
                 self.kvctl("tenant set shop --prefix shop/ --keys 0")
             case "the tenant is throttled":
@@ -143,6 +194,8 @@ class World:
         match situation:
             case "all nodes are down":
                 self.cluster.restart(1)
+            case "a group has no majority":
+                self.cluster.resume(3)
             case "the tenant is full" | "the tenant is throttled":
                 self.kvctl("tenant remove shop")
             case _:
@@ -180,7 +233,7 @@ def test_the_client_reacts_as_the_table_says(situation: str) -> None:
     rows = [row for row in ROWS if row[0] == situation]
     with ThreadPoolExecutor(len(rows)) as pool, ExitStack() as stack:
         world = World(situation, stack)
-        users = [User(world.endpoints, row) for row in range(len(rows))]
+        users = [User(world, row) for row in range(len(rows))]
         for user in users:
             stack.enter_context(user.client)
         world.begin(situation, users)

@@ -1,6 +1,7 @@
 //! Work on many keys: the file formats of [`import`] and [`export`], and the [`pipeline`] that sends batches without
 //! delaying other clients.
 
+pub mod collections;
 pub mod export;
 pub mod import;
 pub mod pipeline;

@@ -5,7 +5,8 @@
 //! `{"b64":"…"}`, which is used for bytes that aren't UTF-8. Numbers, `true` and `false` need no quotes.
 //!
 //! Tab-separated: KEY TAB VALUE as raw bytes, with four escapes: `\t` `\n` `\r` `\\` stand for tab, newline,
-//! carriage return and backslash. A raw carriage return at the end is part of a Windows line end.
+//! carriage return and backslash. A raw carriage return at the end is part of a Windows line end, and further
+//! tabs at the end are empty columns of a spreadsheet.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -55,7 +56,7 @@ impl LineFormat {
 }
 
 /// The reason why text in a legacy encoding is refused.
-pub const NOT_UTF8: &str = "isn't UTF-8 (from Windows-1252, `iconv -f WINDOWS-1252 -t UTF-8` converts it)";
+pub const NOT_UTF8: &str = "isn't UTF-8; if it is from Windows, --windows-1252 converts it";
 
 /// Creates the failure for a text that isn't valid. `why` may quote the text, so control characters are escaped.
 pub fn malformed(why: impl AsRef<str>) -> Failure {
@@ -128,7 +129,13 @@ fn read_tsv(line: &[u8]) -> Result<Option<Record>, String> {
         return Ok(None);
     }
     let tab = line.iter().position(|byte| *byte == b'\t').ok_or("no TAB between key and value")?;
-    let (key, value) = (&line[..tab], &line[tab + 1..]);
+    let (key, mut value) = (&line[..tab], &line[tab + 1..]);
+    if line.len() > 1 && line.iter().all(|byte| *byte == b'\t') {
+        return Ok(None);
+    }
+    while let Some(shorter) = value.strip_suffix(b"\t") {
+        value = shorter;
+    }
     if is_of_windows {
         check_windows(key, value)?;
     }
@@ -145,8 +152,7 @@ fn check_windows(key: &[u8], value: &[u8]) -> Result<(), String> {
         }
         if field.len() > 1 && field.starts_with(b"\"") && field.ends_with(b"\"") {
             return Err(
-                "a field in quotes, as Excel writes it: `--format csv` removes them; line ends without \\r \
-                (dos2unix) keep them"
+                "a field in quotes, as Excel writes it; --format csv removes them, and Unix line ends keep them"
                     .to_owned(),
             );
         }
@@ -183,15 +189,11 @@ fn unescape(text: &[u8]) -> Result<Vec<u8>, String> {
                 None => return Err("a backslash at the end; write it as \\\\".to_owned()),
             },
             b'\t' if text.contains(&b'\r') => {
-                return Err(
-                    "a second TAB; are the line ends \\r alone? `tr '\\r' '\\n'` changes them".to_owned()
-                );
+                return Err("a second TAB after \\r; the file mixes two kinds of line ends".to_owned());
             }
             b'\t' => {
-                return Err(
-                    "a second TAB: write a tab in a value as \\t, or use --format csv for more columns"
-                        .to_owned(),
-                );
+                let why = "a second TAB; write a tab in a value as \\t, or give more columns a header with key and value";
+                return Err(why.to_owned());
             }
             byte => *byte,
         });
@@ -263,7 +265,7 @@ mod tests {
         assert_eq!(read(LineFormat::Tsv, "a\t\"b\""), record("a", "\"b\""));
         assert!(read(LineFormat::Tsv, "a\t\"b \"\"c\"\"\"\r").unwrap_err().contains("Excel"));
         assert!(LineFormat::Tsv.read(b"a\tZ\xfcrich\r").unwrap_err().contains("UTF-8"));
-        assert!(read(LineFormat::Tsv, "a\t1\rb\t2\r").unwrap_err().contains("tr '"));
+        assert!(read(LineFormat::Tsv, "a\t1\rb\t2\r").unwrap_err().contains("mixes"));
     }
 
     #[test]

@@ -180,7 +180,8 @@ impl Access {
             _ if let Some(alert) = Access::alert(status) => alert,
             // The TLS alert is lost if the node closes the connection while the client is still sending.
             (_, Some(source)) if self.tls.is_some() && is_cut(&describe(source)) => {
-                "the connection was closed after the TLS handshake; the node may ask for a client certificate"
+                "the connection was closed after the TLS handshake; the node may ask for a client certificate, \
+                or this is its peer port"
                     .to_string()
             }
             _ => return None,

@@ -48,6 +48,22 @@ impl Shared {
         result
     }
 
+    /// Replaces the refusal of a secondary by that of another endpoint, which may be the primary. A node that rejects
+    /// the credentials doesn't name its role.
+    pub(crate) fn with_refusal_of_primary(&self, error: Error) -> Error {
+        if !error.is_not_primary() {
+            return error;
+        }
+        self.with(|engine| match (engine.cluster.rejection(), engine.cluster.why_turned_away()) {
+            (Some(why), _) => {
+                let message = format!("{why}; only the secondary of a mirror accepts this client");
+                Error { kind: ErrorKind::NotAuthenticated, message, ..error }
+            }
+            (None, Some(why)) => Error { message: format!("{}; {why}", error.message), ..error },
+            (None, None) => error,
+        })
+    }
+
     /// Waits until a signal of the engine is raised.
     pub(crate) async fn raised(&self, signal: impl Fn(&mut Engine) -> &mut Signal) {
         poll_fn(|context| self.with(|engine| signal(engine).poll(context))).await;
@@ -81,7 +97,7 @@ impl<'a, E: FnMut(Option<RequestStamp>) -> Bytes> Calling<'a, E> {
             if kind == Kind::Write && overtime::is_allowed() {
                 engine.allow_overtime(key);
             }
-            Ok((key, engine.event(key)))
+            Ok((key, engine.take_event(key)))
         })?;
         let mut calling = Calling { shared, key: Some(key), encode };
         if let Some(Event::Granted(stamp)) = event {
@@ -105,7 +121,7 @@ impl<E: FnMut(Option<RequestStamp>) -> Bytes + Unpin> Future for Calling<'_, E> 
                 Event::Granted(stamp) => self.submit(key, stamp, Instant::now()),
                 Event::Done(result) => {
                     self.key = None;
-                    return Poll::Ready(result);
+                    return Poll::Ready(result.map_err(|error| self.shared.with_refusal_of_primary(error)));
                 }
             }
         }
@@ -274,7 +290,7 @@ pub(crate) async fn acknowledge(shared: &Shared) {
 /// Like [`acknowledge`], for one shard.
 pub(crate) async fn acknowledge_to(shared: &Shared, home: ShardId) {
     if let Ok(Ok(_)) = tokio::time::timeout(ACKNOWLEDGE_TIMEOUT, write(shared, home, &Op::Ack)).await {
-        shared.with(|engine| engine.session.acknowledged(home));
+        shared.with(|engine| engine.session.on_acknowledged(home));
     }
 }
 

@@ -505,15 +505,45 @@ impl Client {
         self.run(txn).await
     }
 
+    /// Like [`Client::transact_with`], with higher limits: 131,072 keys, and 16 MiB to carry and to write, where each
+    /// condition and operation counts for 16 more bytes. The limit of 8 MiB for reading doesn't cover the values that it
+    /// only deletes, or whose presence, version or deadline it compares.
+    ///
+    /// A node serves no other request while it applies a transaction. With 100,000 keys that takes some tenths of a second.
+    ///
+    /// # Errors
+    /// The same as [`Client::transact_with`]. One for which [`Error::is_old_release`] if the transaction exceeds the usual
+    /// limits while a node runs a release before 0.5.0.
+    pub async fn transact_large(
+        &self,
+        expiries: impl IntoIterator<Item = KeyExpiry>,
+        txn: impl Into<Txn>,
+    ) -> Result<TxnReply, Error> {
+        let mut txn = Box::new(kvstore::txn::Txn::from(txn.into()));
+        for expiry in expiries {
+            txn.compares.push(expiry.into_compare()?);
+        }
+        let mut op = Op::Txn(txn);
+        // All releases can run the usual form, and it has no effect if it is too large.
+        match self.run_op(&op).await {
+            Err(error) if transaction::exceeds_usual_limits(&error) => transaction::make_large(&mut op),
+            result => return result,
+        }
+        self.run_op(&op).await
+    }
+
+    async fn run(&self, txn: kvstore::txn::Txn) -> Result<TxnReply, Error> {
+        self.run_op(&Op::Txn(Box::new(txn))).await
+    }
+
     /// The home shard of a transaction is the shard of the first key that it names, and is chosen once. All
     /// attempts therefore have the same bytes and use the same session entry, however many conflicts there
     /// are.
-    async fn run(&self, txn: kvstore::txn::Txn) -> Result<TxnReply, Error> {
-        let txn = transaction::fit(txn)?;
+    async fn run_op(&self, op: &Op<&[u8]>) -> Result<TxnReply, Error> {
+        let Op::Txn(txn) = op else { return Err(call::unexpected()) };
+        transaction::check(txn)?;
         let home = self.shard(txn.first_key().unwrap_or_default(), &[])?;
-        let op = Op::Txn(Box::new(txn));
-        let reply = call::write(self.shared(), home, &op).await;
-        let Op::Txn(txn) = &op else { return Err(call::unexpected()) };
+        let reply = call::write(self.shared(), home, op).await;
         // A client that is never idle would leave one such reply in every shard.
         if reply.as_ref().is_ok_and(Reply::is_large)
             && !txn.is_read_only()
@@ -525,6 +555,7 @@ impl Client {
             Ok(Reply::Txn(reply)) => Ok(*reply),
             Ok(Reply::TxnFailed { op, error }) => Err(transaction::failed(txn, op, error)),
             Ok(_) => Err(Error { outcome: Outcome::Unknown, ..call::unexpected() }),
+            Err(error) if transaction::exceeds_old_limits(op, &error) => Err(transaction::old_release()),
             // A read has no effect.
             Err(error) if txn.is_read_only() => Err(Error { outcome: Outcome::NotExecuted, ..error }),
             Err(error) => Err(error),
@@ -546,6 +577,21 @@ impl Client {
         consistency: Consistency,
     ) -> Result<KeysRead, Error> {
         KeysReader::new(self.shared(), keys, consistency)?.read_all().await
+    }
+
+    /// Like [`Client::read_keys`], but all values in the result are empty, so their size doesn't matter.
+    ///
+    /// # Errors
+    /// See [`Error`]. [`ErrorKind::TooLarge`] above 4,096 keys, or 8 MiB of keys. One for which [`Error::is_old_release`] if
+    /// a node that runs a release before 0.5.0 gets a query.
+    pub async fn read_keys_without_values<K: AsRef<[u8]>>(
+        &self,
+        keys: &[K],
+        consistency: Consistency,
+    ) -> Result<KeysRead, Error> {
+        let mut reader = KeysReader::new(self.shared(), keys, consistency)?;
+        reader.has_values = false;
+        reader.read_all().await
     }
 
     /// Reads several keys atomically. Returns the values in the order of `keys`, with `None` for absent keys. Keys of one

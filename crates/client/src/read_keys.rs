@@ -49,6 +49,7 @@ pub(crate) struct KeysReader<'a> {
     shared: &'a Shared,
     keys: Vec<(ShardId, &'a [u8])>,
     consistency: Consistency,
+    pub(crate) has_values: bool,
     pub(crate) deadline: Instant,
     /// Indexes of the keys that still need a query.
     unread: Vec<usize>,
@@ -84,6 +85,7 @@ impl<'a> KeysReader<'a> {
             shared,
             keys: keys.map(|key| (shard_of(key, shards), key)).collect(),
             consistency,
+            has_values: true,
             deadline: Instant::now() + timeout,
             unread: (0..count).collect(),
             query_keys_max: count,
@@ -150,8 +152,8 @@ impl<'a> KeysReader<'a> {
         let era = shared.with(|engine| engine.cluster.pair.era());
         let mut calls = Vec::with_capacity(parts.len());
         for (group, indexes) in &parts {
-            let query =
-                Query::Keys(indexes.iter().map(|at| (self.keys[*at].0, self.keys[*at].1.to_vec())).collect());
+            let keys = indexes.iter().map(|at| (self.keys[*at].0, self.keys[*at].1.to_vec())).collect();
+            let query = if self.has_values { Query::Keys(keys) } else { Query::KeysWithoutValues(keys) };
             calls.push(async move { call::ask_until(shared, *group, &query, consistency, deadline).await });
         }
         let responses = call::all(calls).await;
@@ -167,7 +169,8 @@ impl<'a> KeysReader<'a> {
                     has_advanced |= shared.with(|engine| {
                         engine.cluster.want_refresh();
                         // After a switchover, the owner would be a group of the other cluster.
-                        engine.cluster.pair.era() == era && engine.redirected(shard, &owner, Instant::now())
+                        engine.cluster.pair.era() == era
+                            && engine.apply_redirect(shard, &owner, Instant::now())
                     });
                 }
                 Response::Found(Answer::WrongGroup { .. }) | Response::Elsewhere => {

@@ -187,7 +187,8 @@ impl Scan {
                     moved = true;
                     // After a switchover, the owner would be a group of the other cluster.
                     known_now |= shared.with(|engine| {
-                        engine.cluster.pair.era() == era && engine.redirected(shard, &owner, Instant::now())
+                        engine.cluster.pair.era() == era
+                            && engine.apply_redirect(shard, &owner, Instant::now())
                     });
                 }
                 Paged::Moved(_, None) | Paged::Elsewhere => moved = true,

@@ -236,7 +236,7 @@ impl Shardmaster {
                 return Err(with_outcome(error, lost));
             }
             let (mut locked_out, mut was_let_in) = (None, false);
-            for address in self.shared.with(|engine| engine.cluster.reachable()) {
+            for address in self.shared.with(|engine| engine.cluster.gather_addresses()) {
                 let within = end.saturating_duration_since(Instant::now()).min(TRY_TIMEOUT);
                 if within.is_zero() {
                     return Err(with_outcome(last, lost));

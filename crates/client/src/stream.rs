@@ -27,7 +27,7 @@ use wire::v1::{self, ClientFrame, ServerFrame, answer};
 
 use crate::access::Access;
 use crate::call::Shared;
-use crate::engine::{LinkId, NextFrame, Path, Refused, Response, cluster_id};
+use crate::engine::{LinkId, NextFrame, Path, Refused, Response, Verdict, cluster_id};
 use crate::metadata;
 use crate::routing::Routing;
 
@@ -52,8 +52,8 @@ pub(crate) async fn run(shared: Arc<Shared>, link: LinkId) {
     let access = shared.with(|engine| engine.options.access.clone());
     let connector = Connector { shared: shared.clone(), link, access };
     loop {
-        shared.raised(|engine| engine.cluster.wanted(link)).await;
-        shared.with(|engine| engine.cluster.connecting(link, Instant::now()));
+        shared.raised(|engine| engine.cluster.wanted_mut(link)).await;
+        shared.with(|engine| engine.cluster.on_connecting(link, Instant::now()));
         let Err(ended) = connector.run().await;
         tracing::debug!(link = link.0, reason = %ended, "a stream ended");
         let (refused, busy) = match ended {
@@ -62,8 +62,8 @@ pub(crate) async fn run(shared: Arc<Shared>, link: LinkId) {
             Ended::Failed(_) => (None, None),
         };
         let pause = shared.with(|engine| {
-            engine.cluster.turned_away(link, busy);
-            engine.down(link, refused, Instant::now())
+            engine.cluster.on_turned_away(link, busy);
+            engine.on_down(link, refused, Instant::now())
         });
         if !pause.is_zero() {
             sleep(pause).await;
@@ -103,7 +103,7 @@ impl Connector {
             Ok(Err(ended)) => Some(ended),
             Err(_) => None,
         };
-        let Some((relay, node)) = self.shared.with(|engine| engine.cluster.relay_for(self.link)) else {
+        let Some((relay, node)) = self.shared.with(|engine| engine.cluster.choose_relay(self.link)) else {
             return if let Some(ended) = failure { Err(ended) } else { direct.await };
         };
         let mut pause = DIRECT_PAUSE_MIN;
@@ -135,7 +135,7 @@ impl Connector {
         if !after.is_zero() {
             sleep(after).await;
         }
-        let address = self.shared.with(|engine| engine.cluster.next_address(self.link));
+        let address = self.shared.with(|engine| engine.cluster.adopt_address(self.link));
         self.open(&address, None).await
     }
 
@@ -160,7 +160,8 @@ impl Connector {
         let Some(ServerFrame { hello: Some(hello), log_time, .. }) = first else {
             return Err(Ended::Failed(format!("the first frame from {address} has no hello")));
         };
-        if !self.shared.with(|engine| engine.cluster.accepts(self.link, &hello, path)) {
+        let verdict = self.shared.with(|engine| engine.cluster.screen_hello(self.link, &hello, path));
+        if verdict == Verdict::Rejected {
             self.shared.with(|engine| engine.on_role(self.link, &hello));
             return Err(Ended::Failed(format!("another node or cluster answers at {address}")));
         }
@@ -193,11 +194,12 @@ impl Connector {
 async fn serve(shared: &Shared, link: LinkId, opened: Opened) -> Result<Infallible, Ended> {
     let Opened { hello, log_time, path, mut answers, start } = opened;
     // On another thread, a node of another cluster may have been accepted first.
-    let epoch = shared.with(|engine| {
-        engine.cluster.accepts(link, &hello, path).then(|| {
+    let epoch = shared.with(|engine| match engine.cluster.screen_hello(link, &hello, path) {
+        Verdict::Accepted => {
             engine.on_role(link, &hello);
-            engine.hello(link, hello, path, log_time, Instant::now())
-        })
+            Some(engine.on_hello(link, hello, path, log_time, Instant::now()))
+        }
+        Verdict::Rejected => None,
     });
     let epoch = epoch.ok_or_else(|| Ended::Failed("another cluster answers".to_string()))?;
     // If the sending side is gone, the answers end too.

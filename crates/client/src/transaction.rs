@@ -1,9 +1,11 @@
 //! Transactions: the builder, the check of limits, and errors that name the failed operation.
 
+use kvstore::command::Op;
 use kvstore::limits::{KEY_BYTES_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX, VALUE_BYTES_MAX};
 use kvstore::txn::{Compare, FirstCondition as Condition, InvalidTxn, Relation, TxnError, TxnOp};
+use paxos::rsm::formats::Formats;
 
-use crate::error::{Error, ErrorKind, Outcome};
+use crate::error::{Cause, Error, ErrorKind, Outcome};
 
 /// A transaction: conditions, and operations on any keys that run atomically.
 pub type Txn = kvstore::txn::Txn<Condition>;
@@ -153,7 +155,7 @@ impl From<Transaction> for Txn {
 }
 
 /// Checks the limits before anything is sent.
-pub(crate) fn fit(txn: kvstore::txn::Txn) -> Result<kvstore::txn::Txn, Error> {
+pub(crate) fn check(txn: &kvstore::txn::Txn) -> Result<(), Error> {
     for (key, _) in txn.uses() {
         Error::check_size(key, KEY_BYTES_MAX, "a key")?;
     }
@@ -163,10 +165,43 @@ pub(crate) fn fit(txn: kvstore::txn::Txn) -> Result<kvstore::txn::Txn, Error> {
         }
     }
     match txn.check(TXN_KEYS_MAX, TXN_BYTES_MAX) {
-        Ok(()) => Ok(txn),
+        Ok(()) => Ok(()),
         Err(unfit @ InvalidTxn::NoKey) => Err(Error::not_executed(ErrorKind::Invalid, unfit.to_string())),
         Err(unfit) => Err(Error::not_executed(ErrorKind::TooLarge, unfit.to_string())),
     }
+}
+
+/// Whether a transaction had no effect because of a limit that a large one may exceed.
+pub(crate) fn exceeds_usual_limits(error: &Error) -> bool {
+    match error.kind {
+        ErrorKind::TxnFailed { error, .. } => error == TxnError::TooLarge,
+        _ => is_refused_for_size(error),
+    }
+}
+
+pub(crate) fn make_large(op: &mut Op<&[u8]>) {
+    if let Op::Txn(txn) = op {
+        let key = txn.first_key().unwrap_or_default().to_vec();
+        txn.compares.push(Compare { key, condition: kvstore::txn::Condition::Large });
+    }
+}
+
+fn is_refused_for_size(error: &Error) -> bool {
+    let is_about_size =
+        error.kind == ErrorKind::TooLarge && !error.is_state_full() && !error.is_quota_exceeded();
+    is_about_size && error.outcome == Outcome::NotExecuted
+}
+
+/// Whether a node has refused a transaction that [`check`] accepts, because its release has lower limits.
+pub(crate) fn exceeds_old_limits(op: &Op<&[u8]>, error: &Error) -> bool {
+    is_refused_for_size(error) && op.formats() >= Formats::LARGE_TXNS
+}
+
+/// The error for a transaction that [`exceeds_old_limits`].
+pub(crate) fn old_release() -> Error {
+    Cause::OldRelease.error(
+        "a node's release is too old for this request; before 0.4.0, the limits are 128 keys and 256 operations",
+    )
 }
 
 /// Describes a failed operation. The reply has the index of the operation but not its branch, so the key is
@@ -221,7 +256,7 @@ mod tests {
 
     #[test]
     fn what_cannot_be_run_is_not_sent() {
-        let kind = |txn: Transaction| fit(Txn::from(txn).into()).unwrap_err().kind;
+        let kind = |txn: Transaction| check(&Txn::from(txn).into()).unwrap_err().kind;
         assert_eq!(kind(Transaction::new()), ErrorKind::Invalid);
         let many = (0..4097).fold(Transaction::new(), |txn, n: u32| txn.get(n.to_string()));
         assert_eq!(kind(many), ErrorKind::TooLarge);

@@ -303,7 +303,7 @@ impl Watch {
             if is_over || !may_pass {
                 self.closed = None;
                 self.connection.shared.with(|engine| engine.cluster.check_mirror_not_replaced())?;
-                return Err(error);
+                return Err(self.connection.shared.with_refusal_of_primary(error));
             }
         }
     }
@@ -334,7 +334,7 @@ impl Watch {
 
     /// Chooses among the present nodes and the endpoints, working ones first. Also returns the pause before the call.
     fn next_address(&mut self) -> (Option<String>, Duration) {
-        let nodes = self.connection.shared.with(|engine| engine.cluster.reachable());
+        let nodes = self.connection.shared.with(|engine| engine.cluster.gather_addresses());
         let mut untried: Vec<&String> = nodes.iter().filter(|node| !self.tried.contains(node)).collect();
         let mut pause = Duration::ZERO;
         if untried.is_empty() {

@@ -272,7 +272,7 @@ impl From<client::Error> for Failure {
         let hint = if error.is_another_cluster() {
             Some("if the cluster was restored from a backup or has failed over, start kvctl again")
         } else if error.is_not_primary() {
-            Some("list nodes of both clusters in --endpoints; `kvmirror status` shows the roles")
+            Some("list nodes of both clusters in --endpoints; `kvmirror status FILE` shows the roles")
         } else if error.is_old_release() {
             Some("upgrade and start all nodes first; see docs/how-to/upgrade.md")
         } else if error.is_quota_exceeded() {
@@ -364,6 +364,10 @@ impl From<tonic::Status> for Failure {
             Code::Unauthenticated => return Failure::not_authenticated(status.message()),
             Code::PermissionDenied => (Exit::NotAllowed, "NOT_ALLOWED"),
             Code::ResourceExhausted => (Exit::Limit, "LIMIT"),
+            Code::Unimplemented if status.message().is_empty() => {
+                let message = "the node's release is too old for this call, or this isn't its client port";
+                return Failure::new(Exit::Failed, "UNIMPLEMENTED", message);
+            }
             Code::Unimplemented => (Exit::Failed, "UNIMPLEMENTED"),
             _ => (Exit::Failed, "FAILED"),
         };
@@ -374,6 +378,15 @@ impl From<tonic::Status> for Failure {
         };
         Failure::new(exit, code, message)
     }
+}
+
+/// Makes a panic end the process. Otherwise the bug of one task or thread could leave the others waiting forever.
+pub fn abort_on_panic() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        report(panic);
+        std::process::abort();
+    }));
 }
 
 #[cfg(test)]

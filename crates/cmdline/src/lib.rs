@@ -5,6 +5,7 @@ pub mod demo;
 pub mod durable;
 pub mod failure;
 pub mod files;
+pub mod job_control;
 pub mod output;
 pub mod settings;
 pub mod variables;

@@ -335,7 +335,15 @@ pub fn duration_in(unit: Duration, text: &str) -> Result<u64, String> {
     u64::try_from(nanos / unit_nanos).map_err(|_| UnitError::TooLarge.to_string())
 }
 
-/// Parses the length of a run: a number of seconds or a duration, from 1 to `MAX` seconds.
+/// Parses the length of a run: a number of seconds, which may have a fraction, or a duration. `MAX` is in seconds.
+pub fn run_length<const MAX: u64>(text: &str) -> Result<Duration, String> {
+    let length = duration(text).or_else(|_| duration(&format!("{}s", text.trim_start_matches('+'))));
+    let is_in_range = |length: &Duration| !length.is_zero() && *length <= Duration::from_secs(MAX);
+    let expected = || format!("expected more than 0 and at most {MAX} seconds, such as 10, 0.5 or 2m");
+    length.ok().filter(is_in_range).ok_or_else(expected)
+}
+
+/// Parses a whole number of seconds or a duration, from 1 to `MAX` seconds.
 pub fn seconds<const MAX: u64>(text: &str) -> Result<u64, String> {
     let seconds = duration_in(Duration::from_secs(1), text)?;
     if (1..=MAX).contains(&seconds) { Ok(seconds) } else { Err(format!("expected 1 to {MAX} seconds")) }
@@ -462,6 +470,9 @@ mod tests {
         assert!(duration("5").unwrap_err().contains("a unit"));
         assert!(timeout("100000000h").unwrap_err().contains("too large"));
         assert_eq!([seconds::<60>("5"), seconds::<60>("1m")], [Ok(5), Ok(60)]);
+        let lengths = ["0.3", "300ms", "1m"].map(|text| run_length::<60>(text).unwrap().as_millis());
+        assert_eq!(lengths, [300, 300, 60_000]);
+        assert!(["0", "61", "-1", "x"].iter().all(|text| run_length::<60>(text).is_err()));
         assert!(["0", "61", "1.5s", "-1"].iter().all(|text| seconds::<60>(text).is_err()));
         assert_eq!([percent("20%"), percent("5")], [Ok(20), Ok(5)]);
         assert!(duration("5 parsecs").is_err());

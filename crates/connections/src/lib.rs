@@ -1,8 +1,10 @@
 //! Connects a command of `kvctl` to its cluster. [`context`] has the settings and the client, and [`nodes`] sends admin
 //! calls to individual nodes.
 
+pub mod admin_v2;
 pub mod context;
 pub mod nodes;
+pub mod ports;
 mod route;
 pub mod states;
 pub mod tally;

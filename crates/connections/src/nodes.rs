@@ -20,6 +20,7 @@ use wire::v1::{
     MembersRequest, MembersResponse, MigrationsRequest, MigrationsResponse, NodesRequest, RegisteredNode,
     Routing, RoutingRequest, StatusRequest, StatusResponse,
 };
+use wire::v2::admin_client::AdminClient as AdminV2;
 
 use crate::context::Context;
 use crate::route::{self, Relay};
@@ -61,6 +62,11 @@ impl CallOptions {
     /// Connects to the admin service of a node.
     pub async fn admin(&self, node: &Node) -> Result<AdminClient<Authorized>, Failure> {
         Ok(route::admin(self.channel(node).await?, &self.access))
+    }
+
+    /// Connects to the admin service of the package `synod.v2`.
+    pub async fn admin_v2(&self, node: &Node) -> Result<AdminV2<Authorized>, Failure> {
+        Ok(AdminV2::new(self.access.authorize(self.channel(node).await?)))
     }
 
     /// Connects to the shardmaster through a node.
@@ -132,6 +138,19 @@ pub async fn discover(context: &Context) -> Result<Vec<Node>, Failure> {
         }
     }
     refused.map_or(Ok(known), Err)
+}
+
+/// Like [`discover`], with the registered nodes that are in no routing table. Also returns all registered nodes.
+pub async fn discover_all(context: &Context) -> Result<(Vec<Node>, Vec<RegisteredNode>), Failure> {
+    let mut all = discover(context).await?;
+    let registered = registered(&all, &reach(context)).await.unwrap_or_default();
+    for entry in &registered {
+        if !all.iter().any(|node| node.id == Some(entry.node)) {
+            all.push(Node { id: Some(entry.node), address: entry.client_address.clone() });
+        }
+    }
+    all.sort_by_key(|node| node.id);
+    Ok((all, registered))
 }
 
 /// Returns the members of all groups, and the known nodes that have an id.

@@ -68,7 +68,7 @@ pub struct Interface<U> {
     /// Their names.
     pub names: &'static [&'static str],
     /// Their compiled descriptors.
-    pub descriptors: &'static [u8],
+    pub descriptors: &'static [&'static [u8]],
     /// The routes of the HTTP port.
     pub pages: Router,
     /// The source of readiness.
@@ -248,11 +248,12 @@ impl HealthService {
 }
 
 /// Adds the descriptors of the services with these names, for tools. The file also has those of the peer port.
-fn with_reflection(services: Routes, names: &[&str], descriptors: &[u8]) -> Result<Routes, HostError> {
+fn with_reflection(services: Routes, names: &[&str], descriptors: &[&[u8]]) -> Result<Routes, HostError> {
     let reflection = || {
-        let described = tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(descriptors)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
+        let mut described = tonic_reflection::server::Builder::configure();
+        for set in descriptors.iter().chain([&tonic_health::pb::FILE_DESCRIPTOR_SET]) {
+            described = described.register_encoded_file_descriptor_set(set);
+        }
         let names = names.iter().chain([&tonic_health::pb::health_server::SERVICE_NAME]);
         names.fold(described, |described, name| described.with_service_name(*name))
     };

@@ -1,7 +1,6 @@
 //! The phases through which a server goes when it stops. Ports, streams and background tasks follow them.
 
-use parking_lot::RwLock;
-use tokio::sync::Notify;
+use wire::ordered_watch;
 
 /// The phases of a process, in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,37 +17,28 @@ pub enum Phase {
 
 /// The current phase of a server.
 pub struct Lifecycle {
-    phase: RwLock<Phase>,
-    /// Not a `watch` channel: that wakes its receivers in random order, so a seed wouldn't determine a simulation.
-    changed: Notify,
+    phase: ordered_watch::Sender<Phase>,
 }
 
 impl Default for Lifecycle {
     fn default() -> Lifecycle {
-        Lifecycle { phase: RwLock::new(Phase::Serving), changed: Notify::new() }
+        Lifecycle { phase: ordered_watch::Sender::new(Phase::Serving) }
     }
 }
 
 impl Lifecycle {
     /// The current phase.
     pub fn phase(&self) -> Phase {
-        *self.phase.read()
+        *self.phase.borrow()
     }
 
     /// Begins a phase.
     pub fn enter(&self, phase: Phase) {
-        *self.phase.write() = phase;
-        self.changed.notify_waiters();
+        self.phase.send_replace(phase);
     }
 
     /// Returns once the process has reached `phase`.
     pub async fn reached(&self, phase: Phase) {
-        loop {
-            let changed = self.changed.notified();
-            if self.phase() >= phase {
-                return;
-            }
-            changed.await;
-        }
+        let _never_closed = self.phase.subscribe().wait_for(|current| *current >= phase).await;
     }
 }

@@ -20,7 +20,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::config::layers::{Layers, Origin};
 use crate::config::program::Program;
-use crate::config::{Config, ConfigError, addresses};
+use crate::config::{Config, ConfigError, addresses, hold};
 use crate::exit::Exit;
 use crate::log_output::LogOutput;
 use crate::ports::connections::raise_descriptors;
@@ -154,6 +154,7 @@ fn reread(file: Option<PathBuf>, flags: Layers) -> Option<Reread> {
 
 /// Reads the configuration at the start.
 fn configuration(file: Option<&Path>, flags: Layers) -> Result<Config, ConfigError> {
+    hold::is_wanted(flags.program())?;
     let (layers, origin) = layers(file, flags)?;
     let config = read(layers, &origin)?;
     match file.and_then(|file| data_beside(&config, file)) {

@@ -33,6 +33,7 @@ use crate::commands::tenant::TenantCommand;
 use crate::commands::token::TokenCommand;
 use crate::commands::trace::TraceArgs;
 use crate::commands::txn::TxnArgs;
+use crate::commands::upgrade::UpgradeCommand;
 use crate::commands::usage::UsageArgs;
 use crate::commands::watch::WatchArgs;
 use crate::demo::args::DemoArgs;
@@ -42,6 +43,7 @@ pub(crate) use headings::Headings;
 const AFTER_HELP: &str = "\
 Other programs:
   kvserver is a node, kvmon monitors a cluster, and kvmirror mirrors it to a second one and switches over.
+  kvredis is a gateway for Redis clients, with hashes, lists, sets and scripts.
 
 Settings:
   A flag overrides its KVCTL_* variable, which overrides ~/.config/synod/kvctl.toml (or the file in KVCTL_CONFIG).
@@ -59,7 +61,7 @@ Exit codes:
 
 /// Command line client for Synod, a sharded key-value store
 #[derive(Debug, Parser)]
-#[command(name = "kvctl", version, after_help = AFTER_HELP, with_headings())]
+#[command(name = "kvctl", version, after_help = AFTER_HELP, with_headings(), mut_subcommands(with_ls))]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) flags: Flags,
@@ -68,6 +70,14 @@ pub(crate) struct Cli {
     pub(crate) trace: bool,
     #[command(subcommand)]
     pub(crate) command: Command,
+}
+
+/// Accepts `ls` for the subcommand `list`, unless the word could be an argument.
+fn with_ls(command: clap::Command) -> clap::Command {
+    if command.find_subcommand("list").is_none() || command.get_positionals().next().is_some() {
+        return command;
+    }
+    command.mut_subcommands(|it| if it.get_name() == "list" { it.alias("ls") } else { it })
 }
 
 /// The command to run.
@@ -193,6 +203,9 @@ pub(crate) enum Command {
     /// List the nodes, drain them for maintenance, and replace them
     #[command(subcommand)]
     Node(NodeCommand),
+    /// Show the releases of the nodes, and keep the way back to the previous one open
+    #[command(subcommand)]
+    Upgrade(UpgradeCommand),
     /// Create, remove and list groups
     #[command(subcommand)]
     Group(GroupCommand),

@@ -34,6 +34,7 @@ use shell::Shell;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    cmdline::failure::abort_on_panic();
     if let Some(code) = supervisor::run_if_guard() {
         return code;
     }

@@ -18,7 +18,7 @@ use runtime::api::{
 };
 use runtime::env::Env;
 use runtime::hosting::TransferError;
-use tokio::sync::watch;
+use wire::ordered_watch;
 
 use crate::node::{Node, Numbered};
 use crate::parts::Parts;
@@ -52,7 +52,7 @@ pub(crate) struct FakeNode {
     pub(crate) catch_up: Mutex<Option<wire::v1::CatchUp>>,
     /// The peer address of all other nodes.
     pub(crate) address: Option<String>,
-    pub(crate) updates: watch::Sender<()>,
+    pub(crate) updates: ordered_watch::Sender<()>,
     pub(crate) trace: Trace,
     faults: Mutex<LinkFaults>,
     counters: Counters,
@@ -70,7 +70,7 @@ impl Default for FakeNode {
             restarted: Mutex::default(),
             catch_up: Mutex::default(),
             address: None,
-            updates: watch::Sender::default(),
+            updates: ordered_watch::Sender::default(),
             trace: Trace::new(4),
             faults: Mutex::default(),
             counters: Counters::default(),
@@ -125,6 +125,7 @@ impl FakeNode {
             not_gaining: false,
             slowdown: None,
             queue_wait_ms: 0,
+            refusals: Default::default(),
             log_time: 5000,
             idle_ms: 30,
             voters: vec![NodeId(1), NodeId(2), NodeId(3)],
@@ -169,7 +170,7 @@ impl Node for FakeNode {
         vec![(GroupId(1), leader), (GroupId(2), leader)]
     }
 
-    fn updates(&self) -> watch::Receiver<()> {
+    fn updates(&self) -> ordered_watch::Receiver<()> {
         self.updates.subscribe()
     }
 

@@ -178,7 +178,7 @@ async fn start(env: Env, config: Config, triggers: Triggers) -> Result<Running, 
         program: Program::Store,
         services: parts.client_services(&config, &relayed),
         names: SERVICE_NAMES,
-        descriptors: wire::DESCRIPTORS,
+        descriptors: &[wire::DESCRIPTORS, wire::v2::DESCRIPTORS],
         pages: pages::router(parts.context.clone(), probe.clone(), parts.metrics(), hosts),
         cluster: Arc::new(probe),
     };

@@ -13,12 +13,12 @@ use daemon::ports::middleware::{Middleware as _, Wrapped};
 use runtime::env::Env;
 use security::Security;
 use tonic::service::Routes;
-use wire::v1;
 use wire::v1::admin_server::AdminServer;
 use wire::v1::client_server::ClientServer;
 use wire::v1::kv_server::KvServer;
 use wire::v1::shardmaster_server::ShardmasterServer;
 use wire::v1::snapshots_server::SnapshotsServer;
+use wire::{v1, v2};
 
 use crate::clients::executor::Executor;
 use crate::clients::forward::Forwarder;
@@ -39,6 +39,7 @@ use crate::node::Node;
 use crate::node::context::NodeContext;
 use crate::node::directory::Directory;
 use crate::ops::admin::Administration;
+use crate::ops::admin_v2::AdministrationV2;
 use crate::ops::metrics::Metrics;
 use crate::peer_service::Handlers;
 use crate::rules;
@@ -57,6 +58,7 @@ pub(crate) const SERVICE_NAMES: &[&str] = &[
     v1::admin_server::SERVICE_NAME,
     v1::shardmaster_server::SERVICE_NAME,
     v1::snapshots_server::SERVICE_NAME,
+    v2::admin_server::SERVICE_NAME,
 ];
 
 /// The parts that several services or background tasks share.
@@ -127,7 +129,7 @@ impl Parts {
         }
     }
 
-    /// The services of the client port, except health and reflection. Two of them also answer `relayed` calls.
+    /// The services of the client port, except health and reflection. Three of them also answer `relayed` calls.
     pub(crate) fn client_services(
         &self,
         config: &Config,
@@ -154,7 +156,11 @@ impl Parts {
             .max_decoding_message_size(CALL_BYTES_MAX)
             .max_encoding_message_size(max);
         let relay = Relay::new(context.clone());
-        let per_node = Routes::new(relay.clone().around(streams)).add_service(relay.around(admin));
+        let admin_v2 = v2::admin_server::AdminServer::new(AdministrationV2(context.clone()))
+            .max_decoding_message_size(ORDER_BYTES_MAX);
+        let per_node = Routes::new(relay.clone().around(streams))
+            .add_service(relay.clone().around(admin))
+            .add_service(relay.around(admin_v2));
         relayed.begin(context.clone(), ports.connections.clone(), per_node.clone());
         let all = per_node.add_service(shardmaster).add_service(snapshots).add_service(unary.clone());
         Services {

@@ -16,6 +16,7 @@ pub(crate) fn of_call(path: &str) -> Rule {
         | ("grpc.reflection.v1.ServerReflection", "ServerReflectionInfo")
         | ("grpc.reflection.v1alpha.ServerReflection", "ServerReflectionInfo") => Audience::Users,
         ("synod.v1.Admin", "Status" | "GetFaults" | "Spans" | "Usage")
+        | ("synod.v2.Admin", "Status")
         | ("synod.v1.Shardmaster", "Query" | "History" | "Migrations" | "Nodes" | "Members" | "Tenants") => {
             Audience::Monitors
         }
@@ -23,6 +24,7 @@ pub(crate) fn of_call(path: &str) -> Rule {
         ("synod.v1.Admin", "Log" | "Explain" | "LastWrite" | "Trace" | "Transactions" | "Activity")
         | ("synod.v1.Snapshots", "Submit" | "Mirror") => Audience::AdminTools,
         ("synod.v1.Admin", "TransferLeader" | "SetFaults")
+        | ("synod.v2.Admin", "SetHold")
         | ("synod.v1.Shardmaster", "Join" | "Leave" | "Move" | "Rebalance" | "Drain" | "Pin")
         | ("synod.v1.Shardmaster", "ChangeMembers" | "ReplaceNode" | "RemoveNode" | "SetTenants")
         | ("synod.v1.Snapshots", "Take") => Audience::Admins,

@@ -11,6 +11,7 @@ use paxos::ids::{LogTime, Sequence, Slot};
 use paxos::mutants::{self, Mutant};
 use paxos::rsm::batch::BatchView;
 use paxos::rsm::formats::Formats;
+use paxos::rsm::room::{Room, Shortage};
 use paxos::rsm::state_machine::{Counts, Page, RequestId, RestoreError, StateMachine};
 use shardmaster::ids::ShardId;
 
@@ -25,7 +26,7 @@ use crate::query::{Answer, LARGE_BYTES, Query, ShardChanges};
 use crate::session::{Context, Head};
 use crate::store::Store;
 use crate::txn::{Parked, Step, TxnCommand, TxnDuty};
-use crate::{handoff, read_keys, scan, snapshot, txn};
+use crate::{growth, handoff, read_keys, scan, snapshot, txn};
 
 /// Interval between checks for requests that have waited too long for a lock, in ms of log time.
 const EXPIRE_EVERY_MS: u64 = 100;
@@ -58,8 +59,9 @@ impl Store {
     /// Applies one batch. Passes on each reply as soon as it is known, which for a waiting request is in a
     /// later batch.
     pub fn apply_each(&mut self, batch: &[u8], mut reply: impl FnMut(RequestId, Reply)) {
-        self.last_batch.begin();
-        let Ok(view) = BatchView::new(batch) else {
+        let view = BatchView::new(batch);
+        self.last_batch.begin(view.ok().and_then(|view| view.room));
+        let Ok(view) = view else {
             self.unreadable = self.unreadable.saturating_add(1);
             return reply(NOBODY, Reply::Refused(Refusal::Invalid));
         };
@@ -224,8 +226,27 @@ pub(crate) fn stored_reply(store: &Store, bytes: &[u8]) -> Option<Reply> {
     (head.request_hash == outcome.request_hash).then(|| outcome.reply.clone())
 }
 
-/// Executes a request that needn't wait for a lock, unless its tenant has no room for it.
+/// Whether a request would be refused for lack of room. False for a transaction that needs other groups.
+fn exceeds_room(store: &Store, bytes: &[u8], room: Room) -> bool {
+    let Ok(mut request) = Request::read(bytes) else { return false };
+    if !request.is_valid(&store.limits, store.shard_count()) {
+        return false;
+    }
+    let head = Head::of(&mut request, bytes);
+    let growth = match request.op {
+        Op::Txn(txn) => txn::foresee_growth(store, *txn, head, room),
+        // The holder of the lock may have committed a larger value already.
+        _ if request.op.key().is_some_and(|key| is_locked(store, request.shard, key)) => return false,
+        _ => growth::of_request(store, &request, &head, room),
+    };
+    growth.shortage().is_some()
+}
+
+/// Executes a request that needn't wait for a lock, unless the nodes or its tenant have no room for it.
 fn apply_unlocked(store: &mut Store, request: &Request<&[u8]>, head: &Head) -> Result<Reply, NotServing> {
+    if let Err(shortage) = growth::charge_request(store, request, head) {
+        return Ok(Reply::Refused(Refusal::NoRoom(shortage)));
+    }
     let charge = match extensions::check_quota(store, request, head) {
         Ok(charge) => charge,
         Err(refusal) => return Ok(Reply::Refused(refusal)),
@@ -265,7 +286,7 @@ fn apply_to_locked(
 fn settle(store: &mut Store, step: &mut Step<'_>) {
     step.joins_responses |= store.has_bundles();
     loop {
-        while let Some(shard) = step.next() {
+        while let Some(shard) = step.take_unlocked() {
             resume_waiters(store, shard, step);
         }
         let Some((attempt, responses)) = step.responses.pop_first() else { break };
@@ -339,7 +360,12 @@ impl StateMachine for Store {
             Query::QuotaCounters | Query::QuotaCountersAndRounds | Query::Accounts => false,
             Query::Mirror(query) => **query != MirrorQuery::Newest,
             Query::Changes { .. } | Query::ClusterSnapshotCount => false,
-            Query::Get { .. } | Query::Ttl { .. } | Query::Keys(_) | Query::Duties | Query::Copies => false,
+            Query::Get { .. }
+            | Query::Ttl { .. }
+            | Query::Keys(_)
+            | Query::KeysWithoutValues(_)
+            | Query::Duties
+            | Query::Copies => false,
             Query::TxnDuties | Query::Txns | Query::Activity => false,
         }
     }
@@ -349,6 +375,7 @@ impl StateMachine for Store {
             Query::Get { shard, key } => scan::get(self, *shard, key),
             Query::Ttl { shard, key } => scan::ttl(self, *shard, key),
             Query::Keys(keys) => read_keys::read(self, keys),
+            Query::KeysWithoutValues(keys) => read_keys::read_without_values(self, keys),
             Query::Scan { shards, prefix, limit, keys_only } => {
                 match scan::scan(self, shards, prefix, *limit, *keys_only) {
                     Ok((pages, _)) => Answer::Page(pages),
@@ -436,6 +463,29 @@ impl StateMachine for Store {
         crate::btree::allocated_in_process()
     }
 
+    fn checks_room(&self) -> bool {
+        true
+    }
+
+    fn is_standby(&self) -> bool {
+        self.owned_copies().next().is_some_and(|copy| copy.mirror_state().role.is_passive())
+    }
+
+    fn exceeds_room(&self, request: &[u8], room: &Room) -> bool {
+        exceeds_room(self, request, *room)
+    }
+
+    fn shortage(reply: &Reply) -> Option<Shortage> {
+        match reply {
+            Reply::Refused(Refusal::NoRoom(shortage)) => Some(*shortage),
+            _ => None,
+        }
+    }
+
+    fn keeps_needed_clone(&self) -> bool {
+        self.cluster_snapshots.has_state_for_client()
+    }
+
     fn take_clones(&mut self) -> Option<Box<dyn Send>> {
         let states = self.cluster_snapshots.take_states();
         if states.is_empty() { None } else { Some(Box::new(states)) }
@@ -481,7 +531,8 @@ impl StateMachine for Store {
         if self.is_idle() {
             return false;
         }
-        let may_give_up = matches!(query, Query::Keys(_)) && !self.last_batch.granted_none();
+        let may_give_up =
+            matches!(query, Query::Keys(_) | Query::KeysWithoutValues(_)) && !self.last_batch.granted_none();
         if waits_already && self.last_batch.unlocked_none() && !may_give_up {
             return true;
         }
@@ -491,7 +542,9 @@ impl StateMachine for Store {
                 let writer = self.shard(*shard).ok().and_then(|tables| tables.txns().locks().writer(key));
                 writer.is_some_and(|lock| counts(*shard, lock))
             }
-            Query::Keys(keys) => read_keys::is_blocked(self, keys, waits_already),
+            Query::Keys(keys) | Query::KeysWithoutValues(keys) => {
+                read_keys::is_blocked(self, keys, waits_already)
+            }
             Query::Scan { shards, prefix, .. } | Query::ScanTtls { shards, prefix, .. } => {
                 scan::is_blocked(self, shards, prefix, counts)
             }
@@ -505,6 +558,17 @@ impl StateMachine for Store {
             Query::Changes { .. } | Query::State { .. } => false,
             Query::ClusterSnapshotCount | Query::InClusterSnapshot(..) | Query::Mirror(_) => false,
             Query::QuotaCounters | Query::QuotaCountersAndRounds | Query::Usage(_) | Query::Accounts => false,
+        }
+    }
+
+    /// The formats of 0.4.0 begin by themselves, and a mark on the directory would also keep that release away.
+    fn snapshot_formats(&self) -> Formats {
+        if self.has_bundles() {
+            Formats::BUNDLES
+        } else if self.granted_round.is_some() {
+            Formats::ROUND_GRANTS
+        } else {
+            Formats::BASE
         }
     }
 

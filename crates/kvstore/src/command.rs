@@ -11,6 +11,7 @@ use bincode::{Decode, Encode};
 use paxos::codec;
 use paxos::ids::{ClientId, LogTime, Sequence};
 use paxos::rsm::formats::Formats;
+use paxos::rsm::room::Shortage;
 use paxos::rsm::state_machine::RequestId;
 use shardmaster::ids::Owner;
 use shardmaster::orders::Report;
@@ -389,6 +390,9 @@ pub enum Refusal {
     /// A tenant has met a limit. Nodes translate it for clients, because those of earlier releases can't decode it.
     #[error(transparent)]
     Quota(Box<QuotaRefusal>),
+    /// A node has no room for the data that the request adds. The leader replaces this by a refusal of its own.
+    #[error("no room")]
+    NoRoom(Shortage),
 }
 
 /// The limit that was reached.

@@ -88,7 +88,7 @@ pub(crate) struct StateDigest {
     pub(crate) bytes: u64,
     /// The part of it that changelogs take, in bytes.
     pub(crate) changelog_bytes: u64,
-    /// The part of it that transactions and waiting requests take, in bytes.
+    /// The part of it that transactions, waiting requests and staged rounds of a mirror take, in bytes.
     pub(crate) txn_bytes: u64,
 }
 

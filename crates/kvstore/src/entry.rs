@@ -120,13 +120,16 @@ impl GroupRequest {
             GroupCommand::TrimChangelogs(_) => Formats::CHANGELOG_TRIMS,
             GroupCommand::Quota(QuotaCommand::GrantInRound(..)) => Formats::ROUND_GRANTS,
             GroupCommand::Quota(_) => Formats::TENANTS,
-            GroupCommand::StartBundles | GroupCommand::Txns(_) => Formats::BUNDLES,
+            GroupCommand::StartBundles => Formats::BUNDLES,
+            GroupCommand::Txns(commands) => {
+                commands.iter().map(TxnCommand::formats).fold(Formats::BUNDLES, Formats::max)
+            }
         }
     }
 
-    /// Whether the request exists only because a group has turned bundles on. All nodes could read its formats then.
+    /// Whether the request exists only because a group has begun to use its formats, which all nodes could read then.
     pub fn follows_switch(&self) -> bool {
-        self.command != GroupCommand::StartBundles && self.formats() == Formats::BUNDLES
+        self.command != GroupCommand::StartBundles && self.formats() >= Formats::BUNDLES
     }
 
     /// The id that matches a reply to this request.

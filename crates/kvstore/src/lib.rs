@@ -17,6 +17,7 @@
 //! - `shard`: one shard with its data, sessions and transactions.
 //! - `handoff::state`: a group's state for one shard, and the phases of a move.
 //! - `store`: the state of a group, with a state for each shard.
+//! - `growth`: checks the growth by a write against the room that the leader has measured.
 //! - `txn::admit`, `txn::bundle`, `txn::commit`, `handoff::apply`: apply transactions and moves to a store.
 //! - `scan`, `read_keys`, `snapshot`: answer reads of keys, and convert a store to pages and back.
 //! - `prefetch`: loads what the next requests need into the processor's cache.
@@ -37,6 +38,7 @@ pub mod entry;
 pub mod explain;
 mod extensions;
 pub mod genesis;
+mod growth;
 pub mod handoff;
 pub mod key;
 pub mod limits;

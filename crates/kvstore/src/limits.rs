@@ -18,25 +18,41 @@ pub(crate) const SESSION_BYTES_MAX: usize = 16 << 20;
 const HANDOFF_CHUNK_BYTES_MAX: u64 = 1 << 20;
 /// Maximum `handoff_freeze_lag`. Each pull counts up to that many items.
 const HANDOFF_FREEZE_LAG_MAX: u64 = 1 << 16;
-/// Maximum number of keys in one transaction, and in one read of several keys.
+/// Maximum number of keys in one transaction, and in one read of several keys. It is high enough for a gateway that
+/// commits whole pipelines (ADR 49). It can't be much higher, because a node applies a transaction in one step (ADR 57).
 pub const TXN_KEYS_MAX: u64 = 4096;
-/// Maximum number of keys in a transaction that every release accepts.
+/// Maximum number of keys in a transaction that every release accepts. It can't change, because it decides which entries
+/// of a replayed log are valid (P5).
 pub const BASE_TXN_KEYS_MAX: u64 = 128;
-/// Default maximum number of bytes that a transaction may carry, may read, and may write, each counted
-/// separately. Also the upper limit for the configured value.
+/// Maximum number of bytes that a transaction may carry, may read, and may write, each counted separately. It is the
+/// default, and the upper limit for the configured value. It equals [`VALUE_BYTES_MAX`], so a transaction can read any
+/// value.
 pub const TXN_BYTES_MAX: u64 = 8 << 20;
-/// Maximum number of operations in each branch of a transaction.
+/// Maximum number of operations in each branch of a transaction: one for each of [`TXN_KEYS_MAX`] keys.
 pub const TXN_OPS_MAX: usize = 4096;
 /// Maximum number of compares in a transaction: a version, a deadline and an expiry for each key.
 pub const TXN_COMPARES_MAX: usize = 3 * TXN_KEYS_MAX as usize;
-/// Maximum number of compares, and of operations in each branch, that every release accepts.
+/// Maximum factor by which a [large](crate::txn::Condition::Large) transaction may exceed the limits on keys, compares and
+/// operations. That allows 131,072 keys, because Redis libraries send tens of thousands in one command (ADR 57).
+pub const LARGE_TXN_KEYS_FACTOR: u64 = 32;
+/// Maximum factor by which a large transaction may exceed the limit on the bytes that it carries and writes. Its request
+/// and its decisions then still fit into a log entry.
+pub const LARGE_TXN_BYTES_FACTOR: u64 = 2;
+/// Number of bytes that a large transaction is charged for each compare, operation and change, beside keys and values.
+/// No encoding needs more.
+pub const LARGE_TXN_ITEM_BYTES: u64 = 16;
+/// Maximum number of compares, and of operations in each branch, that every release accepts. Like
+/// [`BASE_TXN_KEYS_MAX`], it can't change.
 pub(crate) const BASE_TXN_OPS_MAX: usize = 256;
-/// Maximum number of transactions in a bundle. `apply` uses it, so it is the same in all releases.
-pub const BUNDLE_MEMBERS_MAX: usize = 256;
-/// Maximum number of keys in a bundle, counted for each member. `apply` uses it, so it is the same in all releases.
+/// Maximum number of transactions in a bundle. They all run in one step, and each change of the attempt's record encodes
+/// them all again, so the limit bounds the time of a step. `apply` uses it, so it is the same in all releases.
+pub const BUNDLE_TXNS_MAX: usize = 256;
+/// Maximum number of keys in a bundle, counted for each transaction. It equals [`TXN_KEYS_MAX`], so a bundle uses no more
+/// keys than one transaction may. `apply` uses it, so it is the same in all releases.
 pub(crate) const BUNDLE_KEYS_MAX: usize = 4096;
-/// Maximum time for which an undecided bundle delays the next one, in ms of log time. `apply` uses it, so it is the
-/// same in all releases.
+/// Maximum time for which an undecided bundle delays the next one, in ms of log time. Without a wait, bundles would stay
+/// small. Without a limit, a group that doesn't answer would stall the transactions with all other groups (ADR 47).
+/// `apply` uses it, so it is the same in all releases.
 pub const BUNDLE_WAIT_MS: u64 = 50;
 /// Maximum time until a key expires, in ms: ten years. `apply` uses it, so it is the same in all releases.
 pub const TTL_MS_MAX: u64 = 10 * 365 * 24 * 3_600_000;

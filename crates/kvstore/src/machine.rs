@@ -1,11 +1,13 @@
 //! The state machine of any group: the shardmaster for group 0, a store for every other group. The same nodes
 //! host both kinds, and write them to the same log.
 
+use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
 use paxos::codec;
 use paxos::ids::{GroupId, LogTime, Slot};
 use paxos::rsm::formats::Formats;
+use paxos::rsm::room::{Room, Shortage};
 use paxos::rsm::state_machine::{Counts, Page, RequestId, RequestSummary, RestoreError, StateMachine};
 use shardmaster::ids::{SHARDMASTER, ShardId};
 use shardmaster::master::Master;
@@ -45,11 +47,10 @@ pub enum Query {
     SizeLimited(query::Query),
     /// A query that takes long, which another thread answers. For a large value, this is the second query.
     Large(query::Query),
-    /// A query for a store on this node, from its leader: the number of bytes in the votes that an attempt
-    /// has received.
+    /// A query for a store on this node, from its leader: the sizes of the votes that an attempt has received.
     ReadSoFar(Attempt),
     /// A query for a store on this node: the numbers of transactions in these attempts.
-    Members(Vec<Attempt>),
+    BundleSizes(Vec<Attempt>),
     /// A query for a store on this node: which changes its changelogs contain.
     Changelogs,
 }
@@ -68,10 +69,10 @@ pub enum Answer {
         /// Size of the value, in bytes.
         bytes: usize,
     },
-    /// To [`Query::ReadSoFar`], in bytes.
-    ReadSoFar(u64),
-    /// To [`Query::Members`]. Decided attempts have 0.
-    Members(Vec<usize>),
+    /// To [`Query::ReadSoFar`]: the size of the values from each participant, in bytes.
+    ReadSoFar(BTreeMap<ShardId, u64>),
+    /// To [`Query::BundleSizes`]. Decided attempts have 0.
+    BundleSizes(Vec<usize>),
     /// To [`Query::Changelogs`]: for each shard with recorded changes, the version before the first of them and that of
     /// the last.
     Changelogs(Vec<(ShardId, Range<u64>)>),
@@ -99,7 +100,7 @@ impl Query {
             Query::SizeLimited(_)
             | Query::Large(_)
             | Query::ReadSoFar(_)
-            | Query::Members(_)
+            | Query::BundleSizes(_)
             | Query::Changelogs => Vec::new(),
         }
     }
@@ -137,7 +138,7 @@ impl Answer {
         match self {
             Answer::Master(answer) => codec::encode(answer),
             Answer::Store(answer) => codec::encode(answer),
-            Answer::Large { .. } | Answer::ReadSoFar(_) | Answer::Members(_) | Answer::Changelogs(_) => {
+            Answer::Large { .. } | Answer::ReadSoFar(_) | Answer::BundleSizes(_) | Answer::Changelogs(_) => {
                 Vec::new()
             }
         }
@@ -223,6 +224,25 @@ impl StateMachine for Machine {
         }
     }
 
+    fn checks_room(&self) -> bool {
+        self.store().is_some_and(Store::checks_room)
+    }
+
+    fn is_standby(&self) -> bool {
+        self.store().is_some_and(Store::is_standby)
+    }
+
+    fn exceeds_room(&self, request: &[u8], room: &Room) -> bool {
+        self.store().is_some_and(|store| store.exceeds_room(request, room))
+    }
+
+    fn shortage(reply: &Reply) -> Option<Shortage> {
+        match reply {
+            Reply::Master(_) => None,
+            Reply::Store(reply) => Store::shortage(reply),
+        }
+    }
+
     fn due(&mut self) -> Vec<TxnDuty> {
         match self {
             Machine::Master(_) => Vec::new(),
@@ -244,12 +264,18 @@ impl StateMachine for Machine {
         }
     }
 
+    fn age(answer: &mut Answer, idle_ms: u64) {
+        if let Answer::Store(answer) = answer {
+            answer.age(idle_ms);
+        }
+    }
+
     fn is_long(query: &Query) -> bool {
         match query {
             Query::Master(query) => Master::is_long(query),
             Query::Store(query) | Query::SizeLimited(query) => Store::is_long(query),
             Query::Large(_) => true,
-            Query::ReadSoFar(_) | Query::Members(_) | Query::Changelogs => false,
+            Query::ReadSoFar(_) | Query::BundleSizes(_) | Query::Changelogs => false,
         }
     }
 
@@ -260,7 +286,7 @@ impl StateMachine for Machine {
                 Query::Master(_)
                 | Query::Large(_)
                 | Query::ReadSoFar(_)
-                | Query::Members(_)
+                | Query::BundleSizes(_)
                 | Query::Changelogs => None,
             }));
         }
@@ -278,8 +304,8 @@ impl StateMachine for Machine {
             (Machine::Store(store), Query::ReadSoFar(attempt)) => {
                 Answer::ReadSoFar(store.read_so_far(attempt))
             }
-            (Machine::Store(store), Query::Members(attempts)) => {
-                Answer::Members(attempts.iter().map(|attempt| store.members(attempt).len()).collect())
+            (Machine::Store(store), Query::BundleSizes(attempts)) => {
+                Answer::BundleSizes(attempts.iter().map(|attempt| store.bundled(attempt).len()).collect())
             }
             (Machine::Store(store), Query::Changelogs) => {
                 Answer::Changelogs(extensions::changelog_spans(store))
@@ -291,7 +317,7 @@ impl StateMachine for Machine {
                 | Query::SizeLimited(_)
                 | Query::Large(_)
                 | Query::ReadSoFar(_)
-                | Query::Members(_)
+                | Query::BundleSizes(_)
                 | Query::Changelogs,
             ) => Answer::Store(query::Answer::Invalid),
             (Machine::Store(_), Query::Master(_)) => Answer::Store(query::Answer::Invalid),
@@ -345,6 +371,10 @@ impl StateMachine for Machine {
         Store::allocated_in_process()
     }
 
+    fn keeps_needed_clone(&self) -> bool {
+        self.store().is_some_and(Store::keeps_needed_clone)
+    }
+
     fn take_clones(&mut self) -> Option<Box<dyn Send>> {
         match self {
             Machine::Master(_) => None,
@@ -354,6 +384,10 @@ impl StateMachine for Machine {
 
     fn in_progress_bytes(&self) -> u64 {
         self.store().map_or(0, Store::in_progress_bytes)
+    }
+
+    fn snapshot_formats(&self) -> Formats {
+        self.store().map_or(Formats::BASE, Store::snapshot_formats)
     }
 
     fn pages(&self) -> Box<dyn Iterator<Item = Page> + '_> {

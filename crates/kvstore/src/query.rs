@@ -119,6 +119,8 @@ pub enum Query {
     QuotaCountersAndRounds,
     /// Reads several keys of one group at one moment. Each comes with its shard. Releases before 0.4.0 refuse it.
     Keys(Vec<(ShardId, Vec<u8>)>),
+    /// Like `Keys`, but all values in the answer are empty. Releases before 0.5.0 refuse it.
+    KeysWithoutValues(Vec<(ShardId, Vec<u8>)>),
 }
 
 impl Query {
@@ -132,10 +134,10 @@ impl Query {
 
     /// The number of keys in an encoded [`Query::Keys`], without decoding them. `None` for any other query.
     pub fn peek_key_count(encoded: &[u8]) -> Option<u64> {
-        /// The position of `Keys` in the enum.
-        const KEYS: u32 = 19;
+        /// The positions of `Keys` and `KeysWithoutValues` in the enum.
+        const KEYS: [u32; 2] = [19, 20];
         let (variant, keys): (u32, u64) = codec::decode_prefix(encoded).ok()?;
-        (variant == KEYS).then_some(keys)
+        KEYS.contains(&variant).then_some(keys)
     }
 }
 
@@ -306,7 +308,7 @@ pub struct KeyState {
     pub version: u64,
     /// When the key expires, in ms of shard time.
     pub deadline: Option<u64>,
-    /// Time that was left at the last batch of the group, in ms.
+    /// Time that is left, in ms.
     pub ttl_ms: Option<u64>,
 }
 
@@ -346,6 +348,21 @@ pub enum ShardChanges {
     Elsewhere(Option<Owner>),
 }
 
+impl Answer {
+    /// Subtracts the time since the last batch from the times to live of single keys. A quiet group writes only one batch
+    /// per second, so they would stand still in between.
+    pub(crate) fn age(&mut self, idle_ms: u64) {
+        let age = |ttl_ms: &mut u64| *ttl_ms = ttl_ms.saturating_sub(idle_ms);
+        match self {
+            Answer::Ttl(Ttl::In(ttl_ms)) => age(ttl_ms),
+            Answer::Keys(KeysAnswer::Found { states, .. }) => {
+                states.iter_mut().flatten().filter_map(|state| state.ttl_ms.as_mut()).for_each(age);
+            }
+            _ => {}
+        }
+    }
+}
+
 /// The time that is left until a key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Ttl {
@@ -353,7 +370,7 @@ pub enum Ttl {
     Absent,
     /// The key doesn't expire.
     Never,
-    /// Time that was left at the last batch of the key's group, in ms.
+    /// The time in ms.
     In(u64),
 }
 

@@ -15,11 +15,26 @@ pub(crate) fn read(store: &Store, keys: &[(ShardId, Vec<u8>)]) -> Answer {
     read_up_to(usize::MAX, store, keys).unwrap_or(Answer::Invalid)
 }
 
+/// The states of the keys, with empty values.
+pub(crate) fn read_without_values(store: &Store, keys: &[(ShardId, Vec<u8>)]) -> Answer {
+    read_states(usize::MAX, store, keys, |_| &[]).unwrap_or(Answer::Invalid)
+}
+
 /// The states of the keys, or the size of their values if that is above `bytes_max`.
 pub(crate) fn read_up_to(
     bytes_max: usize,
     store: &Store,
     keys: &[(ShardId, Vec<u8>)],
+) -> Result<Answer, usize> {
+    read_states(bytes_max, store, keys, |value| value)
+}
+
+/// `returned` selects the part of a value that the answer contains.
+fn read_states(
+    bytes_max: usize,
+    store: &Store,
+    keys: &[(ShardId, Vec<u8>)],
+    returned: impl Fn(&[u8]) -> &[u8],
 ) -> Result<Answer, usize> {
     let mut found = Vec::with_capacity(keys.len());
     for (id, key) in keys {
@@ -32,7 +47,7 @@ pub(crate) fn read_up_to(
     if writers.has_earlier && writers.has_new {
         return Ok(Answer::Keys(KeysAnswer::Contended));
     }
-    let bytes: u64 = found.iter().flatten().map(|(_, value)| value.as_bytes().len() as u64).sum();
+    let bytes: u64 = found.iter().flatten().map(|(_, value)| returned(value.as_bytes()).len() as u64).sum();
     if bytes > store.limits.txn_bytes {
         return Ok(Answer::Keys(KeysAnswer::TooLarge));
     }
@@ -41,7 +56,7 @@ pub(crate) fn read_up_to(
     }
     let states = found.into_iter().map(|found| {
         found.map(|(shard, value)| KeyState {
-            value: value.as_bytes().to_vec(),
+            value: returned(value.as_bytes()).to_vec(),
             version: value.version(),
             deadline: value.deadline(),
             ttl_ms: ttl_ms(store, shard, value),

@@ -56,7 +56,7 @@ use crate::limits::{KEY_BYTES_MAX, Limits, VALUE_BYTES_MAX};
 use crate::session::{Row, SessionRow, Sessions, Sweep};
 use crate::shard::{COUNT_MAX, Data, Shard};
 use crate::store::Store;
-use crate::txn::{Lock, Member, Parked, Record, Txns};
+use crate::txn::{Bundled, Lock, Parked, Record, Txns};
 
 /// Version of the page format for a group that has never had keys that expire. All releases can read it.
 const FIRST_VERSION: u16 = 3;
@@ -249,12 +249,12 @@ fn first_pages(store: &Store) -> impl Iterator<Item = Page> + use<> {
         FIRST_VERSION
     };
     let header = header_page(store, version);
-    let queued: Vec<_> = store.queued_members().cloned().collect();
+    let queued: Vec<_> = store.queued_txns().cloned().collect();
     iter::once(header)
         .chain(has_times.then(|| page(PageKey::Times, &times)))
         .chain(cluster_snapshots)
         .chain(quotas)
-        .chain((0..).zip(queued).map(|(index, member)| page(PageKey::Queue(index), &*member)))
+        .chain((0..).zip(queued).map(|(index, bundled)| page(PageKey::Queue(index), &*bundled)))
 }
 
 fn header_page(store: &Store, version: u16) -> Page {
@@ -417,8 +417,8 @@ pub(crate) fn restore(empty: Store, pages: &mut dyn Iterator<Item = Page>) -> Re
             }
             in_place(store.quotas.accounts.len() == store.quotas.table.tenants.len(), key)?;
         } else if let PageKey::Queue(_) = key {
-            let member: Member = codec::decode(&page.body).map_err(malformed(key))?;
-            store.queue_mut().push(member);
+            let bundled: Bundled = codec::decode(&page.body).map_err(malformed(key))?;
+            store.queue_mut().push(bundled);
         } else if let PageKey::Slot(id) = key {
             finish(&mut store, shard.take())?;
             let body: StatePage = codec::decode(&page.body).map_err(malformed(key))?;

@@ -4,7 +4,7 @@
 //! The modules `apply`, `handoff::apply` and `txn` change the state. After a clone, a write copies
 //! only the nodes that it changes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -28,8 +28,8 @@ use crate::query::{CopyStatus, Duty, Pair, TXNS_MAX};
 use crate::session::{Context, Head, SessionRow};
 use crate::shard::Shard;
 use crate::txn::{
-    Attempt, Due, Hashed, LastBatch, Lock, Member, PreparedVote, Queue, Record, RecordState, TxnCommand,
-    TxnDuty, TxnState, TxnStatus,
+    Access, Attempt, Bundled, Due, Hashed, LastBatch, Lock, PreparedVote, Queue, Record, RecordState,
+    TxnCommand, TxnDuty, TxnState, TxnStatus,
 };
 
 /// Maximum size of a state for which nothing is prefetched, in bytes. It is mostly in the processor's cache
@@ -90,7 +90,7 @@ pub struct Store {
     pub(crate) discarded: Discarded,
     /// Messages about transactions that have become due. Not part of the state.
     pub(crate) due: Due,
-    /// Changes that the last batch made to locks. Not part of the state.
+    /// The room of the last batch, and its changes to locks. Not part of the state.
     pub(crate) last_batch: LastBatch,
 }
 
@@ -217,7 +217,7 @@ impl Store {
         self.digest.changelog_bytes
     }
 
-    /// Memory of all transactions and waiting requests, in bytes.
+    /// Memory of all transactions, waiting requests and staged rounds of a mirror, in bytes.
     pub(crate) fn txn_bytes(&self) -> u64 {
         self.digest.txn_bytes + self.queue_digest().txn_bytes
     }
@@ -322,7 +322,7 @@ impl Store {
 
     /// Whether the shards served here have no transactions in progress and no waiting requests.
     pub fn is_idle(&self) -> bool {
-        self.busy.is_empty() && self.queued_members().next().is_none()
+        self.busy.is_empty() && self.queued_txns().next().is_none()
     }
 
     /// Whether the group gathers its transactions into bundles.
@@ -332,17 +332,17 @@ impl Store {
 
     /// The transactions that wait for a bundle, oldest first.
     pub fn queued(&self) -> Vec<RequestId> {
-        self.queued_members().map(|member| member.head.id()).collect()
+        self.queued_txns().map(|bundled| bundled.head.id()).collect()
     }
 
     /// The transactions of an undecided attempt, in the order in which they run.
-    pub fn members(&self, attempt: &Attempt) -> Vec<RequestId> {
+    pub fn bundled(&self, attempt: &Attempt) -> Vec<RequestId> {
         let undecided = self.record_of(attempt).and_then(Record::undecided);
-        undecided.into_iter().flat_map(|it| it.members.iter()).map(|member| member.head.id()).collect()
+        undecided.into_iter().flat_map(|it| it.txns.iter()).map(|bundled| bundled.head.id()).collect()
     }
 
-    pub(crate) fn queued_members(&self) -> impl Iterator<Item = &Hashed<Member>> {
-        self.queue.iter().flat_map(|queue| queue.members())
+    pub(crate) fn queued_txns(&self) -> impl Iterator<Item = &Hashed<Bundled>> {
+        self.queue.iter().flat_map(|queue| queue.txns())
     }
 
     /// Turns bundles on for good. A second call changes nothing.
@@ -548,23 +548,34 @@ impl Store {
     /// The vote for a lock, with the values that the transaction reads.
     pub(crate) fn grant(&self, shard: ShardId, number: u64) -> Option<PreparedVote> {
         let tables = self.shard(shard).ok()?;
-        let value = |key: &[u8]| {
-            tables.data().pairs.get(key).map(|value| (value.as_bytes().to_vec(), value.parts().0))
+        let value = |key: &[u8], access: Access| {
+            tables
+                .data()
+                .pairs
+                .get(key)
+                .map(|value| (PreparedVote::value_of(value.as_bytes(), access), value.parts().0))
         };
+        let Lock { attempt, keys, .. } = tables.txns().locks().get(number)?;
+        // A coordinator in this group has the room of its own batch.
+        let needs_room = self.shard(attempt.home).is_err() && keys.iter().any(|(_, access)| access.writes);
+        let room = self.last_batch.room().filter(|_| needs_room && !mutants::is_on(Mutant::VoteWithoutRoom));
         let length = |key: &[u8]| {
-            self.quotas.limited(key)?;
+            if room.is_none() {
+                self.quotas.limited(key)?;
+            }
             tables.data().pairs.get(key).map(|value| (Vec::new(), value.as_bytes().len() as u64))
         };
-        let keys = &tables.txns().locks().get(number)?.keys;
-        let found = keys.iter().map(|(key, access)| if access.reads { value(key) } else { length(key) });
+        let found =
+            keys.iter().map(|(key, access)| if access.reads { value(key, *access) } else { length(key) });
         let compared = keys.iter().filter(|(_, access)| access.reads_deadline);
         let deadlines = compared.map(|(key, _)| Some((Vec::new(), tables.data().deadline(key)?)));
-        Some(PreparedVote { lock: number, found: found.chain(deadlines).collect() })
+        Some(PreparedVote { lock: number, found: found.chain(deadlines).collect() }.with_room(room))
     }
 
-    /// Total size of the values in the votes that this attempt has received, in bytes.
-    pub(crate) fn read_so_far(&self, attempt: &Attempt) -> u64 {
-        self.record_of(attempt).and_then(Record::undecided).map_or(0, |undecided| undecided.read_bytes())
+    /// The size of the values in each vote that this attempt has received, in bytes.
+    pub(crate) fn read_so_far(&self, attempt: &Attempt) -> BTreeMap<ShardId, u64> {
+        let votes = self.record_of(attempt).and_then(Record::undecided).into_iter().flat_map(|it| &it.votes);
+        votes.filter_map(|(shard, asked)| Some((*shard, asked.grant.as_ref()?.bytes()))).collect()
     }
 
     pub(crate) fn record(&self, home: ShardId, number: u64) -> Option<&Record> {

@@ -190,7 +190,7 @@ impl DemoDirectory {
 
     fn nobody_runs(&self) -> Failure {
         Failure::usage(format!("no demo cluster runs in {}", self.0.display()))
-            .hint(format!("kvctl demo --data-dir {}", self.0.display()))
+            .hint(format!("kvctl demo --data-dir {}", cmdline::files::shell_word(&self.0)))
     }
 
     /// Reads `demo.json` in order to send requests to its nodes. Unlike [`DemoDirectory::read`], this fails

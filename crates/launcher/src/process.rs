@@ -11,6 +11,7 @@ use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use cmdline::failure::{Exit, Failure};
+use cmdline::job_control::with_stops_blocked;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -54,7 +55,7 @@ pub fn spawn_server(command: &mut Command, config: &Path) -> io::Result<Child> {
     let _absent = fs::remove_file(config.with_file_name(PAUSED_FILE));
     // Unlike the original, this duplicate stays open in the child.
     let _inherited = rustix::io::dup(&file)?;
-    let mut child = command.spawn()?;
+    let mut child = with_stops_blocked(|| command.spawn())?;
     fs::write(&path, format!("{}\n", child.id().unwrap_or(0))).inspect_err(|_| drop(child.start_kill()))?;
     Ok(child)
 }

@@ -102,7 +102,7 @@ seeded! {
         "A request that is refused for lack of room is kept in the session table." against "P9: a refused request leaves no trace";
     24 StrangerAcknowledges "stranger-acknowledges" in "crates/kvstore/src/txn/commit/participant.rs":
         "A group that doesn't serve the shard acknowledges a decision." against "P7: only the serving owner answers";
-    25 LockNumberIgnored "lock-number-ignored" in "crates/kvstore/src/txn/commit/participant.rs":
+    25 LockNumberIgnored "lock-number-ignored" in "crates/kvstore/src/txn/seeded.rs":
         "A late Prepare locks again, and a repeated Commit is installed under that lock." against "P9: a Commit names the lock that it was voted under";
     26 RecordLeftBehind "record-left-behind" in "crates/kvstore/src/handoff/pull.rs":
         "A home shard moves without the decisions that it still has to tell." against "P7: the coordinator's records move with their shard";
@@ -222,7 +222,7 @@ seeded! {
         "The quota is checked before the session table." against "P9: a retry gets the reply of the first execution";
     84 QuotaRefusalRecorded "quota-refusal-recorded" in "crates/kvstore/src/extensions/quota/charge.rs":
         "A refusal by a quota is stored as the reply." against "P9: a refused request leaves no trace";
-    85 ParticipantChecksQuota "participant-checks-quota" in "crates/kvstore/src/txn/seeded.rs":
+    85 ParticipantChecksQuota "participant-checks-quota" in "crates/kvstore/src/txn/seeded/effects.rs":
         "A participant without an allowance drops committed writes." against "P7: a transaction takes effect in all shards or in none";
     86 AllowanceOutlivesRound "allowance-outlives-round" in "crates/kvstore/src/extensions/quota/charge.rs":
         "A new primary spends allowances that were granted before its last round." against "P16 with a mirror: a limit holds through a switchover";
@@ -230,19 +230,19 @@ seeded! {
         "A rejoin erases a key whose lost `persist` let it expire in the new primary." against "P15 with expiry: lost writes are saved before they are overwritten";
     88 FailoverAheadOfRestore "failover-ahead-of-restore" in "crates/kvstore/src/extensions/backup/content.rs":
         "A restore begins at the present time, although a failover jumps ahead of it." against "P13 with a mirror: tokens grow through a failover and a restore";
-    89 RetriesReplicated "retries-replicated" in "crates/runtime/src/node/retries.rs":
+    89 RetriesReplicated "retries-replicated" in "crates/runtime/src/node/calls/retries.rs":
         "A leader proposes every retry of a write that it already has." against "P18: a retry costs no second entry";
     90 WindowIgnored "window-ignored" in "crates/paxos/src/replica/acceptor.rs":
         "A follower ignores Accepts while the entries in flight exceed the limit of its log." against "P18: a follower accepts its leader's whole window";
-    91 CatchUpOutrun "catch-up-outrun" in "crates/runtime/src/node/laggards.rs":
+    91 CatchUpOutrun "catch-up-outrun" in "crates/runtime/src/node/catch_up/laggards.rs":
         "Replicas drop the entries that a follower needs after its snapshot." against "P18: a catch-up ends under steady writes";
-    92 EarlyCatchUp "early-catch-up" in "crates/runtime/src/node/supply.rs":
+    92 EarlyCatchUp "early-catch-up" in "crates/runtime/src/node/catch_up/supply.rs":
         "A follower fetches entries whose Accepts are still on their way." against "P18: an entry passes a link once";
-    93 AgePerShard "age-per-shard" in "crates/kvstore/src/txn/record.rs":
+    93 AgePerShard "age-per-shard" in "crates/kvstore/src/txn/seeded.rs":
         "In each shard, a bundle has the age of its oldest member there." against "P10: bundles never wait for each other in a cycle";
-    94 AgeOfYoungest "age-of-youngest" in "crates/kvstore/src/txn/commit/coordinator.rs":
+    94 AgeOfYoungest "age-of-youngest" in "crates/kvstore/src/txn/seeded.rs":
         "A bundle has the age of its youngest member." against "P10: the oldest transaction wins";
-    95 FirstAccess "first-access" in "crates/kvstore/src/txn/member.rs":
+    95 FirstAccess "first-access" in "crates/kvstore/src/txn/bundled.rs":
         "A bundle locks a key only for its first use." against "P7: a key is locked for the uses of all members";
     96 RefusalIgnored "refusal-ignored" in "crates/kvstore/src/txn/run.rs":
         "A member runs although one of its shards has refused." against "P17: a transaction uses only locked keys";
@@ -250,15 +250,15 @@ seeded! {
         "A member runs although its home shard doesn't serve." against "P9: a reply is stored in the step that executes its request";
     98 CheckedOnArrival "checked-on-arrival" in "crates/kvstore/src/txn/run.rs":
         "The session of a member is checked only when it arrives." against "P9: a retry in another bundle doesn't run again";
-    99 SessionInAnchor "session-in-anchor" in "crates/kvstore/src/txn/run.rs":
+    99 SessionInAnchor "session-in-anchor" in "crates/kvstore/src/txn/seeded.rs":
         "The replies of all members are stored in the shard with the record." against "P9: a reply is stored in the home shard of its request";
     100 NoOverlay "no-overlay" in "crates/kvstore/src/txn/run.rs":
         "All members read the values in the votes." against "P7: a member sees the writes of earlier members";
-    101 VotedVersion "voted-version" in "crates/kvstore/src/txn/overlay.rs":
+    101 VotedVersion "voted-version" in "crates/kvstore/src/txn/seeded.rs":
         "A key that a member has written keeps the version in its vote." against "P7: only the shard assigns a version";
-    102 LastWriteOnly "last-write-only" in "crates/kvstore/src/txn/run.rs":
+    102 LastWriteOnly "last-write-only" in "crates/kvstore/src/txn/seeded.rs":
         "A commit contains only the last write of each key." against "P11: a watch reports the changes of every member";
-    103 SeriesLockIgnored "series-lock-ignored" in "crates/kvstore/src/txn/commit/participant.rs":
+    103 SeriesLockIgnored "series-lock-ignored" in "crates/kvstore/src/txn/seeded.rs":
         "A late Prepare locks again, and a repeated series is installed under that lock." against "P9: a series names the lock that it was voted under";
     104 SnapshotFirstStep "snapshot-first-step" in "crates/kvstore/src/extensions/cluster_snapshot/read.rs":
         "A cluster snapshot contains only the first step of a series." against "P14: a snapshot contains all committed transactions";
@@ -268,12 +268,18 @@ seeded! {
         "Two members of a bundle set the value and the deadline of one key." against "P14: the last pending write of a key is complete";
     107 TooLargeFailsAll "too-large-fails-all" in "crates/kvstore/src/txn/run.rs":
         "If a bundle reads too much in a shard, all members with keys there fail." against "P7: a transaction fails only because of its own size";
-    108 FailedMemberWrites "failed-member-writes" in "crates/kvstore/src/txn/run.rs":
+    108 FailedMemberWrites "failed-member-writes" in "crates/kvstore/src/txn/seeded/effects.rs":
         "Later members see the writes of a member that has failed." against "P17: a failed transaction changes nothing";
     109 QuotaVotedLength "quota-voted-length" in "crates/kvstore/src/txn/overlay.rs":
         "A member is charged for its growth over the value in the vote." against "P16: each member pays for its own growth";
     110 BundlesBeforeSwitch "bundles-before-switch" in "crates/kvstore/src/txn/admit.rs":
         "A group bundles transactions before its log says so." against "P5: all releases reach the same state from the same log";
+    111 OverwriteGrows "overwrite-grows" in "crates/kvstore/src/growth.rs":
+        "A write is charged its whole value, although it replaces another." against "P20: a full store accepts a write that adds nothing";
+    112 VoteWithoutRoom "vote-without-room" in "crates/kvstore/src/store.rs":
+        "A vote doesn't say how much room its group has." against "P19: a transaction is charged for its growth in every group";
+    113 RequestCharged "request-charged" in "crates/runtime/src/node/write_path/growth.rs":
+        "The leader charges a write the size of its request." against "P19: a write is charged what it adds";
     0 Canary "canary" in "crates/paxos/src/replica.rs":
         "Every step of a replica fails." against "whoever runs the suite notices failures";
 }
@@ -356,7 +362,7 @@ mod tests {
         assert_eq!(numbers.pop(), Some(0));
         assert!(numbers.is_sorted());
         numbers.dedup();
-        assert_eq!(numbers, (1..=110).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=113).collect::<Vec<_>>());
         for mutant in Mutant::ALL {
             assert_eq!(Mutant::named(mutant.name()), Some(*mutant), "names are unique");
         }

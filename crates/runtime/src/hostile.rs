@@ -23,6 +23,7 @@ use crate::identity::Identity;
 use crate::peers::memory::{Memory, Start};
 use crate::peers::{LocalNode, Network, inbound};
 use crate::record::{Departure, Joining, LogRecord, Replayed};
+use crate::upgrade::{Hold, Upgrade};
 
 const NODE: NodeId = NodeId(3);
 
@@ -134,9 +135,10 @@ pub(crate) fn network() -> Network {
         incarnation: Incarnation(100),
         start: Start { boot: 3, number: 33 },
         address: "a:1".to_string(),
-        formats: Formats::NEWEST,
     };
-    let network = Network::new(Env::default(), myself, Limits::default(), Memory::default(), Arc::new(|| {}));
+    let upgrade = Upgrade { readable: Formats::NEWEST, in_use: Formats::PREVIOUS, hold: Hold::default() };
+    let network =
+        Network::new(Env::default(), myself, Limits::default(), Memory::default(), upgrade, Arc::new(|| {}));
     *network.genesis.lock() = Some(genesis());
     network
 }
@@ -183,7 +185,7 @@ fn fuzz_peer_frames() {
         };
         assert_eq!(v1::PeerFrame::decode(&frame.encode_to_vec()[..]).as_ref(), Ok(&frame));
         *network.memory.lock() = Memory::default();
-        let admitted = frame.hello.as_ref().map(|hello| network.admit(hello));
+        let admitted = frame.hello.as_ref().map(|hello| network.admit(hello, &Default::default()));
         if let (Some(Ok(node)), Some(hello)) = (&admitted, &frame.hello) {
             assert_ne!(*node, network.myself.node, "nobody else is this node");
             assert_eq!((u64::from(node.0) * 100, hello.protocol), (hello.incarnation, wire::PEER_PROTOCOL));

@@ -5,6 +5,10 @@
 //! vote as one node. The incarnation is a random number that is generated with the directory, so a wiped node
 //! has a new one. The boot number is incremented and synced at each start, so peers can detect an older copy
 //! of the directory. Node ids aren't reused.
+//!
+//! The file also keeps older releases away from data that they can't read. Every release reads it first, and refuses a
+//! version that it doesn't know. So it has version 1 until the directory is *marked*, and then version 2 with the formats
+//! that a release must support.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -13,11 +17,17 @@ use std::sync::Arc;
 use bincode::{Decode, Encode};
 use paxos::codec;
 use paxos::ids::{Incarnation, NodeId};
+use paxos::rsm::formats::Formats;
 
 use crate::file_format::{FileFormat, SealError};
 use crate::fs::{Fs, FsLock};
 
 const SEAL: FileFormat = FileFormat { name: "identity", magic: *b"synod-id", version: 1 };
+const MARKED: FileFormat = FileFormat { version: 2, ..SEAL };
+/// The marked file, written in advance. A full disk often begins new formats, and then has no room for another file.
+const PREPARED: FileFormat = FileFormat { name: "identity.marked", ..MARKED };
+/// The newest formats that a directory without a mark may contain.
+const UNMARKED: Formats = Formats::BUNDLES;
 const LOCK: &str = "lock";
 
 /// Reasons why a data directory can't be used.
@@ -45,6 +55,18 @@ pub enum IdentityError {
     /// The directory has a log or a checkpoint, but its identity file is missing.
     #[error("data directory {0} has data but no identity: this node must not vote")]
     Missing(PathBuf),
+    /// The directory has data that only a newer release can read.
+    #[error(
+        "data directory {dir} has data of {found}, and this release reads only {known}: start the newer release again. \
+         Nothing was changed",
+        known = Formats::NEWEST
+    )]
+    NewerRelease {
+        /// The directory.
+        dir: PathBuf,
+        /// The formats that it is marked with.
+        found: Formats,
+    },
     /// The identity file is corrupt, or can't be read or written.
     #[error("identity: {0}")]
     File(#[from] SealError),
@@ -63,6 +85,7 @@ pub struct Identity {
     fs: Arc<dyn Fs>,
     dir: PathBuf,
     record: Record,
+    formats: Formats,
     lock: Arc<dyn FsLock>,
 }
 
@@ -85,7 +108,19 @@ pub(crate) fn lock(fs: &dyn Fs, dir: &Path) -> Result<Box<dyn FsLock>, IdentityE
 
 /// Reads the identity file. Returns `None` if the directory has no data.
 pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<Record>, IdentityError> {
-    let found = SEAL.load(fs, dir)?;
+    Ok(read_with_formats(fs, dir)?.map(|(record, _)| record))
+}
+
+fn read_with_formats(fs: &dyn Fs, dir: &Path) -> Result<Option<(Record, Formats)>, IdentityError> {
+    let found = match SEAL.load(fs, dir) {
+        Err(SealError::Version { .. }) => {
+            MARKED.load(fs, dir)?.map(|(record, formats)| (record, Formats(formats)))
+        }
+        unmarked => unmarked?.map(|record| (record, UNMARKED)),
+    };
+    if let Some((_, found)) = found.filter(|(_, formats)| *formats > Formats::NEWEST) {
+        return Err(IdentityError::NewerRelease { dir: dir.to_owned(), found });
+    }
     let has_data =
         || has_data(fs, dir).map_err(|error| IdentityError::Directory { dir: dir.to_owned(), error });
     if found.is_none() && has_data()? {
@@ -108,15 +143,16 @@ impl Identity {
     ) -> Result<Identity, IdentityError> {
         fs.create_dir(dir).map_err(|error| IdentityError::Directory { dir: dir.to_owned(), error })?;
         let lock = lock(fs.as_ref(), dir)?;
-        let found = read(fs.as_ref(), dir)?;
-        let mut record = found.unwrap_or(Record { cluster: None, node, incarnation: fresh, boot: 0 });
+        let found = read_with_formats(fs.as_ref(), dir)?;
+        let new = Record { cluster: None, node, incarnation: fresh, boot: 0 };
+        let (mut record, formats) = found.unwrap_or((new, UNMARKED));
         if record.node != node {
             return Err(IdentityError::ForeignNode { found: record.node, expected: node });
         }
         // No directory was started that often, so the number is corrupt.
         record.boot = record.boot.checked_add(1).ok_or_else(|| SealError::Corrupt(dir.join(SEAL.name)))?;
-        let mut identity = Identity { fs, dir: dir.to_owned(), record, lock: lock.into() };
-        identity.replace(record)?;
+        let mut identity = Identity { fs, dir: dir.to_owned(), record, formats, lock: lock.into() };
+        identity.replace(record, formats)?;
         Ok(identity)
     }
 
@@ -127,10 +163,31 @@ impl Identity {
     /// [`IdentityError::File`].
     pub fn set_cluster(&mut self, cluster: u128) -> Result<(), IdentityError> {
         match self.record.cluster {
-            None => self.replace(Record { cluster: Some(cluster), ..self.record }),
+            None => self.replace(Record { cluster: Some(cluster), ..self.record }, self.formats),
             Some(found) if found == cluster => Ok(()),
             Some(found) => Err(IdentityError::ForeignCluster { found, expected: cluster }),
         }
+    }
+
+    /// The newest formats that the directory may contain.
+    pub(crate) fn formats(&self) -> Formats {
+        self.formats
+    }
+
+    /// Lets the directory contain these formats. Releases that can't read them refuse it from now on. Durable on return.
+    pub(crate) fn mark(&mut self, formats: Formats) -> Result<(), IdentityError> {
+        if formats <= self.formats {
+            return Ok(());
+        }
+        let (prepared, path) = (self.dir.join(PREPARED.name), self.dir.join(MARKED.name));
+        if formats != Formats::NEWEST || self.fs.rename(&prepared, &path).is_err() {
+            return self.replace(self.record, formats);
+        }
+        self.fs
+            .sync_dir(&self.dir)
+            .map_err(|error| IdentityError::Directory { dir: self.dir.clone(), error })?;
+        self.formats = formats;
+        Ok(())
     }
 
     /// The cluster, or `None` if its Genesis isn't known yet.
@@ -159,9 +216,17 @@ impl Identity {
         self.record.boot
     }
 
-    fn replace(&mut self, record: Record) -> Result<(), IdentityError> {
-        SEAL.replace(self.fs.as_ref(), &self.dir, &codec::encode(&record))?;
+    fn replace(&mut self, record: Record, formats: Formats) -> Result<(), IdentityError> {
+        if formats < Formats::NEWEST {
+            PREPARED.replace(self.fs.as_ref(), &self.dir, &codec::encode(&(record, Formats::NEWEST.0)))?;
+        }
+        if formats == UNMARKED {
+            SEAL.replace(self.fs.as_ref(), &self.dir, &codec::encode(&record))?;
+        } else {
+            MARKED.replace(self.fs.as_ref(), &self.dir, &codec::encode(&(record, formats.0)))?;
+        }
         self.record = record;
+        self.formats = formats;
         Ok(())
     }
 }
@@ -259,6 +324,39 @@ mod tests {
         std::fs::remove_file(dir.path().join(SEAL.name)).unwrap();
         std::fs::write(dir.path().join("log/1"), b"frames").unwrap();
         assert!(matches!(refusal(dir.path(), NODE), IdentityError::Missing(_)));
+    }
+
+    #[test]
+    fn a_full_disk_takes_the_mark() {
+        let (fs, dir) = (SimFs::new(1), Path::new("/data"));
+        let open = |fs: &SimFs| Identity::open_on(Arc::new(fs.clone()), dir, NODE, Incarnation(1)).unwrap();
+        let mut identity = open(&fs);
+        identity.set_cluster(7).unwrap();
+        fs.set_capacity(Some(0));
+        identity.mark(Formats::NEWEST).unwrap();
+        fs.set_capacity(None);
+        drop(identity);
+        let reopened = open(&fs);
+        assert_eq!((reopened.formats(), reopened.cluster(), reopened.boot()), (Formats::NEWEST, Some(7), 2));
+    }
+
+    #[test]
+    fn only_releases_that_read_the_mark_open_a_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let as_previous_release = || SEAL.load::<Record>(&RealFs, dir.path());
+        open(dir.path(), NODE).unwrap().mark(Formats::PREVIOUS).unwrap();
+        assert!(as_previous_release().is_ok());
+
+        open(dir.path(), NODE).unwrap().mark(Formats::NEWEST).unwrap();
+        let mut reopened = open(dir.path(), NODE).unwrap();
+        assert_eq!(reopened.formats(), Formats::NEWEST);
+        assert!(matches!(as_previous_release(), Err(SealError::Version { found: 2, .. })));
+
+        reopened.mark(Formats(Formats::NEWEST.0 + 1)).unwrap();
+        drop(reopened);
+        let before = std::fs::read(dir.path().join(SEAL.name)).unwrap();
+        assert!(matches!(refusal(dir.path(), NODE), IdentityError::NewerRelease { .. }));
+        assert_eq!(std::fs::read(dir.path().join(SEAL.name)).unwrap(), before);
     }
 
     #[test]

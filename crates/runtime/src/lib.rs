@@ -25,5 +25,6 @@ mod record;
 pub mod salvage;
 mod system;
 pub mod transport;
+pub mod upgrade;
 
 pub use node::api;

@@ -331,6 +331,7 @@ impl<S: StateMachine> TestGroup<S> {
             limits: Limits::default(),
             bounds: Bounds::default(),
             formats: Formats::NEWEST,
+            holds_upgrade: false,
             env: Env::default(),
         };
         let machine = self.machine.clone();

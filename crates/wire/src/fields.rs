@@ -42,10 +42,10 @@ macro_rules! message {
 
 include!("generated/fields.rs");
 
-/// Implements [`Counted`] for messages of a service. Their nested messages have no repeated fields.
+/// Implements [`Counted`] for small messages of a package. Their nested messages have no repeated fields.
 macro_rules! flat_messages {
-    ($($name:ident),*) => {$(
-        impl Counted for crate::service::$name {
+    ($package:ident: $($name:ident),*) => {$(
+        impl Counted for crate::$package::$name {
             const FIELDS_MAX: usize = 1024;
 
             fn fields() -> &'static Fields {
@@ -55,7 +55,8 @@ macro_rules! flat_messages {
     )*};
 }
 
-flat_messages!(Calls, Command, Results, StatusRequest, Value);
+flat_messages!(service: Calls, Command, Results, StatusRequest, Value);
+flat_messages!(v2: SetHoldRequest, StatusRequest, StatusResponse, Upgrade);
 
 /// Whether an encoded message has more fields than its type allows. Stops counting at that number.
 pub fn has_too_many<T: Counted>(message: &[u8]) -> bool {

@@ -8,6 +8,7 @@
 pub mod channel;
 pub mod codec;
 pub mod fields;
+pub mod ordered_watch;
 pub mod relay;
 pub mod traceparent;
 
@@ -15,6 +16,15 @@ pub mod traceparent;
 #[allow(missing_docs, unreachable_pub, clippy::all)]
 pub mod v1 {
     include!("generated/synod.v1.rs");
+}
+
+/// Generated code of package `synod.v2`, which has the calls that were added after `synod.v1` was frozen.
+#[allow(missing_docs, unreachable_pub, clippy::all)]
+pub mod v2 {
+    include!("generated/synod.v2.rs");
+
+    /// The compiled descriptors, for gRPC reflection.
+    pub const DESCRIPTORS: &[u8] = include_bytes!("generated/synod.v2.bin");
 }
 
 /// Generated code of `proto/service.proto`, the protocol of the crate `service`.

@@ -25,6 +25,8 @@ storage: { size: 10Gi, className: "" }
 resources:
   requests: { cpu: 500m, memory: 2Gi }
   limits: { memory: 2Gi }
+# Whether a new release keeps the formats of the previous one, until you run `kvctl upgrade finish`.
+holdUpgrade: false
 # Time for a ready pod to catch up before the updater stops the next one.
 minReadySeconds: 30
 updater:
@@ -55,6 +57,17 @@ monitor:
   secrets: []
   resources:
     requests: { cpu: 50m, memory: 64Mi }
+
+gateway:
+  # Number of kvredis pods. Redis clients connect to the service RELEASE-synod-redis.
+  replicas: 0
+  # Further flags. Without KVREDIS_TLS_CERT and KVREDIS_TLS_KEY in env, they must include --allow-plaintext.
+  flags: []
+  env: {}
+  secret: ""
+  secrets: []
+  resources:
+    requests: { cpu: 250m, memory: 512Mi }
 
 # Objects for the Prometheus Operator and Grafana's sidecar. Rules and dashboards cover all clusters: install them once.
 prometheus:

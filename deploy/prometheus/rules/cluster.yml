@@ -106,6 +106,23 @@ groups:
           summary: "Node {{ $labels.node }} is {{ $value }} slots behind in group {{ $labels.group }}."
           runbook: docs/reference/alerts.md#synodreplicabehind
 
+      - alert: SynodOverloaded
+        expr: sum by (cluster, group) (rate(synod_writes_busy_total[2m])) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.group }} refuses {{ $value | humanize }} writes per second as BUSY."
+          runbook: docs/reference/alerts.md#synodoverloaded
+
+      # Leaders change, and the delay comes and goes.
+      - alert: SynodWritesSlowed
+        expr: sum by (cluster, group) (avg_over_time(synod_writes_slowed[5m])) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The leader of group {{ $labels.group }} delays writes most of the time."
+          runbook: docs/reference/alerts.md#synodwritesslowed
+
       - alert: SynodSlowDisk
         expr: histogram_quantile(0.99, rate(synod_sync_seconds_bucket[5m])) > 0.1
         for: 10m

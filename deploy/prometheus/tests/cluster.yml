@@ -198,6 +198,37 @@ tests:
       - {series: 'synod_replica_applied_end{node="2"}', values: 7000+0x20}
     alert_rule_test: [{alertname: SynodReplicaBehind, eval_time: 15m, exp_alerts: []}]
 
+  - name: SynodOverloaded fires while a group refuses writes
+    interval: 1m
+    input_series:
+      - {series: 'synod_writes_busy_total{node="1", group="2"}', values: 0+600x20}
+    promql_expr_test:
+      - expr: count by (group) (ALERTS{alertname="SynodOverloaded", alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{group="2"}', value: 1}]
+
+  - name: SynodOverloaded stays quiet after a burst
+    interval: 1m
+    input_series:
+      - {series: 'synod_writes_busy_total{node="1", group="2"}', values: 0+0x13 90000+0x6}
+    alert_rule_test: [{alertname: SynodOverloaded, eval_time: 15m, exp_alerts: []}]
+
+  - name: SynodWritesSlowed fires although the leader changes
+    interval: 1m
+    input_series:
+      - {series: 'synod_writes_slowed{node="1", group="2"}', values: 1+0x7 0+0x12}
+      - {series: 'synod_writes_slowed{node="2", group="2"}', values: 0+0x7 1+0x12}
+    promql_expr_test:
+      - expr: count by (group) (ALERTS{alertname="SynodWritesSlowed", alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{group="2"}', value: 1}]
+
+  - name: SynodWritesSlowed stays quiet during a short catch-up
+    interval: 1m
+    input_series:
+      - {series: 'synod_writes_slowed{node="1", group="2"}', values: 0+0x9 1+0x10}
+    alert_rule_test: [{alertname: SynodWritesSlowed, eval_time: 15m, exp_alerts: []}]
+
   - name: SynodSlowDisk fires if 2 % are slow
     interval: 1m
     input_series:

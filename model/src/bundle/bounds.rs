@@ -50,12 +50,12 @@ pub struct Faults {
     pub overlaps: u8,
 }
 
-/// The fate of a member whose bundle is decided.
+/// The fate of a transaction whose bundle is decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Situation {
-    /// It runs, and so does another member.
+    /// It runs, and so does another transaction.
     Shared,
-    /// It is refused, while another member runs.
+    /// It is refused, while another transaction runs.
     Loser,
     /// It returns to the queue.
     Deferred,

@@ -34,7 +34,7 @@ pub(super) struct Group {
     pub(super) store: Store,
     pub(super) owned: Vec<ShardId>,
     pub(super) duties: Vec<TxnDuty>,
-    /// The undecided attempts, with their members.
+    /// The undecided attempts, with their transactions.
     pub(super) bundles: Vec<(Attempt, Vec<RequestId>)>,
 }
 
@@ -132,7 +132,7 @@ impl Machines {
         self.groups.get_or(hash, || {
             check(self.empty(at), &store)?;
             let undecided = store.txns().into_iter().filter(|txn| txn.state == TxnState::Undecided);
-            let bundles = undecided.map(|txn| (txn.attempt, store.members(&txn.attempt))).collect();
+            let bundles = undecided.map(|txn| (txn.attempt, store.bundled(&txn.attempt))).collect();
             let owned =
                 store.copies().iter().filter(|copy| is_serving(copy.phase)).map(|copy| copy.shard).collect();
             Ok(Arc::new(Hashed { hash, value: Group { owned, duties: store.txn_duties(), bundles, store } }))

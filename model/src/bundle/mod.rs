@@ -114,14 +114,14 @@ impl Bundles {
     fn log(&self, state: &mut State, at: usize, entries: &[Vec<u8>], after_ms: u64) -> Checked<Arc<Done>> {
         let done = self.machines.log(at, &state.groups[at], entries, after_ms)?;
         let before = std::mem::replace(&mut state.groups[at], done.group.clone());
-        for (_, members) in before.bundles.iter().filter(|bundle| !done.group.bundles.contains(bundle)) {
-            let replies = || members.iter().filter_map(|id| done.replies.iter().find(|(to, _)| to == id));
-            let (all, executed) =
-                (replies().count(), replies().filter(|(_, reply)| is_answer(reply)).count());
+        for (_, bundled) in before.bundles.iter().filter(|bundle| !done.group.bundles.contains(bundle)) {
+            let replies = || bundled.iter().filter_map(|id| done.replies.iter().find(|(to, _)| to == id));
+            let all = replies().count();
+            let executed = replies().filter(|(_, reply)| is_answer(reply)).count();
             state.has_reached |= match self.bounds.reaches {
                 Situation::Shared => executed > 1,
                 Situation::Loser => executed > 0 && executed < all,
-                Situation::Deferred => all < members.len(),
+                Situation::Deferred => all < bundled.len(),
             };
         }
         done.replies.iter().try_for_each(|(id, reply)| self.on_reply(state, *id, reply))?;

@@ -17,11 +17,11 @@ pub(super) fn all() -> Vec<Named> {
 
 /// Small models that together reach every rule.
 pub fn small() -> Vec<Named> {
-    [of_faults(), of_members()].concat()
+    [of_faults(), of_dependencies()].concat()
 }
 
-/// Members that depend on each other.
-fn of_members() -> Vec<Named> {
+/// Transactions that depend on each other.
+fn of_dependencies() -> Vec<Named> {
     let if_absent = |name| when(name, 'c', Condition::Version(Relation::Equal, 0), vec![append('c', name)]);
     let expires = |name, ttl_ms, then| when(name, 'c', Condition::ThenExpires { held: true, ttl_ms }, then);
     let fails = TxnOp::Cas { key: key('a'), expected: Some(b"never".to_vec()), value: Vec::new() };

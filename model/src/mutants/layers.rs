@@ -7,7 +7,7 @@ use paxos::ids::Slot;
 use scripted::golden::{self, Language};
 use scripted::shard::random::{moves, transactions};
 use scripted::{random, script, shard};
-use testkit::plan::{COMBINING, Plan, Step, draw};
+use testkit::plan::{COMBINING, FILLED, Plan, Step, draw};
 
 use crate::bundle::Bundles;
 use crate::catalog::{self, named};
@@ -139,6 +139,7 @@ pub const LAYERS: &[Layer] = &[
         about: "simulated clusters with a mirror that fails over, tenants, keys that expire, and a restore",
         run: features,
     },
+    Layer { name: "full", unit: "seeds", about: "simulated clusters that reach limits.state", run: full },
     Layer {
         name: "waste",
         unit: "scripts",
@@ -180,6 +181,14 @@ fn features(at: At<'_>) -> Result<u64, Found> {
     let chosen: Vec<u64> =
         (COMBINING + 1..).step_by(2).filter(has_all).take(FEATURE_SEEDS as usize).collect();
     seeds(FEATURE_SEEDS, at, |index| cluster(chosen[index as usize]))
+}
+
+/// Runs the first seeds in which several groups fill their nodes.
+fn full(at: At<'_>) -> Result<u64, Found> {
+    let fills_groups =
+        |plan: &Plan| plan.resources.state_limit().is_some() && plan.shape.groups > 1 && plan.shares_nodes();
+    let plans: Vec<Plan> = (FILLED..).map(draw).filter(fills_groups).take(FEATURE_SEEDS as usize).collect();
+    seeds(FEATURE_SEEDS, at, |index| simulate(&plans[index as usize]))
 }
 
 /// Runs the scripts of simulated clusters that have a load.

@@ -129,7 +129,10 @@ fn row(mutant: Option<Mutant>, every_layer: bool) -> Result<Row> {
         ) => name == "features",
         (name, Some(mutant)) if mutant.rule().starts_with("P18") => name == "waste",
         (name, Some(mutant)) if OF_BUNDLES.contains(&mutant.number()) => name == "bundles",
-        ("bundles", Some(_)) => false,
+        (name, Some(Mutant::OverwriteGrows | Mutant::VoteWithoutRoom | Mutant::RequestCharged)) => {
+            name == "full"
+        }
+        ("bundles" | "full", Some(_)) => false,
         ("mirror", Some(mutant)) => mutant.rule().starts_with("P15"),
         ("quota", Some(mutant)) => mutant.rule().starts_with("P16") || mutant.name().contains("quota"),
         _ => true,

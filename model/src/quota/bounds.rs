@@ -34,7 +34,7 @@ pub enum Write {
     PutTwo(u16),
     /// Adds a key to the other shard, in a transaction with this home shard.
     PutFrom(u16),
-    /// The same in a bundle of three members. The second overwrites the key, and the third adds another one.
+    /// The same in a bundle of three transactions. The second overwrites the key, and the third adds another one.
     BundleFrom(u16),
     /// Deletes the key of the first write, which is in shard 0.
     Delete,

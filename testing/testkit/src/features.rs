@@ -23,13 +23,15 @@ pub enum Feature {
     Restores,
     LargeValues,
     BatchCalls,
+    FullStore,
+    LargeTransactions,
 }
 
 const COUNT: usize = Feature::ALL.len();
 
 impl Feature {
     /// All features.
-    pub const ALL: [Feature; 14] = [
+    pub const ALL: [Feature; 16] = [
         Feature::Mirror,
         Feature::StorageLimits,
         Feature::Rates,
@@ -44,6 +46,8 @@ impl Feature {
         Feature::Restores,
         Feature::LargeValues,
         Feature::BatchCalls,
+        Feature::FullStore,
+        Feature::LargeTransactions,
     ];
 
     /// The name in a summary.
@@ -63,6 +67,8 @@ impl Feature {
             Feature::Restores => "restore",
             Feature::LargeValues => "large",
             Feature::BatchCalls => "batch",
+            Feature::FullStore => "full",
+            Feature::LargeTransactions => "wide",
         }
     }
 }
@@ -124,6 +130,6 @@ mod tests {
         pairs.add(&Pairs::of_run(|feature| feature == Feature::Rates));
         let occurred: Vec<_> = pairs.all().filter(|(.., runs)| *runs > 0).collect();
         assert_eq!(occurred, [(Feature::Mirror, Feature::Locks, 1)]);
-        assert!(pairs.to_string().starts_with("1 of 91 pairs"), "{pairs}");
+        assert!(pairs.to_string().starts_with("1 of 120 pairs"), "{pairs}");
     }
 }

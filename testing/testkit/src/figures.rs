@@ -72,6 +72,10 @@ pub struct Figures {
     pub restores: u64,
     /// Number of writes that a full tenant was refused.
     pub quota_refusals: u64,
+    /// Number of writes that a full store has refused.
+    pub state_refusals: u64,
+    /// Number of large transactions that have run.
+    pub large_transactions: u64,
     /// Number of attempts that were refused because of a tenant's rate.
     pub throttled: u64,
     /// Number of calls that a rate delayed for 10 s or until their timeout.
@@ -137,6 +141,8 @@ impl Figures {
             Feature::Restores => self.restores,
             Feature::LargeValues => self.large_values,
             Feature::BatchCalls => self.batched_operations,
+            Feature::FullStore => self.state_refusals,
+            Feature::LargeTransactions => self.large_transactions,
         };
         count > 0
     }
@@ -176,6 +182,8 @@ impl Figures {
         self.rounds += other.rounds;
         self.switchovers += other.switchovers;
         self.quota_refusals += other.quota_refusals;
+        self.state_refusals += other.state_refusals;
+        self.large_transactions += other.large_transactions;
         self.throttled += other.throttled;
         self.throttled_calls += other.throttled_calls;
         self.batches += other.batches;
@@ -229,6 +237,12 @@ impl fmt::Display for Figures {
             f,
             "{quota_refusals} writes of full tenants refused, {throttled} attempts throttled, {batches} batches"
         )?;
+        if self.large_transactions > 0 {
+            writeln!(f, "{} large transactions", self.large_transactions)?;
+        }
+        if self.state_refusals > 0 {
+            writeln!(f, "{} writes refused by full stores", self.state_refusals)?;
+        }
         let Figures { large_values, loads, .. } = self;
         if large_values + loads > 0 {
             writeln!(f, "{large_values} large values written, {loads} loads checked for waste")?;

@@ -20,7 +20,7 @@ use serde::Serialize;
 use testkit::figures::Figures;
 use testkit::minimize::minimize;
 use testkit::observer::Trace;
-use testkit::plan::{OPTIMISTIC, Plan, draw};
+use testkit::plan::{FILLED, Plan, draw};
 use testkit::run::{Options, Report, replay, run};
 
 const VIOLATED: u8 = 1;
@@ -35,7 +35,7 @@ const BLOCKED_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Number of seeds between two lines of progress, where no progress bar can be drawn.
 const SEEDS_PER_LINE: u64 = 100;
 
-/// Simulates whole clusters in virtual time and checks the properties P0 to P18. Exits with 0 if all
+/// Simulates whole clusters in virtual time and checks the properties P0 to P21. Exits with 0 if all
 /// properties hold, 1 after a violation, and 2 for wrong usage.
 #[derive(Parser)]
 #[command(name = "sim", version, group(ArgGroup::new("what").required(true)))]
@@ -187,7 +187,7 @@ fn read(path: &Path) -> Result<Plan> {
 /// Returns a seed from the current time in µs. It is small enough for an exact JSON number.
 fn fresh() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    OPTIMISTIC + u64::try_from(now.as_micros()).unwrap_or(0)
+    FILLED + u64::try_from(now.as_micros()).unwrap_or(0)
 }
 
 // ------------------------------------------------------------------------------------------------ many seeds

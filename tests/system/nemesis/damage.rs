@@ -224,7 +224,8 @@ fn kind_of(file: &Path) -> Option<&'static str> {
         ("log", _) => Some("log"),
         (_, "CURRENT") => Some("CURRENT"),
         (_, "identity") => Some("identity"),
-        (_, "lock") => None,
+        // Each start writes the prepared mark again.
+        (_, "lock" | "identity.marked") => None,
         // Left over from a kill before the file was renamed. It is never read.
         (_, name) if name.ends_with(".tmp") => None,
         _ => Some("checkpoint"),

@@ -6,6 +6,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{Errno, ioctl_fionbio, ioctl_fionread};
 
@@ -91,7 +92,16 @@ impl Program for Process {
 }
 
 impl Running {
+    /// Ctrl-Z must not stop a child between leaving this process group and executing its program. Nothing would continue
+    /// it, and this process would wait for the start forever.
     fn start(command: &mut Command) -> io::Result<Running> {
+        let before = SigSet::from(Signal::SIGTSTP).thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
+        let running = Running::spawn(command);
+        before.thread_set_mask()?;
+        running
+    }
+
+    fn spawn(command: &mut Command) -> io::Result<Running> {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", "trap '' HUP INT TERM TTIN TTOU TSTP; read line; kill -s KILL 0"]).process_group(0);
         let reaper = Reaper(shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);

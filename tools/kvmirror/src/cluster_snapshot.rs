@@ -1,12 +1,13 @@
 //! A cluster snapshot: the state of one cluster at one moment.
 
-use client::{ClusterSnapshotId, GroupRef, ShardId};
-use futures_util::future::try_join_all;
+use futures_util::future::{try_join_all, try_join3};
 use kvstore::cluster_snapshot::{
-    ClusterSnapshotAnswer, ClusterSnapshotQuery, Commit, Entry, Manifest, Reader, Summary,
+    ClusterSnapshotAnswer, ClusterSnapshotId, ClusterSnapshotQuery, Commit, Entry, Manifest, Reader, Summary,
 };
+use kvstore::command::ShardId;
 use kvstore::mirror::{MirrorAnswer, MirrorQuery, ShardReport};
 use kvstore::txn::Decision;
+use shardmaster::ids::GroupRef;
 
 use crate::error::Error;
 
@@ -112,7 +113,7 @@ async fn read_part(
     id: ClusterSnapshotId,
 ) -> Result<(Summary, Vec<ShardReport>, Vec<Commit>), Error> {
     let summary = cluster.read(group, id, ClusterSnapshotQuery::Summary);
-    match tokio::try_join!(summary, reports(cluster, group, id), commits(cluster, group, id))? {
+    match try_join3(summary, reports(cluster, group, id), commits(cluster, group, id)).await? {
         (ClusterSnapshotAnswer::Summary(summary), reports, commits) => Ok((summary, reports, commits)),
         _ => Err(Error::Unexpected),
     }

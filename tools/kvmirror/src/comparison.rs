@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use client::ShardId;
+use kvstore::command::ShardId;
 use kvstore::mirror::{MirrorQuery, RecordKey};
 
 /// The cluster that has a copy of the shard.

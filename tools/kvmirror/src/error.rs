@@ -1,6 +1,6 @@
 //! The errors of a mirror.
 
-use client::ShardId;
+use kvstore::command::ShardId;
 use kvstore::mirror::Side;
 
 /// A state of the clusters in which a command isn't possible.
@@ -39,6 +39,7 @@ pub enum Refusal {
 pub enum Error {
     #[error(transparent)]
     Refused(#[from] Refusal),
+    #[cfg(feature = "network")]
     #[error("{0}: {message}", message = .1.message)]
     Call(Side, client::Error),
     #[error("another kvmirror process is at work")]
@@ -61,6 +62,7 @@ impl Error {
     /// Whether a new attempt may succeed without an operator.
     pub fn is_temporary(&self) -> bool {
         match self {
+            #[cfg(feature = "network")]
             Error::Call(_, error) => error.is_temporary(),
             Error::Displaced | Error::Outdated | Error::SnapshotGone | Error::Mismatch(_) => true,
             Error::Refused(_) | Error::TooSlow(_) | Error::Unexpected | Error::Io(_) => false,

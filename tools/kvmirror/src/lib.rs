@@ -11,21 +11,31 @@
 //! - `settings` compares what a mirror doesn't copy, such as tenants and users.
 //! - [`Mirror`] has the commands. It waits for other processes, and begins a new session after a failure.
 
+#[cfg(feature = "network")]
 mod cluster;
 pub mod cluster_snapshot;
 pub mod comparison;
 mod error;
+#[cfg(feature = "network")]
 mod event;
 pub mod lost;
+#[cfg(feature = "network")]
 mod mirror;
 pub mod plan;
 pub mod round;
+#[cfg(feature = "network")]
 mod session;
+#[cfg(feature = "network")]
 mod settings;
 
+#[cfg(feature = "network")]
 pub use cluster::Survey;
 pub use error::{Error, Refusal};
+#[cfg(feature = "network")]
 pub use event::{Environment, Event};
+#[cfg(feature = "network")]
 pub use mirror::{Failover, Mirror};
+#[cfg(feature = "network")]
 pub use session::Verified;
+#[cfg(feature = "network")]
 pub use settings::SettingDifference;

@@ -162,7 +162,7 @@ impl Shards<'_> {
 
 #[cfg(test)]
 mod tests {
-    use client::ShardId;
+    use kvstore::command::ShardId;
     use kvstore::mirror::{Contents, Fork, MirrorState};
 
     use super::LostChange::*;

@@ -70,6 +70,9 @@ pub struct Failover {
     pub synced_ms: Option<u64>,
     /// The reason why the other cluster can't be deposed. It may then go on accepting writes.
     pub obstacle: Option<Error>,
+    /// Whether an earlier failover has left a cluster behind, which must rejoin before a switchover. Only a preview
+    /// sets it.
+    pub needs_rejoin: bool,
 }
 
 impl Mirror {
@@ -138,7 +141,13 @@ impl Mirror {
         let (view, mut errors) = self.survey_view(goal).await?;
         errors[to as usize].take().map_or(Ok(()), Err)?;
         let was_primary = view.next_step(goal, 0)? == Step::Done(to) && view.depose(to).is_none();
-        Ok(Failover { was_primary, synced_ms: view.synced_ms(to), obstacle: obstacle(&view, errors) })
+        let needs_rejoin = Side::BOTH.into_iter().any(|side| view.must_rejoin(side));
+        Ok(Failover {
+            was_primary,
+            synced_ms: view.synced_ms(to),
+            obstacle: obstacle(&view, errors),
+            needs_rejoin,
+        })
     }
 
     /// Makes `to` the primary with the data that it has, and deposes as much of the other cluster as answers.
@@ -157,7 +166,7 @@ impl Mirror {
             Ok((view, errors)) => self.depose(&view).await.err().or(obstacle(&view, errors)),
             Err(error) => Some(error),
         };
-        Ok(Failover { was_primary, synced_ms, obstacle })
+        Ok(Failover { was_primary, synced_ms, obstacle, needs_rejoin: false })
     }
 
     /// Saves the lost writes of a deposed cluster, and makes it the secondary. Returns that cluster.

@@ -3,8 +3,9 @@
 //! The states must come from replies under the caller's ballot. No other process can then change them, except that a
 //! pause may end and a shard may be deposed. Both raise the shard's version, which every change of a role names.
 
-use client::{ClusterSnapshotId, ShardId};
 use kvstore::backup::revision_after_failover;
+use kvstore::cluster_snapshot::ClusterSnapshotId;
+use kvstore::command::ShardId;
 use kvstore::mirror::{Action, Era, MirrorState, Pair, Role, RoleChange, ShardReport, Side};
 use paxos::mutants::{self, Mutant};
 
@@ -147,6 +148,13 @@ impl View {
                 && !has_rejoined
                 && self.of(*side).iter().zip(self.of(side.other())).any(has_lost)
         })
+    }
+
+    /// Whether a failover has left this side behind, so that a switchover is refused until it has rejoined.
+    pub fn must_rejoin(&self, side: Side) -> bool {
+        let is_deposed =
+            !self.of(side).is_empty() && self.states(side).all(|state| state.role == Role::Deposed);
+        is_deposed || self.depose(side).is_some()
     }
 
     /// Deposes the shards that belong to an older timeline than the peer. This needs no claim, and not all shards.

@@ -5,11 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use client::{ClusterSnapshotId, GroupRef, ShardId};
 use futures_util::future::try_join_all;
+use kvstore::cluster_snapshot::ClusterSnapshotId;
+use kvstore::command::ShardId;
 use kvstore::handoff::Item;
 use kvstore::mirror::{MirrorAnswer, MirrorQuery, Part, RecordKey, Round, ShardReport, pending_write};
 use paxos::mutants::{self, Mutant};
+use shardmaster::ids::GroupRef;
 
 use crate::cluster_snapshot::{ClusterSnapshot, SnapshotSource};
 use crate::comparison::{Comparison, Difference, Holder};

@@ -61,6 +61,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    cmdline::failure::abort_on_panic();
     let cli: Cli = variables::parse_command_line();
     let has_color = variables::log_has_color();
     tracing_subscriber::fmt()

@@ -4,6 +4,8 @@ use client::{ErrorKind, Outcome};
 
 use crate::resp::Reply;
 
+const BUFFERS_FULL: &str = "OOM the gateway's buffers are full; see --memory";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Abort {
     /// Nothing was executed, and a later attempt may succeed.
@@ -27,14 +29,21 @@ impl Abort {
         )
     }
 
+    pub(crate) fn buffers_full() -> Abort {
+        Abort::refused(BUFFERS_FULL)
+    }
+
+    /// Whether the cluster or the tenant had no room.
+    pub(crate) fn is_store_full(&self) -> bool {
+        matches!(self, Abort::Refused(text) if text.starts_with("OOM") && text != BUFFERS_FULL)
+    }
+
     pub(crate) fn reply_too_large() -> Abort {
         Abort::refused("ERR the reply would be larger than 64 MiB")
     }
 
     pub(crate) fn too_many_keys() -> Abort {
-        Abort::refused(
-            "ERR a command, MULTI or script may use at most 4096 keys, including the pages that it changes",
-        )
+        Abort::refused("ERR a command, MULTI or script may use at most 130000 keys")
     }
 
     pub(crate) fn too_many_pages() -> Abort {
@@ -50,16 +59,31 @@ impl Abort {
     }
 
     pub(crate) fn too_many_bytes() -> Abort {
-        Abort::refused("ERR a command, MULTI or script may read 8 MiB and write 8 MiB at most")
+        Abort::refused("ERR a command, MULTI or script may read 64 MiB and write 64 MiB at most")
+    }
+
+    pub(crate) fn commit_too_large() -> Abort {
+        Abort::refused(
+            "ERR a command, MULTI or script may write at most 16 MiB of names, strings and small collections; \
+             see --split-large-writes",
+        )
+    }
+
+    pub(crate) fn too_many_page_bytes() -> Abort {
+        Abort::refused("ERR a command, MULTI or script may write at most 64 MiB to large collections")
     }
 
     pub(crate) fn reply(&self) -> Reply {
-        Reply::error(match self {
+        Reply::error(self.text())
+    }
+
+    pub(crate) fn text(&self) -> String {
+        match self {
             Abort::TryAgain(reason) => format!("TRYAGAIN not executed: {reason}"),
             Abort::Unknown(reason) => format!("UNKNOWN the command may or may not take effect: {reason}"),
             Abort::Refused(text) => text.clone(),
-            Abort::Conflict => return Abort::timeout().reply(),
-        })
+            Abort::Conflict => Abort::timeout().text(),
+        }
     }
 }
 

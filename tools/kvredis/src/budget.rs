@@ -44,7 +44,7 @@ impl Reservation {
         }
         let update = |used| Some(used - self.counted + counted).filter(|used| *used <= self.budget.limit);
         if self.budget.used.fetch_update(Relaxed, Relaxed, update).is_err() {
-            return Err(Abort::refused("OOM the gateway's buffers are full; see --memory"));
+            return Err(Abort::buffers_full());
         }
         self.counted = counted;
         Ok(())

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use crate::budget::Budget;
 use crate::cache::Cache;
 use crate::gateway::{Gateway, Stats};
+use crate::layout;
 use crate::logins::{Renewal, Upstream};
 
 /// Maximum size of a root, in bytes.
@@ -62,7 +63,10 @@ pub(crate) struct Cli {
     /// Return the element of a BLPOP or BRPOP to its list if the connection ends just then; it may arrive twice
     #[arg(long)]
     redeliver: bool,
-    /// Minimum time between two searches for the pages of deleted collections
+    /// Write the strings of a command, MULTI or script above 16 MiB in several steps, instead of refusing it; it isn't atomic then
+    #[arg(long)]
+    split_large_writes: bool,
+    /// Time between two searches for the pages of deleted collections, unless writes need one earlier
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = settings::timeout)]
     pub(crate) sweep_interval: Duration,
     /// Maximum CPU time of a script
@@ -97,9 +101,23 @@ impl Cli {
             pages: Arc::new(Mutex::new(Cache::new(self.memory / 8, budget.reserve()))),
             budget,
             redelivers: self.redeliver,
+            splits_large_writes: self.split_large_writes,
             started: Instant::now(),
             stats: Mutex::new(Stats::new()),
+            health: Mutex::default(),
+            demands: Mutex::default(),
+            last_time: Mutex::default(),
         }
+    }
+
+    fn check_roots(&self) -> Result<(), Failure> {
+        let roots = || self.user_root.iter().map(|(_, root)| root).chain([&self.root]);
+        let mut pairs = roots().flat_map(|outer| roots().map(move |inner| (outer, inner)));
+        let Some((outer, inner)) = pairs.find(|(outer, inner)| layout::contains_root(outer, inner)) else {
+            return Ok(());
+        };
+        let failure = Failure::usage(format!("the root {inner:?} lies among the keys of the root {outer:?}"));
+        Err(failure.hint("a flush of one would erase the other; choose roots that begin differently"))
     }
 
     /// `demo` is the directory of the gateway's own demo cluster.
@@ -113,6 +131,7 @@ impl Cli {
                 return Err(failure.hint("use --consistency linearizable or lease"));
             }
         };
+        self.check_roots()?;
         let endpoints = match settings.endpoints {
             Endpoints::Listed(endpoints) => endpoints,
             Endpoints::Demo(directory) => cmdline::demo::endpoints(&directory)?,

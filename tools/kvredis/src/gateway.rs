@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -10,11 +10,14 @@ use tokio::time::Instant;
 
 use crate::budget::Budget;
 use crate::collection::PageCache;
+use crate::demand::Demand;
 
 /// The release of Redis whose behavior the commands follow. Clients choose their commands by it.
 pub(crate) const REDIS_VERSION: &str = "7.2.4";
 /// Maximum number of error codes that are counted separately. Scripts can invent codes.
 const ERROR_CODES_MAX: usize = 64;
+/// Maximum step back of the system's clock that `TIME` hides.
+const HIDDEN_STEP_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) struct Gateway {
     pub(crate) reply_timeout: Duration,
@@ -24,8 +27,49 @@ pub(crate) struct Gateway {
     pub(crate) budget: Arc<Budget>,
     pub(crate) pages: PageCache,
     pub(crate) redelivers: bool,
+    pub(crate) splits_large_writes: bool,
     pub(crate) started: Instant,
     pub(crate) stats: Mutex<Stats>,
+    pub(crate) health: Mutex<Health>,
+    /// By root.
+    pub(crate) demands: Mutex<BTreeMap<String, Arc<Demand>>>,
+    /// The last result of [`Gateway::unique_time`].
+    pub(crate) last_time: Mutex<Duration>,
+}
+
+impl Gateway {
+    pub(crate) fn demand(&self, root: &str) -> Arc<Demand> {
+        self.demands.lock().entry(root.to_owned()).or_default().clone()
+    }
+
+    /// The time since 1970, at least a microsecond after the last call. Scripts use it to name entries.
+    pub(crate) fn unique_time(&self) -> Duration {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let mut last = self.last_time.lock();
+        *last = if *last > now + HIDDEN_STEP_MAX { now } else { now.max(*last + Duration::from_micros(1)) };
+        *last
+    }
+}
+
+/// The result of the last check of the cluster.
+#[derive(Clone)]
+pub(crate) struct Health {
+    /// The reason why commands may fail.
+    pub(crate) problem: Option<String>,
+    pub(crate) memory: Option<ClusterMemory>,
+}
+
+impl Default for Health {
+    fn default() -> Health {
+        Health { problem: Some("waiting for the first answer of the cluster".to_owned()), memory: None }
+    }
+}
+
+/// The data of the node with the least room, and its limit, in bytes.
+#[derive(Clone, Copy)]
+pub(crate) struct ClusterMemory {
+    pub(crate) used: u64,
+    pub(crate) limit: u64,
 }
 
 #[derive(Clone, Default)]

@@ -4,16 +4,15 @@
 //! with it, are reserved for collections. A string that begins with it is stored after [`ESCAPE`].
 
 use bytes::Bytes;
+use redis_layout::keys::{MARKER, find_marker};
+use redis_layout::messages;
 
 use crate::limits::{DATABASES, NAME_BYTES_MAX};
 
-const MARKER: &[u8] = b"\xffsynod\x00\xfe";
 /// The marker, and the type of strings.
 const ESCAPE: &[u8] = b"\xffsynod\x00\xfe\x00";
 /// Size of the marker and a type.
 pub(crate) const TAG_BYTES: usize = ESCAPE.len();
-/// No collection has this id. Receipts are stored like its pages.
-pub(crate) const RECEIPT_ID: u64 = 0;
 
 pub(crate) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 pub(crate) const UNKNOWN_FORMAT: &str = "ERR the value has a format of a later release; upgrade kvredis";
@@ -64,25 +63,19 @@ pub(crate) fn parse_key<'a>(root: &str, stored: &'a [u8]) -> Option<(u8, &'a [u8
     (0..DATABASES).find_map(|database| Some((database, stored.strip_prefix(&key(root, database, b"")[..])?)))
 }
 
-/// The prefix keeps a page in the role and tenant of its head, and the tag keeps it in the same shard.
-pub(crate) fn page_key(head: &[u8], id: u64, number: u64) -> Vec<u8> {
-    [head, MARKER, b"{", head, b"}", &id.to_be_bytes(), &number.to_be_bytes()].concat()
-}
-
-/// Returns the key of the head, and the collection's id.
-pub(crate) fn parse_page_key(key: &[u8]) -> Option<(&[u8], u64)> {
-    let (head, rest) = key.split_at(find_marker(key)?);
-    let numbers = rest[MARKER.len()..].strip_prefix(b"{")?.strip_prefix(head)?.strip_prefix(b"}")?;
-    let ([id, _], []) = numbers.as_chunks() else { return None };
-    Some((head, u64::from_be_bytes(*id)))
-}
-
-fn find_marker(key: &[u8]) -> Option<usize> {
-    memchr::memchr_iter(MARKER[0], key).find(|start| key[*start..].starts_with(MARKER))
-}
-
 pub(crate) fn messages_key(root: &str) -> Vec<u8> {
-    format!("{root}/messages").into_bytes()
+    format!("{root}{}", messages::KEY_SUFFIX).into_bytes()
+}
+
+pub(crate) fn subscribers_prefix(root: &str) -> Vec<u8> {
+    format!("{root}/subscribers/").into_bytes()
+}
+
+/// Whether the keys of the second root would lie among those of the first.
+pub(crate) fn contains_root(outer: &str, inner: &str) -> bool {
+    let inner = format!("{inner}/");
+    let is_below = |part: &str| inner.starts_with(&format!("{outer}/{part}/"));
+    parse_key(outer, inner.as_bytes()).is_some() || is_below("cursors") || is_below("subscribers")
 }
 
 pub(crate) fn turn_key(root: &str) -> Vec<u8> {
@@ -125,6 +118,15 @@ pub(crate) fn decode_string(stored: Bytes) -> Result<Bytes, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_root_lies_inside_another_only_among_its_keys() {
+        let inner = ["app/1", "app/15/shop", "app/cursors", "app/16", "app/1x", "app/shop", "app"];
+        assert_eq!(
+            inner.map(|inner| contains_root("app", inner)),
+            [true, true, true, false, false, false, false]
+        );
+    }
 
     #[test]
     fn the_stored_form_never_changes() {

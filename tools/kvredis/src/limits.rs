@@ -6,14 +6,26 @@ use std::time::Duration;
 pub(crate) const DATABASES: u8 = 16;
 /// Maximum size of a key's name.
 pub(crate) const NAME_BYTES_MAX: usize = 4 << 10;
-/// Maximum size of a command or a `MULTI`, and of the values that a round reads or writes.
-pub(crate) const REQUEST_BYTES_MAX: usize = 8 << 20;
+/// Maximum size of a string, and of an argument.
+pub(crate) const STRING_BYTES_MAX: usize = 8 << 20;
+/// Maximum size of a command or a `MULTI`, and of the values besides pages that a round reads or writes.
+pub(crate) const REQUEST_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of arguments of a command, or of all commands in a `MULTI`.
-pub(crate) const ARGUMENTS_MAX: usize = 1 << 18;
-/// Maximum number of keys in a round, and of the keys that a connection watches.
-pub(crate) const KEYS_MAX: usize = 4096;
+pub(crate) const ARGUMENTS_MAX: usize = 1 << 20;
+/// Maximum number of keys in a round, and of the keys that a connection watches. The rest of a large transaction is for
+/// pages.
+pub(crate) const KEYS_MAX: usize = 130_000;
+/// The store's limits for a usual transaction or query, which all releases accept.
+pub(crate) const TXN_KEYS_MAX: usize = 4096;
+pub(crate) const TXN_BYTES_MAX: usize = 8 << 20;
+/// The store's limits for a large transaction, and its charge for each comparison and operation.
+pub(crate) const LARGE_TXN_KEYS_MAX: usize = 1 << 17;
+pub(crate) const LARGE_TXN_BYTES_MAX: usize = 16 << 20;
+pub(crate) const LARGE_TXN_ITEM_BYTES: usize = 16;
 /// Maximum total size of the pages that a round reads.
 pub(crate) const PAGE_READ_BYTES_MAX: usize = 64 << 20;
+/// Maximum total size of the pages that a round writes.
+pub(crate) const PAGE_WRITE_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of pages that a round reads.
 pub(crate) const PAGE_READS_MAX: usize = 1 << 15;
 /// Maximum number of elements that a command returns or combines.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use client::{Access, Client, ClientOptions, Consistency, ErrorKind, Tls, Token};
 use parking_lot::Mutex;
@@ -16,7 +17,7 @@ use crate::limits::USERS_MAX;
 use crate::user::User;
 
 /// The result of a login. Concurrent logins share one attempt, also if it fails.
-type Login = Arc<OnceCell<Result<Arc<Engine>, Abort>>>;
+type LoginAttempt = Arc<OnceCell<Result<Arc<Engine>, Abort>>>;
 /// Reads the gateway's credential files again.
 pub(crate) type Renewal = Arc<dyn Fn() -> Option<Access> + Send + Sync>;
 
@@ -35,7 +36,7 @@ pub(crate) struct Logins {
     pub(crate) gateway: Arc<Gateway>,
     upstream: Upstream,
     /// By root and the token's hash, so that the duration of a search reveals nothing about a token.
-    known: Mutex<HashMap<(String, Vec<u8>), Login>>,
+    known: Mutex<HashMap<(String, Vec<u8>), LoginAttempt>>,
 }
 
 impl Logins {
@@ -49,10 +50,7 @@ impl Logins {
         name: &[u8],
         password: Option<&[u8]>,
     ) -> Result<Arc<Engine>, Abort> {
-        let token = password
-            .map(|text| Token::new(&String::from_utf8_lossy(text)))
-            .transpose()
-            .map_err(|_| wrong_token())?;
+        let token = password.map(token_of);
         let named = self.upstream.user_roots.iter().find(|(user, _)| user.as_bytes() == name);
         let root = named.map_or(&self.upstream.root, |(_, root)| root);
         let hash = digest::digest(&digest::SHA256, password.unwrap_or_default());
@@ -68,9 +66,9 @@ impl Logins {
         let attempt =
             tokio::spawn(async move { login.get_or_init(|| logins.connect(&root, token)).await.clone() });
         let Ok(Ok(result)) = timeout_at(deadline, attempt).await else {
-            return Err(Abort::TryAgain(
-                "no node has accepted the login yet; see the gateway's log".to_owned(),
-            ));
+            let problem = self.gateway.health.lock().problem.clone();
+            let cause = problem.as_deref().unwrap_or("see the gateway's log");
+            return Err(Abort::TryAgain(format!("no node has accepted the login yet; {cause}")));
         };
         result
     }
@@ -79,24 +77,23 @@ impl Logins {
         self.upstream.user_roots.iter().map(|(_, root)| root).chain([&self.upstream.root]).cloned().collect()
     }
 
+    pub(crate) fn main_root(&self) -> &str {
+        &self.upstream.root
+    }
+
+    /// The gateway's own credentials. No client of the gateway may get them.
+    pub(crate) fn own_access(&self) -> Access {
+        self.access(None, true)
+    }
+
     /// The users who have logged in to a root.
-    pub(crate) fn engines(&self, root: &str) -> Vec<Arc<Engine>> {
+    fn engines(&self, root: &str) -> Vec<Arc<Engine>> {
         let known = self.known.lock();
         let engines = known.values().filter_map(|login| login.get()?.as_ref().ok());
         engines.filter(|engine| engine.user.root == root && !engine.user.is_retired()).cloned().collect()
     }
 
-    pub(crate) fn has_own_credentials(&self) -> bool {
-        let Access { tls, token, .. } = &self.upstream.options.access;
-        token.is_some() || tls.as_ref().is_some_and(|tls| tls.identity.is_some())
-    }
-
-    /// No client of the gateway can reach this engine.
-    pub(crate) async fn connect_as_gateway(&self, root: &str) -> Result<Arc<Engine>, client::Error> {
-        self.start_engine(root, self.access(None, true)).await
-    }
-
-    fn find(&self, id: (String, Vec<u8>)) -> Result<Login, Abort> {
+    fn find(&self, id: (String, Vec<u8>)) -> Result<LoginAttempt, Abort> {
         let mut known = self.known.lock();
         let is_full = known.len() >= USERS_MAX;
         known.retain(|_, login| match login.get() {
@@ -147,6 +144,55 @@ impl Logins {
             None => Access { dialer: self.upstream.options.access.dialer.clone(), ..access },
         }
     }
+}
+
+/// The logins for work in the background: the gateway's own, and those of the users of a root.
+pub(crate) struct Background {
+    logins: Arc<Logins>,
+    root: String,
+    own: Option<Arc<Engine>>,
+    /// The time of the last refusal of the gateway's own credentials, and the pause after it.
+    refused_at: Option<Instant>,
+    pause: Duration,
+}
+
+impl Background {
+    pub(crate) fn new(logins: Arc<Logins>, root: String, pause: Duration) -> Background {
+        Background { logins, root, own: None, refused_at: None, pause }
+    }
+
+    /// Logs in with the gateway's own credentials, unless it has done so, or they were refused lately.
+    pub(crate) async fn connect(&mut self) -> Result<(), client::Error> {
+        self.own.take_if(|engine| engine.user.is_retired());
+        if self.own.is_some() || self.refused_at.is_some_and(|at| at.elapsed() < self.pause) {
+            return Ok(());
+        }
+        let started = self.logins.start_engine(&self.root, self.logins.own_access()).await;
+        self.refused_at = started.as_ref().is_err_and(is_refusal).then(Instant::now);
+        self.own = Some(started?);
+        Ok(())
+    }
+
+    pub(crate) fn has_own_login(&self) -> bool {
+        self.own.is_some()
+    }
+
+    /// The gateway's own login comes first.
+    pub(crate) fn engines(&self) -> Vec<Arc<Engine>> {
+        self.own.iter().cloned().chain(self.logins.engines(&self.root)).collect()
+    }
+}
+
+pub(crate) fn is_refusal(error: &client::Error) -> bool {
+    matches!(error.kind, ErrorKind::NotAllowed | ErrorKind::NotAuthenticated)
+}
+
+/// A password that can't be a token gets a stand-in. A cluster without access control accepts that, and any other refuses it.
+fn token_of(password: &[u8]) -> Token {
+    Token::new(&String::from_utf8_lossy(password)).unwrap_or_else(|_| {
+        let hash = cmdline::output::hex(digest::digest(&digest::SHA256, password).as_ref());
+        Token::new(&hash).expect("hexadecimal digits are a valid token")
+    })
 }
 
 fn wrong_token() -> Abort {

@@ -4,26 +4,31 @@
 //! commands into a job. `logins` finds the user's `engine`, which runs `commands` and `scripts` on a `view` of the keys,
 //! and commits their effects as one transaction. `layout` and `collection` define the stored form.
 //!
-//! In the background, `waiters` wakes blocked commands, `bus` delivers messages, and `sweeper` deletes unused pages.
+//! In the background, `waiters` wakes blocked commands, `bus` delivers messages, `sweeper` deletes unused pages, and
+//! `health` checks the cluster.
 
 mod abort;
 mod budget;
 mod bus;
 mod cache;
+mod census;
 mod cli;
 mod collection;
 mod commands;
 mod connection;
+mod demand;
 mod demo;
-mod encoding;
 mod engine;
 mod gateway;
 mod glob;
+mod health;
 mod layout;
 mod limits;
 mod logins;
 mod metrics;
+mod overtime;
 mod peer;
+mod reader;
 mod receipts;
 #[cfg(test)]
 mod reference;

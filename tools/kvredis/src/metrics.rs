@@ -28,9 +28,15 @@ impl fmt::Debug for Metrics {
 
 impl Collector for Metrics {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let Gateway { stats, budget, .. } = &*self.0;
+        let Gateway { stats, budget, health, .. } = &*self.0;
         let stats = stats.lock().clone();
         let mut page = Page(encoder);
+        let is_up = u64::from(health.lock().problem.is_none());
+        page.metric(
+            "kvredis_cluster_up",
+            "Whether all groups of the cluster have answered the last check",
+            Gauge(is_up),
+        )?;
         page.metric("kvredis_connections", "Open connections", Gauge(stats.connections as u64))?;
         page.metric("kvredis_rejected_connections", "Connections above the limit", Counter(stats.rejected))?;
         let commands =

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use redis_layout::keys::{Id, page_key};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -30,7 +31,7 @@ impl Receipt {
     pub(crate) fn of_reply(user: &User, database: u8, reply: &Reply, number: u64) -> Option<Receipt> {
         let Reply::Array(parts) = reply else { return None };
         let list = user.key(database, &parts.first()?.clone().into_bulk()?);
-        let key = layout::page_key(&list, layout::RECEIPT_ID, number);
+        let key = page_key(&list, Id::RECEIPT, number);
         let client = user.client.clone();
         let (sender, confirmation) = oneshot::channel();
         tokio::spawn(async move {
@@ -56,7 +57,7 @@ impl Receipt {
 /// Does nothing unless the running job asks for a receipt.
 pub(crate) fn write(view: &mut View, name: &[u8], was_last: bool, element: &[u8]) -> Result<(), Abort> {
     let Some(number) = view.attempt.receipt else { return Ok(()) };
-    let key = layout::page_key(&view.key(name), layout::RECEIPT_ID, number);
+    let key = page_key(&view.key(name), Id::RECEIPT, number);
     view.put(key, [&[FORMAT, was_last.into()], element].concat().into(), Expiry::Never)
 }
 

@@ -7,6 +7,8 @@ use crate::commands::{Spec, UNSUPPORTED};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/redis.md");
 const START: &str = "<!-- tools/kvredis/src/reference.rs generates the rest of this page. -->\n";
+/// Commands of which the gateway has only some subcommands. The page lists these.
+const WITH_SUBCOMMANDS: [&str; 7] = ["client", "command", "config", "function", "memory", "pubsub", "script"];
 
 fn generate() -> String {
     let mut page = "\n## Flags\n\n| flag | variable | default | meaning |\n|---|---|---|---|\n".to_owned();
@@ -20,18 +22,25 @@ fn generate() -> String {
             flag.get_help().unwrap()
         );
     }
-    page += "\n## Commands\n\n| group | command |\n|---|---|\n";
+    page += "\n## Commands\n\n`COMMAND DOCS NAME` prints the arguments that the gateway accepts.\n\n";
+    page += "| group | commands |\n|---|---|\n";
     for (group, specs) in Spec::groups() {
-        for spec in *specs {
-            let usage = format!("{} {}", spec.name.to_uppercase(), spec.syntax.replace('|', "\\|"));
-            page += &format!("| {group} | `{}` |\n", usage.trim_end());
-        }
+        let commands: Vec<String> = specs.iter().map(table_entry).collect();
+        page += &format!("| {group} | {} |\n", commands.join(", "));
     }
     page += "\n## Unsupported commands\n\nAll other commands get `ERR unknown command`.\n\n| feature | commands |\n|---|---|\n";
     for (feature, names) in UNSUPPORTED {
         page += &format!("| {feature} | {} |\n", names.to_uppercase().replace(' ', ", "));
     }
     page
+}
+
+fn table_entry(spec: &Spec) -> String {
+    let name = spec.name.to_uppercase();
+    if !WITH_SUBCOMMANDS.contains(&spec.name) {
+        return format!("`{name}`");
+    }
+    format!("`{name} {}`", spec.syntax.replace('|', "\\|"))
 }
 
 #[test]

@@ -23,7 +23,7 @@ use crate::limits::GUEST_TIMEOUT;
 use crate::logins::{Logins, Upstream};
 use crate::peer::Peer;
 use crate::sweeper::Sweeper;
-use crate::{metrics, tls};
+use crate::{health, metrics, tls};
 
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: u32 = 4096;
@@ -70,7 +70,8 @@ impl Server<'_> {
     pub(crate) async fn run<T>(mut self, upstream: Upstream, stop: impl Future<Output = T>) -> T {
         let logins = Arc::new(Logins::new(self.gateway.clone(), upstream));
         let sweeper = |root| Sweeper::new(logins.clone(), root, self.cli.sweep_interval).run();
-        let _sweepers: JoinSet<()> = logins.roots().into_iter().map(sweeper).collect();
+        let mut background: JoinSet<()> = logins.roots().into_iter().map(sweeper).collect();
+        background.spawn(health::watch(logins.clone()));
         let shutdown = watch::Sender::new(());
         let mut connections = JoinSet::new();
         let mut stop = pin!(stop);

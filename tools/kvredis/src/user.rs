@@ -6,12 +6,13 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use client::{Client, Consistency, ErrorKind, KeysRead};
+use client::{Client, Consistency, ErrorKind, KeyExpiry, Txn, TxnReply};
 use parking_lot::Mutex;
 
 use crate::abort::Abort;
 use crate::bus::Bus;
 use crate::cache::Cache;
+use crate::demand::Demand;
 use crate::gateway::Gateway;
 use crate::layout;
 use crate::peer::Peer;
@@ -31,6 +32,8 @@ pub(crate) struct User {
     pub(crate) root: String,
     pub(crate) waiters: Arc<Waiters>,
     pub(crate) bus: Arc<Bus>,
+    /// All users of the root share it.
+    pub(crate) demand: Arc<Demand>,
     /// The texts of scripts by their SHA-1.
     pub(crate) scripts: Mutex<Cache<String>>,
     /// The last keys of scans by their cursors.
@@ -52,7 +55,8 @@ impl User {
             scripts: Mutex::new(Cache::new(SCRIPTS_BYTES_MAX, gateway.budget.reserve())),
             cursors: Mutex::new(Cache::new(CURSORS_BYTES_MAX, gateway.budget.reserve())),
             waiters: Arc::new(Waiters::new(client.clone(), gateway.budget.reserve())),
-            bus: Arc::new(Bus::new(client.clone(), layout::messages_key(&root))),
+            bus: Arc::new(Bus::new(client.clone(), &root)),
+            demand: gateway.demand(&root),
             peers: Mutex::default(),
             is_retired: AtomicBool::new(false),
             is_diagnosing: AtomicBool::new(false),
@@ -77,8 +81,18 @@ impl User {
         result.map_err(|_| Abort::timeout())?.map_err(|error| self.on_error(error))
     }
 
-    pub(crate) async fn read_keys<K: AsRef<[u8]> + Sync>(&self, keys: &[K]) -> Result<KeysRead, Abort> {
-        self.read(self.client.read_keys(keys, self.consistency)).await
+    /// A large transaction pauses the nodes, and needs their newest formats. So it is only for a single command.
+    pub(crate) async fn transact(
+        &self,
+        expiries: Vec<KeyExpiry>,
+        txn: Txn,
+        may_be_large: bool,
+    ) -> Result<TxnReply, client::Error> {
+        if may_be_large {
+            self.client.transact_large(expiries, txn).await
+        } else {
+            self.client.transact_with([], expiries, txn).await
+        }
     }
 
     /// Retires the user if the token was revoked. Any call shows that.

@@ -119,7 +119,7 @@ def test_the_sweeper_removes_exactly_the_pages_of_removed_collections(start, cli
 def test_a_missing_page_is_reported_and_a_later_format_is_kept(start, client, remote, store, pages, root):
     fill(client)
     store.delete(pages()[0])
-    store.put(f"{root}/0/list", MARKER + b"\x02\x02")
+    store.put(f"{root}/0/list", MARKER + b"\x02\x03")
     damaged, later = Refusal("ERR", "damaged"), Refusal("ERR", "later release")
     assert remote.pipeline("HGETALL hash", "LLEN list", "SCARD set") == [damaged, later, 300]
     before = pages()

@@ -81,13 +81,12 @@ def test_watch_and_scripts_lose_no_update_through_two_gateways(start, client):
 
 
 @pytest.mark.parametrize(("verb", "reply"), [("SET", "OK"), ("APPEND", 1)])
-def test_a_multi_has_at_most_4096_keys(client, shared, root, verb, reply):
+def test_a_multi_may_exceed_a_usual_transaction(client, shared, root, verb, reply):
     places = shared.kvctl("locate", *(f"{root}/0/{key}" for key in range(50)))
     assert set(re.findall(r"\bg\d\b", places)) == {"g1", "g2"}
-    assert client.multi(*((verb, key, "x") for key in range(4097))) == Refusal("ERR", "4096")
-    assert client("DBSIZE") == 0
-    assert client.multi(*((verb, key, "x") for key in range(4096))) == [reply] * 4096
-    assert client("MGET", *range(4096)) == [b"x"] * 4096
+    assert client.multi(*((verb, key, "x") for key in range(4097))) == [reply] * 4097
+    assert client("MGET", *range(4098)) == [b"x"] * 4097 + [None]
+    assert client.pipeline(("EXISTS", *range(4098)), ("DEL", *range(4098)), "DBSIZE") == [4097, 4097, 0]
 
 
 def test_only_a_replacement_removes_the_deadline(client):

@@ -2,6 +2,7 @@
 
 import random
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -70,6 +71,11 @@ STEP_S = 10_000
 TOLERANCES = {"TTL": STEP_S / 2, "EXPIRETIME": STEP_S / 2, "PTTL": STEP_S * 500}
 # Lua's floats can't hold all integers.
 RELAY = "local reply = redis.pcall(unpack(ARGV)) return type(reply) == 'number' and reply % 1024 or reply"
+# Returns 1 unless an earlier script has stored a later time.
+CLOCK = """local time = redis.call('time')
+    local now, last = time[1] * 1e6 + time[2], tonumber(redis.call('get', KEYS[1]) or 0)
+    redis.call('set', KEYS[1], now)
+    return now >= last"""
 EXPRESSIONS = r"""
     {1, 2.9, -2.9, 'x', true, false, {KEYS[1], ARGV[1]}, nil, 3}
     {{double = 1.5}, {map = {a = {1}}}, {set = {a = true}}, {big_number = '12'}, redis.status_reply('FINE')}
@@ -86,6 +92,14 @@ EXPRESSIONS = r"""
     cmsgpack.pack(1, -200, 2^40, 0.5, 0.1, 'x', {1, {a = false}}, {})
     {cmsgpack.unpack(cmsgpack.pack({1, '\255'}, 70000))}
     (pcall(cmsgpack.unpack, '\219\255\255\255\240'))
+    {('a_b'):gsub('_', '%-'), ('ab'):gsub('(a)', '%1%%%.'), tostring(0.57 * 100), tostring(1 / 3), tostring(-2.5)}
+    {string.gfind('a b', '%a')(), loadstring('return 1 + ...')(2), type(loadstring('('))}
+    cjson.decode(' [0x1F, +2, 007, -1.5e1, "\255\9", "\\ud83d\\ude00\\/", {}] ')
+    {(pcall(cjson.decode, '[1,]')), (pcall(cjson.decode, '"\\ud83d"')), (pcall(cjson.decode, '1 2')), 1}
+    #cjson.encode(cjson.decode(('['):rep(900) .. '1' .. (']'):rep(900)))
+    {struct.pack('>I2i3<hbBc2s', 258, -2, 515, -1, 200, 'abc', 'de'), struct.pack('!4bi>fd', 1, 2, 0.5, 0.25)}
+    {struct.unpack('>Bc0i2s x', '\2ab\255\254cd\0\0')}
+    {struct.size('!bld'), (pcall(struct.unpack, 'i', 'ab')), struct.unpack('<L', struct.pack('<bL', 0, 2^40), 2)}
     {('%5.2f %d %s'):format(1.5, 3, 4), table.concat({1, 2}, '-'), tonumber('0x10'), ('a.b'):gsub('%.', '%%')}
 """
 
@@ -135,6 +149,33 @@ def test_random_commands_on_collections_get_the_same_replies(client, remote, val
             assert ours == theirs, [str(word)[:20] for word in command]
         # The other gateway lacks the new pages.
         client, remote = remote, client
+
+
+@pytest.mark.parametrize("rounds", [8, pytest.param(100, marks=pytest.mark.slow)])
+def test_many_connections_through_two_gateways_get_the_replies_of_one_order(start, rounds):
+    """Each `MULTI` draws a ticket. Valkey then runs them in the order of their tickets."""
+    gateways = [start(), start()]
+
+    def work(number):
+        client, generator = gateways[number % 2].connect(), Generator(seed=rounds * 100 + number)
+        runs = []
+        for _ in range(rounds):
+            forms = generator.random.choices(f"{COLLECTIONS},{DIRECT}".split(","), k=4)
+            commands = [["INCR", "ticket"], ["EVAL", CLOCK, 1, "clock"]]
+            commands += [[generator.argument(word) for word in form.split()] for form in forms]
+            runs.append((commands, client.multi(*commands)))
+        tickets = [replies[0] for _, replies in runs]
+        assert tickets == sorted(tickets)
+        return runs
+
+    with ThreadPoolExecutor(16) as pool, start_valkey() as valkey:
+        runs = [run for runs in pool.map(work, range(16)) for run in runs]
+        runs.sort(key=lambda run: run[1][0])
+        runs.append((final := [form.split() for form in CONTENTS], start().connect().multi(*final)))
+        for commands, replies in runs:
+            for command, *both in zip(commands, replies, valkey.multi(*commands), strict=True):
+                ours, theirs = (normalize(command[0], reply) for reply in both)
+                assert ours == theirs, [str(word)[:20] for word in command]
 
 
 def normalize(verb, reply):

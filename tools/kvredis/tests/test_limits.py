@@ -32,7 +32,7 @@ def gateway(start):
 
 
 def test_a_large_command_is_refused_before_it_has_arrived(gateway):
-    for beginning in (b"*262145\r\n", b"*1\r\n$8388609\r\n", b"*1\r\n$%d\r\n" % 2**62, b"x" * 65_537):
+    for beginning in (b"*1048577\r\n", b"*1\r\n$8388609\r\n", b"*1\r\n$%d\r\n" % 2**62, b"x" * 65_537):
         client = gateway.connect()
         client.socket.sendall(beginning)
         assert client.read() == Refusal("ERR", "Protocol error") and client.ends()
@@ -40,21 +40,22 @@ def test_a_large_command_is_refused_before_it_has_arrived(gateway):
 
 def test_keys_and_patterns_are_limited(client):
     assert client("SET", "k" * 4096, 1) == "OK"
-    for command in (("GET", "k" * 4097), ("KEYS", "*" * 4097), ("MGET", *range(4097)), ("WATCH", *range(4097))):
-        assert client(*command) == Refusal("ERR", "at most 4"), command[0]
+    for verb in ("GET", "KEYS"):
+        assert client(verb, "*" * 4097) == Refusal("ERR", "at most 4096"), verb
+    for verb in ("MGET", "WATCH", "DEL"):
+        assert client(verb, *range(130_001)) == Refusal("ERR", "at most 130000"), verb
     assert client("GET", b"a\xffsynod\x00\xfe") == Refusal("ERR", "reserved")
 
 
 def test_a_large_multi_is_refused_whole(client):
-    for command in (("ECHO", bytes(MIB)), ("MGET", *"k" * 30_000)):
+    for command in (("ECHO", bytes(8 * MIB)), ("MGET", *"k" * 120_000)):
         assert client.multi("SET refused 1", *[command] * 9) == Refusal("EXECABORT")
 
 
 def test_data_and_replies_are_limited(client):
-    writes = [("SETRANGE", key, 3 * MIB - 1, "x") for key in "abc"]
-    assert client.multi("SET refused 1", *writes) == Refusal("ERR", "8 MiB")
-    assert client.pipeline(*writes) == [3 * MIB] * 3
-    assert client.multi("SET refused 1", "MGET a b c") == Refusal("ERR")
+    writes = [("SETRANGE", key, 3 * MIB - 1, "x") for key in "abcdef"]
+    assert client.multi("SET refused 1", *writes) == Refusal("ERR", "16 MiB")
+    assert client.pipeline(*writes) == [3 * MIB] * 6
     assert client.multi("SET refused 1", ("MGET", *"a" * 1000)) == Refusal("ERR", "64 MiB")
     assert client("SETRANGE", "refused", 2**40, "x") == Refusal("ERR", "8 MiB")
 
@@ -64,8 +65,8 @@ def test_scripts_are_limited(client):
         (" " * MIB, "1 MiB"),
         ("return " + "(" * 100_000, "compiling"),
         ("local text = 'xx' " + "local text = text .. text " * 40 + "return text", "64 MiB"),
-        ("for key = 1, 1e9 do redis.pcall('set', key, 1) end", "4096"),
-        ("for key = 1, 1e9 do redis.pcall('set', key, ('x'):rep(1e6)) end", "8 MiB"),
+        ("for key = 1, 1e9 do redis.pcall('set', key, 1) end", "130000"),
+        ("redis.pcall('set', 'a', ('x'):rep(9e6))", "8 MiB"),
         ("local list = {('x'):rep(1e6)} for _ = 1, 50 do list = {list, list} end return list", "64 MiB"),
         ("local list while true do list = {list, 1, 2, 3, 4, 5, 6, 7} end", "64 MiB"),
     ]:
@@ -121,7 +122,7 @@ def test_a_large_collection_is_read_and_changed_only_in_parts(client):
     for _ in range(35):
         client("RPUSH", "list", *[bytes(2100)] * 1000)
     client("SADD", "set", *range(2000))
-    too_much = ["LRANGE list 0 -1", "LPOS list absent", "RENAME list other", "LPOP list 5000", "LTRIM list 0 20000"]
+    too_much = ["LRANGE list 0 -1", "LPOS list absent", "RENAME list other"]
     for command in [*too_much, ("SUNION", *["set"] * 1000), ("SINTER", *["set"] * 1000)]:
         assert client.multi("SET refused 1", command) in (Refusal("ERR", "at most"), Refusal("OOM")), command
     assert client("SRANDMEMBER set -9999999") == Refusal("ERR", "out of range")
@@ -144,10 +145,17 @@ def test_a_queue_moves_jobs_of_nearly_the_largest_size(client):
     assert all(client("BLMOVE jobs active LEFT RIGHT 0") == job for _ in range(3))
 
 
-@pytest.mark.parametrize("verb", ["rpush", "publish"])
-def test_a_script_cannot_add_elements_without_end(client, verb):
+@pytest.mark.parametrize(
+    ("verb", "refusal"), [("rpush", Refusal("OOM", "--memory")), ("publish", Refusal("ERR", "8 MiB"))]
+)
+def test_a_script_cannot_add_elements_without_end(client, verb, refusal):
     script = f"while true do redis.pcall('{verb}', 'refused', ('x'):rep(1000)) end"
-    assert client("EVAL", script, 0) == Refusal("ERR", "8 MiB")
+    assert client("EVAL", script, 0) == refusal
+
+
+def test_a_script_cannot_write_strings_without_end(client):
+    script = "redis.call('set', 'refused', 1) for key = 1, 1e9 do redis.pcall('set', key, ('x'):rep(1e6)) end"
+    assert client("EVAL", script, 0) == Refusal("OOM", "--memory")
 
 
 def test_a_blocked_client_cannot_send_without_end(client):

@@ -80,3 +80,28 @@ def test_sigterm_lets_a_running_command_finish(gateway, client, shared):
         shared.resume(1)
     assert client.read() == 2 and client.ends()
     assert gateway.process.wait(TIMEOUT_S) == 0
+
+
+def test_info_counts_keys_and_says_whether_the_cluster_answers(start, shared):
+    gateway = start("--timeout", "1s", sweep_interval="50ms", reply_timeout="1s")
+    until(lambda: gateway.metric("cluster_up") == 1)
+    until(lambda: gateway.connect().pipeline("SET a 1", "SET b 1 EX 9999", "SELECT 3", "SET c 1") == ["OK"] * 4)
+    info = lambda: str(gateway.connect()("INFO"))  # noqa: E731
+    until(lambda: re.search(r"db0:keys=2,expires=1,avg_ttl=9\d{6}\\r\\ndb3:keys=1,expires=0", info()))
+    shared.pause(1)
+    try:
+        until(lambda: gateway.metric("cluster_up") == 0 and "synod_cluster_up:0" in info())
+    finally:
+        shared.resume(1)
+    until(lambda: "synod_cluster_up:1" in info())
+
+
+def test_any_password_fits_a_cluster_without_access_control(client):
+    assert client.pipeline(("AUTH", "correct horse"), ("AUTH", "k\u00e4se"), ("AUTH", b"\xff")) == ["OK"] * 3
+
+
+def test_a_root_must_not_lie_among_the_keys_of_another():
+    refused = subprocess.run(
+        [KVREDIS, "--root=app", "--user-root=shop=app/1"], env=ENV, capture_output=True, check=False
+    )
+    assert refused.returncode == 2 and b"lies among the keys" in refused.stderr

@@ -1,5 +1,7 @@
 """Errors, limits and the sandbox of scripts. `test_comparison` checks their libraries."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 from resp import Refusal
@@ -53,7 +55,7 @@ def test_each_gateway_has_its_own_cache(client, remote):
 
 
 def test_a_script_reaches_nothing_outside_and_leaves_nothing_behind(client):
-    for name in ("io", "require", "dofile", "load", "loadstring", "debug", "getfenv", "setfenv", "coroutine", "print"):
+    for name in ("io", "require", "dofile", "debug", "getfenv", "setfenv", "coroutine", "print"):
         assert client("EVAL", f"return {name}", 0) == Refusal("ERR", "nonexistent global"), name
     assert client("EVAL", "return type(rawget(os, 'execute') or rawget(os, 'getenv') or string.dump)", 0) == b"nil"
     for table in ("_G", "redis", "string", "cjson", "getmetatable('')", "getmetatable(_G)"):
@@ -62,5 +64,33 @@ def test_a_script_reaches_nothing_outside_and_leaves_nothing_behind(client):
     for command in ("'auth', 'x'", "'multi'", "'eval', 'return 1', 0"):
         assert client("EVAL", f"redis.call({command})", 0) == Refusal("ERR", "not allowed")
     assert client("EVAL", b"\x06\x03\x00\x00", 0) == Refusal("ERR", "compiling")
+    assert client("EVAL", "return type(loadstring(ARGV[1]))", 0, b"\x06\x03\x00\x00") == b"nil"
+    assert client("EVAL", "loadstring('left = 1')()", 0) == Refusal("ERR", "readonly")
     assert client("EVAL", "KEYS.left = 1 redis.call('select', 1) return redis.call('incr', 'a')", 0) == 1
     assert client.pipeline(("EVAL", "return KEYS.left", 0), "GET a") == [None, None]
+
+
+def test_large_seeds_give_different_numbers(client):
+    draw = "math.randomseed(ARGV[1]) return math.random(1e9)"
+    assert len({client("EVAL", draw, 0, 1_700_000_000_000 + number) for number in range(20)}) == 20
+
+
+def test_merged_scripts_read_different_times(client):
+    times = client.pipeline(*[("EVAL", "return redis.call('time')", 0)] * 100)
+    microseconds = [int(seconds) * 10**6 + int(rest) for seconds, rest in times]
+    assert microseconds == sorted(set(microseconds))
+
+
+def test_no_script_reads_a_time_before_a_stored_one(gateway):
+    # The key isn't declared, so the script fetches it after it has read the clock.
+    script = """local time = redis.call('time')
+        local now = time[1] * 1e6 + time[2]
+        return now - (redis.call('getset', 'last', now) or 0)"""
+
+    def run(number):
+        client = gateway.connect()
+        # Scripts that differ don't wait for each other.
+        return min(client("EVAL", f"{script} -- {number}", 0) for _ in range(30))
+
+    with ThreadPoolExecutor(4) as pool:
+        assert min(pool.map(run, range(4))) > 0

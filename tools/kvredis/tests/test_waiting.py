@@ -1,5 +1,7 @@
 """Blocking commands and messages, within one gateway and across two."""
 
+import socket
+
 import pytest
 
 from resp import NULL_ARRAY, Refusal
@@ -101,3 +103,22 @@ def test_a_subscriber_that_does_not_read_is_disconnected_before_a_gap(gateway, c
         for number in range(100):
             assert slow.read()[2][0] == number
     assert gateway.metric("dropped_subscribers_total") == 1
+
+
+def test_a_client_that_has_closed_its_sending_side_gets_its_element(gateway, client):
+    client("RPUSH", "jobs", *range(20))
+    for number in range(20):
+        worker = gateway.connect()
+        worker.send("BLPOP jobs 0")
+        worker.socket.shutdown(socket.SHUT_WR)
+        assert worker.read() == [b"jobs", b"%d" % number]
+
+
+def test_the_subscribers_of_all_gateways_count(gateway, client, remote):
+    subscriber = gateway.connect()
+    subscriber.pipeline("SUBSCRIBE a", "PSUBSCRIBE a*")
+    counts = ["PUBSUB NUMSUB a", "PUBSUB NUMPAT", "PUBSUB CHANNELS", "PUBLISH a x"]
+    for asker in (client, remote):
+        until(lambda asker=asker: asker.pipeline(*counts) == [[b"a", 1], 1, [b"a"], 2])
+    subscriber.close()
+    until(lambda: remote.pipeline(*counts) == [[b"a", 0], 0, [], 0])

@@ -18,7 +18,7 @@ Writes the course, the manual and the laboratory as static files, for any web ho
   FOLDER              a new or empty folder, or an earlier site [default: target/site]
   --toolchain FOLDER  builds the WebAssembly with bin/cargo and bin/rustc of this folder
 
-It needs mdBook, npm and Rust's target for WebAssembly: see docs/how-to/publish-site.md.";
+It needs mdBook, npm and Rust's target for WebAssembly: see docs/contributing/publish-site.md.";
 const TARGET: &str = "wasm32-unknown-unknown";
 
 #[derive(Default)]

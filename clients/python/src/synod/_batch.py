@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from operator import attrgetter
 from typing import Any
 
@@ -11,7 +10,8 @@ from . import _sessions
 from ._calls import Attempts, Caller
 from ._clock import now
 from ._errors import BatchError, Error, LimitError, Outcome
-from ._exchange import OPERATIONS_MAX, exchange, set_session
+from ._exchange import OPERATIONS_MAX, Exchange, set_session
+from ._routes import Route, may_pass_elsewhere
 from ._values import Data, Seconds, encode, to_ms
 from .generated import synod_pb2 as pb
 
@@ -116,21 +116,13 @@ def _run(caller: Caller, request: pb.BatchRequest, size: int) -> list[Any]:
     transport = caller.transport
     deadline = now() + caller.timeout
     timeout = caller.first_attempt_s(size)
-    results: list[Any] = [None] * len(request.operations)
-    exchange(transport, request, timeout, deadline, results.__setitem__)
+    route = Route(transport.nodes)
+    results = _attempt(caller, route, request, timeout, deadline)
     pending = {index: Attempts(caller, timeout, deadline) for index, it in enumerate(results) if isinstance(it, Error)}
     transport.retry_budget.record_success(took_token=False, count=len(results) - len(pending))
     for index, attempts in pending.items():
         attempts.record_failure(results[index])
         set_session(request.operations[index], request.session, index)
-
-    def record(sent: list[int], at: int, result: object) -> None:
-        if isinstance(result, Error):
-            pending[sent[at]].record_failure(result)
-        else:
-            pending.pop(sent[at]).record_success()
-            results[sent[at]] = result
-
     while pending:
         starts = [attempts.next_start for attempts in pending.values()]
         latest = min(starts) + min(_RETRY_SPREAD_S, caller.timeout / 8)
@@ -143,5 +135,24 @@ def _run(caller: Caller, request: pb.BatchRequest, size: int) -> list[Any]:
                 due.append(index)
         if due:
             again = pb.BatchRequest(operations=[request.operations[index] for index in due])
-            exchange(transport, again, max(pending[index].timeout for index in due), deadline, partial(record, due))
+            timeout = max(pending[index].timeout for index in due)
+            for index, result in zip(due, _attempt(caller, route, again, timeout, deadline), strict=True):
+                if isinstance(result, Error):
+                    pending[index].record_failure(result)
+                else:
+                    pending.pop(index).record_success()
+                    results[index] = result
+    return results
+
+
+def _attempt(caller: Caller, route: Route, request: pb.BatchRequest, timeout: float, deadline: float) -> list[Any]:
+    """Returns the response or the error of each operation. The route moves on if that may help one of them."""
+    results: list[Any] = [None] * len(request.operations)
+    exchange = Exchange(caller.transport, route.node, request, results.__setitem__)
+    exchange.run(route.choose_lane(request.ByteSize()), timeout, deadline - now())
+    movable = [it for it in results if isinstance(it, Error) and may_pass_elsewhere(it)]
+    if len(movable) < len(results):
+        route.record_service()
+    if movable:
+        route.record_failure(movable[0])
     return results

@@ -1,15 +1,17 @@
 """Retries unary calls, and tracks the outcome of a write over all its attempts."""
 
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TypeVar
 
 import grpc
 from google.protobuf.message import Message
 
-from . import _gather, _sessions
+from . import _gather, _releases, _sessions
 from ._clock import backoff, now
 from ._errors import Error, LimitError, Outcome
 from ._retries import Retries
+from ._routes import Connection, Node, Route
 from ._transport import MESSAGE_BYTES_MAX, Transport
 from .generated import synod_pb2 as pb
 
@@ -25,6 +27,8 @@ _THROTTLED_ATTEMPT_S_MIN = 1.0
 _REFUSED_ATTEMPT_S_MIN = 0.05
 # Minimum number of concurrent calls that are gathered. For fewer, a batch costs more than it saves.
 _GATHERED_CALLS_MIN = 8
+# Maximum age of a call that counts as concurrent. Stuck calls must not make a single other thread pay for batches.
+_CONCURRENT_S = 0.1
 
 Response = TypeVar("Response", bound=Message)
 Write = pb.PutRequest | pb.AppendRequest | pb.DeleteRequest | pb.CasRequest | pb.IncrRequest | pb.ExpireRequest
@@ -42,14 +46,14 @@ class Caller:
     session: _sessions.Session | None = None
     lock_token: int | None = None
     retries_throttled: bool = True
-    _gatherer: _gather.Gatherer = field(init=False)
-    # One item for each call in progress. Changes of a list are atomic.
-    _running: list[None] = field(init=False, default_factory=list)
+    _gatherers: dict[Node, _gather.Gatherer] = field(init=False)
+    # The start of each first attempt in progress. Changes of a list are atomic.
+    _running: list[float] = field(init=False, default_factory=list)
 
     def __post_init__(self) -> None:
         if not 0 < self.timeout <= TIMEOUT_S_MAX:
             raise ValueError(f"timeout must be above 0 and at most {TIMEOUT_S_MAX} seconds, not {self.timeout}")
-        self._gatherer = _gather.Gatherer(self.transport)
+        self._gatherers = {node: _gather.Gatherer(self.transport, node) for node in self.transport.nodes.all}
 
     def read(self, method: str, request: Message, response: type[Response]) -> Response:
         try:
@@ -75,30 +79,36 @@ class Caller:
         size = len(encoded)
         if size > MESSAGE_BYTES_MAX:
             raise LimitError("TOO_LARGE", f"the request has {size} bytes, but a value may have only 8 MiB")
-        deadline = now() + self.timeout
+        began = now()
+        deadline = began + self.timeout
         timeout = self.first_attempt_s(size)
+        route = Route(self.transport.nodes)
         result: Response | None = None
-        self._running.append(None)
         try:
-            if self._should_gather(method, size):
-                result = self._gatherer.attempt(method, request, size, timeout, deadline)
+            self._running.append(began)
+            if self._should_gather(method, size, began) and route.node.knows_batches():
+                result = self._gatherers[route.node].attempt(method, request, size, timeout, deadline)
             if result is None:
-                result = response.FromString(self._attempt(method, encoded, timeout, deadline))
+                result = response.FromString(self._attempt(route, method, encoded, timeout, deadline))
         except Error as error:
+            route.record_failure(error)
             attempts = Attempts(self, timeout, deadline)
             attempts.record_failure(error)
         else:
+            route.record_service()
             self.transport.retry_budget.record_success(took_token=False)
             return result
         finally:
-            self._running.pop()
-        return response.FromString(self._retry(method, encoded, attempts))
+            with suppress(ValueError):
+                self._running.remove(began)
+        return response.FromString(self._retry(route, method, encoded, attempts))
 
-    def _should_gather(self, method: str, size: int) -> bool:
+    def _should_gather(self, method: str, size: int, began: float) -> bool:
         fits = size <= _gather.REQUEST_BYTES_MAX and method not in ("Scan", "ReadKeys") and not self.lock_token
-        return fits and len(self._running) >= _GATHERED_CALLS_MIN and self.transport.knows_batches()
+        newest = self._running[-_GATHERED_CALLS_MIN:]
+        return fits and len(newest) == _GATHERED_CALLS_MIN and newest[0] > began - _CONCURRENT_S
 
-    def _retry(self, method: str, request: bytes, attempts: "Attempts") -> bytes:
+    def _retry(self, route: Route, method: str, request: bytes, attempts: "Attempts") -> bytes:
         while True:
             if (pause := attempts.next_start - now()) > 0:
                 self.transport.closed.wait(pause)
@@ -106,20 +116,29 @@ class Caller:
                 raise attempts.final_error()
             if attempts.try_begin():
                 try:
-                    response = self._attempt(method, request, attempts.timeout, attempts.deadline)
+                    response = self._attempt(route, method, request, attempts.timeout, attempts.deadline)
                 except Error as error:
+                    route.record_failure(error)
                     attempts.record_failure(error)
                 else:
+                    route.record_service()
                     attempts.record_success()
                     return response
 
-    def _attempt(self, method: str, request: bytes, timeout: float, deadline: float) -> bytes:
+    def _attempt(self, route: Route, method: str, request: bytes, timeout: float, deadline: float) -> bytes:
         mark = (("synod-lock-token", str(self.lock_token)),) if self.lock_token else ()
-        with self.transport.attempt(min(timeout, deadline - now())) as channel:
-            call: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(f"/synod.v1.Kv/{method}")
-            response, finished = call.with_call(request, min(timeout, deadline - now()), self.transport.metadata + mark)
+
+        def send(connection: Connection, timeout: float) -> bytes:
+            call: grpc.UnaryUnaryMultiCallable[bytes, bytes] = connection.channel.unary_unary(f"/synod.v1.Kv/{method}")
+            response, finished = call.with_call(request, timeout, self.transport.metadata + mark)
             self.transport.adopt_timeline(finished)
             return response
+
+        try:
+            return self.transport.attempt(route.node, route.choose_lane(len(request)), timeout, deadline - now(), send)
+        except Error as error:
+            _releases.explain(error, method, request, self.transport, route.node, min(timeout, deadline - now()))
+            raise
 
 
 class Attempts:

@@ -98,6 +98,9 @@ def translate(status: grpc.StatusCode, message: str | None, details: Iterable[An
     code = metadata.get("synod-code", "TIMEOUT" if status is grpc.StatusCode.DEADLINE_EXCEEDED else status.name)
     outcome = next((known for known in Outcome if known.value == metadata.get("synod-outcome")), Outcome.UNKNOWN)
     kind = _BY_CODE.get(code) or _BY_STATUS.get(status, UnavailableError)
+    if status is grpc.StatusCode.UNIMPLEMENTED:
+        outcome = Outcome.NOT_EXECUTED
+        message = "the server doesn't know this call: check the endpoint, or upgrade the node to a newer release"
     error = kind(code, f"{address}: {message}", outcome)
     if "synod-operation" in metadata:
         error.operation = int(metadata["synod-operation"])

@@ -13,7 +13,9 @@ from google.protobuf.message import Message
 
 from ._clock import now
 from ._errors import Error, Outcome, UnavailableError
-from ._exchange import OPERATIONS_MAX, exchange
+from ._exchange import OPERATIONS_MAX, Exchange
+from ._routes import Lane, Node
+from ._threads import Flag, try_start
 from ._transport import Transport
 from .generated import synod_pb2 as pb
 
@@ -46,17 +48,18 @@ class _Call:
 
 
 class Gatherer:
-    """The calls of a client that wait for the next batch. All of them have the same timeout."""
+    """The calls of a client that wait for the next batch to one node. All of them have the same timeout."""
 
-    def __init__(self, transport: Transport) -> None:
+    def __init__(self, transport: Transport, node: Node) -> None:
         self._transport = transport
+        self._node = node
         self._queue: deque[_Call] = deque()
         self._sender_expected_until = 0.0
-        self._last_ended = threading.Event()
+        self._last_ended = Flag()
         self._last_ended.set()
 
     def attempt(self, method: str, request: Message, size: int, timeout: float, deadline: float) -> Any:
-        """Makes one attempt. Returns the response, or `None` if no thread has sent the request."""
+        """Makes one attempt. Returns the response, or `None` if the caller must send the request itself."""
         self._transport.check_open()
         call = _Call(method.lower(), request, size, deadline)
         try:
@@ -80,9 +83,7 @@ class Gatherer:
         """Returns `False` if the process can't start a thread. A second sender is harmless."""
         if now() >= self._sender_expected_until:
             self._sender_expected_until = now() + _START_S
-            try:
-                threading.Thread(target=self._send, args=(timeout, waits), name="synod-batch", daemon=True).start()
-            except RuntimeError:
+            if not try_start("synod-batch", lambda: self._send(timeout, waits)):
                 self._sender_expected_until = 0.0
                 return False
         return True
@@ -90,7 +91,7 @@ class Gatherer:
     def _send(self, timeout: float, waits: bool) -> None:
         if waits:
             self._last_ended.wait(_LINGER_S)
-        ended = self._last_ended = threading.Event()
+        ended = self._last_ended = Flag()
         self._sender_expected_until = 0.0
         calls = self._take()
         if self._queue:
@@ -105,7 +106,10 @@ class Gatherer:
             add = request.operations.add
             for call in calls:
                 add(**{call.name: call.request})
-            exchange(self._transport, request, timeout, calls[-1].deadline, lambda at, it: calls[at].finish(it))
+            exchange = Exchange(self._transport, self._node, request, lambda at, it: calls[at].finish(it))
+            if not exchange.run_together(Lane.FIRST, timeout, calls[-1].deadline - now()):
+                for call in calls:
+                    call.finish(None)
         except Exception as failure:
             # Each caller retries with a unary call, which raises the error if it persists.
             for call in calls:

@@ -19,6 +19,7 @@ from . import _sessions
 from ._calls import ATTEMPT_S, Caller
 from ._clock import backoff, now
 from ._errors import ClosedError, Error, LockHeldError, LockLostError, Outcome, UnavailableError
+from ._threads import Flag, start
 from ._txn import Txn, execute
 from ._values import Seconds, to_ms, to_seconds
 from .generated import synod_pb2 as pb
@@ -42,11 +43,10 @@ class Lock:
         self._caller = caller
         self._ttl = ttl
         self._renewed = since
-        self._ended = threading.Event()
+        self._ended = Flag()
         self._entered = threading.Lock()
         self._was_held: bool | None = None
         self._errors: dict[str, Error] = {}
-        threading.Thread(target=self._keep, name="synod-lock", daemon=True).start()
 
     @property
     def is_held(self) -> bool:
@@ -56,7 +56,7 @@ class Lock:
             return False
         if transport.closed.is_set() or transport.has_failed_over or now() - self._renewed >= self._ttl * 0.75:
             self._ended.set()
-        return not self._ended.is_set()
+        return not self._ended.is_set() and self._was_held is None
 
     @property
     def error(self) -> Error | None:
@@ -152,7 +152,9 @@ def acquire(caller: Caller, name: bytes, ttl: float, wait: float) -> Lock:
                     _log.warning("waiting for the lock %r: %s", name, error)
                     is_reported = True
             caller.transport.closed.wait(min(next(pauses), deadline - now()))
-    except (UnavailableError, KeyboardInterrupt, SystemExit):
+    except BaseException as failure:
+        if isinstance(failure, Error) and not isinstance(failure, UnavailableError):
+            raise
         # A claim that succeeded unnoticed would block others until it expires.
         with suppress(Error):
             undo = Txn().when_value(name, "==", holder).delete(name)
@@ -171,6 +173,12 @@ def _claim(caller: Caller, name: bytes, holder: bytes, ttl: float) -> Lock:
         raise
     lock = Lock(replace(caller, lock_token=token), name, token, ttl, since)
     weakref.finalize(lock, _sessions.give_back, session)
+    try:
+        start("synod-lock", lock._keep)
+    except BaseException:
+        # After an interruption the thread may run, and would renew a lock that nobody can release.
+        lock._ended.set()
+        raise
     return lock
 
 

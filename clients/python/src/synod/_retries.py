@@ -3,7 +3,8 @@
 from collections import deque
 
 from ._clock import backoff
-from ._errors import AccessError, Error, Outcome, UnavailableError
+from ._errors import AccessError, Error, Outcome
+from ._routes import may_pass_elsewhere
 
 
 class Retries:
@@ -17,7 +18,7 @@ class Retries:
 
     def choose_pause(self, error: Error) -> float | None:
         """Records a failure. Returns the pause before the next attempt, or `None` if a retry is useless."""
-        if not (isinstance(error, UnavailableError | AccessError) or error.code == "DISK_FULL"):
+        if not (may_pass_elsewhere(error) or error.code in ("DISK_FULL", "THROTTLED")):
             self._errors = deque([error])
             return None
         self._errors.append(error)
@@ -27,7 +28,7 @@ class Retries:
         if error.retry_after:
             return error.retry_after
         # In the search for a node that serves this client, all endpoints share one pause.
-        if isinstance(error, AccessError) or error.code == "NOT_PRIMARY":
+        if _is_rejection(error) or error.code == "NOT_PRIMARY":
             return next(self._pauses) / self._endpoint_count
         return next(self._pauses)
 
@@ -41,15 +42,20 @@ class Retries:
         last_round = list(self._errors)[-self._endpoint_count :]
         if len(last_round) < self._endpoint_count or not all(map(_is_barrier, last_round)):
             return None
-        return next((error for error in reversed(last_round) if isinstance(error, AccessError)), None)
+        return next((error for error in reversed(last_round) if _is_rejection(error)), None)
 
 
 # The codes of attempts that got no reason from a node.
 _SILENT = ("UNAVAILABLE", "TIMEOUT")
 
 
+def _is_rejection(error: Error) -> bool:
+    """Whether a node doesn't allow or doesn't know the call."""
+    return isinstance(error, AccessError) or error.code == "UNIMPLEMENTED"
+
+
 def _is_barrier(error: Error) -> bool:
     """Whether a node rejects this client, is a secondary, or can't be reached."""
     if error.code == "TIMEOUT":
         return error.outcome is Outcome.NOT_EXECUTED
-    return isinstance(error, AccessError) or error.code in ("NOT_PRIMARY", "UNAVAILABLE")
+    return _is_rejection(error) or error.code in ("NOT_PRIMARY", "UNAVAILABLE")

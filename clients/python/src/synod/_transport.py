@@ -1,25 +1,30 @@
-"""Connections to the nodes, and the choice of the node for the next attempt."""
+"""Connects to the nodes, and makes single attempts."""
 
+import math
 import os
 import re
 import threading
 import weakref
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import Any, NoReturn
 
 import grpc
 
+from . import _streams
 from ._budget import RetryBudget
 from ._clock import now
-from ._errors import AccessError, ClosedError, Error, Outcome, PreconditionError, UnavailableError, translate
+from ._errors import ClosedError, Error, Outcome, PreconditionError, translate
+from ._routes import Connection, Lane, Node, Nodes
+from ._threads import Flag, Result, shield
 from ._tls import Tls, read_pems
 
 # Maximum size of a message, as in the nodes. Every valid request and response fits.
 MESSAGE_BYTES_MAX = 18 << 20
-# Time after which a node that didn't know batches is asked again. It may have been upgraded.
-_UNBATCHED_S = 300
+# Minimum time that a deadline must leave for a health check, if its timeout is to show that the node is silent.
+_SILENCE_S_MIN = 0.5
+_HEALTH_CHECK = "/grpc.health.v1.Health/Check"
 _FORK_VARIABLE = "GRPC_ENABLE_FORK_SUPPORT"
 _TIMELINE_KEY = "synod-timeline"
 _FAILED_OVER = "the mirror has failed over, and may lack writes that this client has seen: create a new client"
@@ -30,18 +35,19 @@ _OPTIONS = [
     ("grpc.enable_retries", 0),
     # A new channel must not inherit the broken connection or the backoff of an old one.
     ("grpc.use_local_subchannel_pool", 1),
+    _streams.CHANNEL_OPTION,
 ]
 
 
 class Transport:
-    """Uses one node until it fails, and then the next one. It connects at the first attempt."""
+    """The state that the calls of a client share. It connects at the first attempt."""
 
     # The process that has started gRPC. A forked child that uses gRPC can crash both itself and its parent.
     _grpc_pid: int | None = None
 
     def __init__(self, endpoints: str | Iterable[str], tls: Tls | str | Path | None, token: str | None) -> None:
-        self._addresses = _parse(endpoints)
-        self.endpoint_count = len(self._addresses)
+        self.nodes = Nodes(_parse(endpoints))
+        self.endpoint_count = len(self.nodes.all)
         if tls and not isinstance(tls, Tls | str | os.PathLike):
             raise TypeError(f"tls is a synod.Tls, or the path of the authority's PEM file, not {type(tls).__name__}")
         if tls == "":
@@ -56,21 +62,16 @@ class Transport:
         # It stays set, so that the client never returns to an old primary that is still running.
         self.has_failed_over = False
         self.retry_budget = RetryBudget()
-        self.closed = threading.Event()
-        # Reentrant, because a signal handler may close the client.
+        self.closed = Flag()
+        # Only shielded work takes it. It is reentrant for a signal handler in a process that can start no worker.
         self._mutex = threading.RLock()
-        self._turn = 0
-        self._current: grpc.Channel | None = None
-        # The turn of each channel. A replaced channel lives until its last call ends.
-        self._channels: weakref.WeakKeyDictionary[grpc.Channel, int] = weakref.WeakKeyDictionary()
-        self._unbatched_turn = -1
-        self._unbatched_until = 0.0
+        self._channels: weakref.WeakSet[grpc.Channel] = weakref.WeakSet()
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a client, lock or watch can't be pickled: create a Client in each process")
 
     @property
-    def metadata(self) -> tuple[tuple[str, str | bytes], ...]:
+    def metadata(self) -> _streams.Metadata:
         if self._timeline is None:
             return self._authorization
         return (*self._authorization, (_TIMELINE_KEY, self._timeline))
@@ -96,82 +97,102 @@ class Transport:
     def is_forked(self) -> bool:
         return Transport._grpc_pid not in (None, os.getpid())
 
-    @contextmanager
-    def attempt(self, connect_timeout: float, *, probe: bool = False) -> Iterator[grpc.Channel]:
-        """Provides a channel for one attempt, and translates its failure.
+    def attempt(
+        self, node: Node, lane: Lane, timeout: float, time_left: float, send: Callable[[Connection, float], Result]
+    ) -> Result:
+        """Runs `send` with a connection and its timeout, and translates its failure.
 
-        A new channel must first answer a health check, as gRPC doesn't report whether it has sent a failed request.
+        A node must first answer a health check, as gRPC doesn't report whether it has sent a failed request. Only small
+        first attempts on a proven connection go without one.
         """
         self.check_open()
-        with self._mutex:
-            turn, channel = self._turn, self._current
-        is_new = channel is None
-        channel = channel or self._open(turn)
-        outcome = Outcome.NOT_EXECUTED
-        try:
-            if is_new or probe:
-                check: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary("/grpc.health.v1.Health/Check")
-                check(b"", connect_timeout)
-                with self._mutex:
-                    if turn == self._turn:
-                        self._current = channel
-            outcome = Outcome.UNKNOWN
-            yield channel
-        except grpc.RpcError as failure:
-            error = self.record_failure(channel, failure.code(), failure.details(), failure.trailing_metadata())
-            if outcome is Outcome.NOT_EXECUTED:
-                error.outcome = outcome
-            raise error from None
-        except ValueError:
-            # This is how gRPC reports a closed channel.
-            if not self.closed.is_set():
-                raise
-            raise ClosedError("CANCELLED", "the client is closed", outcome) from None
+        deadline = now() + time_left
+        connection = node.find_connection(lane)
+        if not (connection and lane is Lane.FIRST and connection.answered_at > -math.inf):
+            connection = shield(lambda: self._connect(node, lane, timeout, deadline))
 
-    def record_failure(
-        self, channel: grpc.Channel, status: grpc.StatusCode, message: str | None, details: Iterable[Any] | None
-    ) -> Error:
-        """Returns the error of an attempt, and moves on to the next node if that may help."""
-        turn = self._channels[channel]
-        error = translate(status, message, details, self._addresses[turn % self.endpoint_count])
+        def run() -> Result:
+            with self._translating(node, lane, connection):
+                return send(connection, min(timeout, deadline - now()))
+
+        return shield(run)
+
+    def record(self, error: Error) -> Error:
+        """Notices if an error ends all calls of the client, and returns it."""
         if error.code == "ANOTHER_CLUSTER":
             self.has_failed_over = True
-        with self._mutex:
-            # A tenant's rate is the same through every node, but new credentials reach the nodes one by one.
-            may_pass_elsewhere = isinstance(error, UnavailableError | AccessError) and error.code != "THROTTLED"
-            if may_pass_elsewhere and turn == self._turn:
-                self._turn += 1
-                self._current = None
         return error
-
-    def knows_batches(self) -> bool:
-        """Whether the current node may know `Kv.Batch`."""
-        return self._turn != self._unbatched_turn or now() >= self._unbatched_until
-
-    def avoid_batches(self, channel: grpc.Channel) -> None:
-        self._unbatched_until = now() + _UNBATCHED_S
-        self._unbatched_turn = self._channels[channel]
 
     def close(self) -> None:
         if self.is_forked():
             return
+        self.closed.set()
+        if Transport._grpc_pid:
+            shield(self._close_channels)
+
+    def _connect(self, node: Node, lane: Lane, timeout: float, deadline: float) -> Connection:
+        began = now()
+        connection = self._open(node, lane)
+        check: grpc.UnaryUnaryMultiCallable[bytes, bytes] = connection.channel.unary_unary(_HEALTH_CHECK)
+        try:
+            with self._translating(node, lane, connection):
+                check(b"", min(timeout, deadline - began))
+        except Error as error:
+            error.outcome = Outcome.NOT_EXECUTED
+            had_time = error.code != "TIMEOUT" or deadline - began >= min(timeout, _SILENCE_S_MIN)
+            if had_time and node.served_at < began:
+                node.silent_at = now()
+                node.avoid()
+            raise
+        # A check with less time may have given the connection up.
+        node.connections.setdefault(lane, connection)
+        return connection
+
+    @contextmanager
+    def _translating(self, node: Node, lane: Lane, connection: Connection) -> Iterator[None]:
+        """Translates the failure of a call, and gives the connection up if it may be broken."""
+        began = now()
+        connection.calls.append(None)
+        try:
+            yield
+        except grpc.RpcError as failure:
+            details: Iterable[Any] = failure.trailing_metadata() or ()
+            if any(item.key == "synod-code" for item in details):
+                connection.answered_at = now()
+            elif failure.code() is not grpc.StatusCode.DEADLINE_EXCEEDED or connection.answered_at < began:
+                with self._mutex:
+                    if node.connections.get(lane) is connection:
+                        node.connections.pop(lane, None)
+            raise self.record(translate(failure.code(), failure.details(), details, node.address)) from None
+        except ValueError:
+            # This is how gRPC reports a closed channel.
+            if not self.closed.is_set():
+                raise
+            raise ClosedError("CANCELLED", "the client is closed", Outcome.UNKNOWN) from None
+        finally:
+            connection.calls.pop()
+        connection.answered_at = now()
+
+    def _open(self, node: Node, lane: Lane) -> Connection:
+        with self._mutex, nullcontext() if Transport._grpc_pid else _without_fork_handlers():
+            Transport._grpc_pid = os.getpid()
+            self.check_open()
+            if connection := node.find_connection(lane):
+                return connection
+            if self._pems:
+                channel = grpc.secure_channel(node.address, grpc.ssl_channel_credentials(*self._pems), _OPTIONS)
+            else:
+                channel = grpc.insecure_channel(node.address, _OPTIONS)
+            self._channels.add(channel)
+            connection = node.connections[lane] = Connection(channel)
+            return connection
+
+    def _close_channels(self) -> None:
         with self._mutex:
-            self.closed.set()
             channels = list(self._channels)
+            self._channels.clear()
         for channel in channels:
             channel.close()
-
-    def _open(self, turn: int) -> grpc.Channel:
-        address = self._addresses[turn % self.endpoint_count]
-        with self._mutex, nullcontext() if Transport._grpc_pid else _without_fork_handlers():
-            self.check_open()
-            Transport._grpc_pid = os.getpid()
-            if self._pems:
-                channel = grpc.secure_channel(address, grpc.ssl_channel_credentials(*self._pems), _OPTIONS)
-            else:
-                channel = grpc.insecure_channel(address, _OPTIONS)
-            self._channels[channel] = turn
-            return channel
 
 
 def _parse(endpoints: str | Iterable[str]) -> list[str]:

@@ -5,12 +5,10 @@ from __future__ import annotations
 import enum
 import logging
 import math
-import queue
-import threading
 import weakref
 from collections import deque
-from contextlib import suppress
 from dataclasses import dataclass
+from typing import Any
 
 import grpc
 
@@ -18,6 +16,9 @@ from ._calls import ATTEMPT_S, Caller
 from ._clock import now
 from ._errors import ClosedError, Error, Outcome, UnavailableError
 from ._retries import Retries
+from ._routes import Connection, Lane, Route
+from ._streams import stream
+from ._threads import Flag, has_eventlet, shield, start
 from ._transport import Transport
 from ._values import Seconds, to_seconds
 from .generated import synod_pb2 as pb
@@ -26,6 +27,8 @@ from .generated import synod_pb2 as pb
 SILENCE_S = 15.0
 # Maximum time until a waiting thread notices that the watch is closed.
 _TICK_S = 0.1
+# Maximum number of responses in a watch: the current one, and two that let the reader work meanwhile.
+_PAGES_MAX = 3
 
 
 class EventKind(enum.Enum):
@@ -57,14 +60,18 @@ class Watch:
     """
 
     def __init__(self, caller: Caller, request: pb.WatchRequest) -> None:
-        self.cursor = self._batch_cursor = request.cursor
-        self._events: deque[pb.WatchEvent] = deque()
+        if has_eventlet():
+            raise RuntimeError("a watch would block the process, as grpcio doesn't support eventlet: use gevent")
+        self.cursor = request.cursor
         self._reader = _Reader(caller.transport, request)
         weakref.finalize(self, self._reader.stop)
         try:
-            self._reader.start()
-            if not self._receive(now() + caller.timeout):
+            start("synod-watch", self._reader.run)
+            page = self._reader.peek(now() + caller.timeout)
+            if not page:
                 raise self.error or UnavailableError("TIMEOUT", "no node began the watch in time")
+            if not page.events:
+                self.cursor = page.cursor
         except BaseException:
             self.close()
             raise
@@ -77,15 +84,17 @@ class Watch:
     def poll(self, timeout: Seconds = 0) -> Event | None:
         """Returns the next event, or `None` after `timeout` seconds. Raises `ClosedError` if the watch is closed."""
         deadline = now() + to_seconds(timeout, "timeout")
-        self._reader.check_open()
-        while not self._events:
-            if not self._receive(deadline):
-                return None
-        event = self._events.popleft()
-        if not self._events:
-            self.cursor = self._batch_cursor
-        previous = event.previous.value if event.HasField("previous") else None
-        return Event(EventKind(event.kind), event.key, event.value, event.version, previous)
+        while page := self._reader.peek(deadline):
+            if page.events:
+                event = _decode(page.events[0])
+                # No function is called between these changes and the return, so an interruption loses no event.
+                if len(page.events) == 1:
+                    self.cursor = page.cursor
+                del page.events[0]
+                return event
+            self.cursor = page.cursor
+            self._reader.drop_page()
+        return None
 
     def close(self) -> None:
         """Ends the watch."""
@@ -110,29 +119,31 @@ class Watch:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _receive(self, deadline: float) -> bool:
-        response = self._reader.take(deadline)
-        if response is None:
-            return False
-        self._events.extend(response.events)
-        self._batch_cursor = response.cursor
-        if not self._events:
-            self.cursor = response.cursor
-        return True
+
+@dataclass
+class _Page:
+    """The unread events of a response, and the cursor after them."""
+
+    events: deque[pb.WatchEvent]
+    cursor: bytes
 
 
-class _Reader(threading.Thread):
+class _Reader:
     """It has no reference to its `Watch`, so that a forgotten watch is collected and closed."""
 
     def __init__(self, transport: Transport, request: pb.WatchRequest) -> None:
-        super().__init__(name="synod-watch", daemon=True)
         self.error: Error | None = None
         self._transport = transport
         self._request = request
-        self._responses: queue.Queue[pb.WatchResponse] = queue.Queue(2)
+        self._pages: deque[_Page] = deque()
+        # The thread that waits for one of these replaces it first.
+        self._page_added = Flag()
+        self._page_dropped = Flag()
         self._call: grpc.Call | None = None
         self._silent_since = math.inf
         self._is_closed = False
+        self._has_ended = False
+        self._route = Route(transport.nodes)
         self._retries = Retries(transport.endpoint_count)
 
     def check_open(self) -> None:
@@ -140,70 +151,104 @@ class _Reader(threading.Thread):
         if self._is_closed:
             raise ClosedError("CANCELLED", "the watch is closed")
 
-    def take(self, deadline: float) -> pb.WatchResponse | None:
-        """Waits for a response. It also leaves a silent node, which the blocked thread can't do itself."""
+    def peek(self, deadline: float) -> _Page | None:
+        """Waits for a page. It also leaves a silent node, which the blocked thread can't do itself."""
         while True:
-            has_ended = not self.is_alive()
+            has_ended = self._has_ended
             self.check_open()
-            with suppress(queue.Empty):
-                return self._responses.get(timeout=max(0, min(_TICK_S, deadline - now())))
+            if not self._pages:
+                self._page_added = Flag()
+            if not self._pages:
+                self._page_added.wait(min(_TICK_S, deadline - now()))
+            if self._pages:
+                return self._pages[0]
             if has_ended:
                 raise self.error or Error("FAILED", "the thread of the watch has crashed")
-            if self._call and now() - self._silent_since > SILENCE_S:
-                self._call.cancel()
+            if now() - self._silent_since > SILENCE_S:
+                self._cancel()
             if now() >= deadline:
                 return None
 
+    def drop_page(self) -> None:
+        self._pages.popleft()
+        self._page_dropped.set()
+
     def stop(self) -> None:
         self._is_closed = True
-        if self._call and not self._transport.is_forked():
-            self._call.cancel()
+        self._cancel()
 
     def run(self) -> None:
-        while not self._is_closed:
-            pause: float | None = _TICK_S
-            try:
-                with self._transport.attempt(ATTEMPT_S, probe=True) as channel:
-                    self._follow(channel)
-            except Error as error:
-                error.outcome = Outcome.NOT_EXECUTED
-                pause = self._retries.choose_pause(error)
-                self.error = self._retries.reason
-                if pause is None:
-                    return
-                logging.getLogger("synod").info("a watch was interrupted: %s", error)
-            self._transport.closed.wait(pause)
+        try:
+            while (pause := self._attempt()) is not None:
+                self._transport.closed.wait(pause)
+        finally:
+            self._has_ended = True
 
-    def _follow(self, channel: grpc.Channel) -> None:
-        watch = channel.unary_stream(
-            "/synod.v1.Kv/Watch", pb.WatchRequest.SerializeToString, pb.WatchResponse.FromString
-        )
-        self._silent_since = now()
-        call = self._call = watch(self._request, metadata=self._transport.metadata)
+    def _cancel(self) -> None:
+        if (call := self._call) and not self._transport.is_forked():
+            shield(call.cancel)
+
+    def _attempt(self) -> float | None:
+        """Returns the pause before the next attempt, or `None` if the watch has ended."""
         try:
             self.check_open()
-            for number, response in enumerate(call):
-                if number == 0:
-                    self._transport.adopt_timeline(call)
-                # Even a node without a leader confirms a cursor, so that response doesn't end an outage.
-                if number or response.events or not self._request.cursor:
-                    self.error = None
-                    self._retries = Retries(self._transport.endpoint_count)
-                self._request.cursor = response.cursor
-                # It counts only without a cursor, which release 0.2.0 leaves out during a resync.
-                self._request.with_state = True
-                self._silent_since = math.inf
-                self._deliver(response)
-                self._silent_since = now()
+            self._transport.attempt(self._route.node, Lane.WATCH, ATTEMPT_S, math.inf, self._follow)
+        except Error as error:
+            if self._is_closed:
+                return None
+            error.outcome = Outcome.NOT_EXECUTED
+            self._route.record_failure(error)
+            pause = self._retries.choose_pause(error)
+            self.error = self._retries.reason
+            if pause is not None:
+                logging.getLogger("synod").info("a watch was interrupted: %s", error)
+            return pause
+        return _TICK_S
+
+    def _follow(self, connection: Connection, _timeout: float) -> None:
+        self._silent_since = now()
+        request = self._request.SerializeToString()
+        try:
+            with stream(connection.channel, "Watch", request, None, self._transport.metadata) as call:
+                self._call = call
+                self.check_open()
+                self._read(call)
         except grpc.RpcError:
-            # A closed watch is no reason to leave the node.
+            # A closed watch is no reason to give the connection up.
             self.check_open()
             raise
         finally:
-            call.cancel()
+            self._call = None
 
-    def _deliver(self, response: pb.WatchResponse) -> None:
+    def _read(self, call: Any) -> None:
+        is_served = False
+        for number, response in enumerate(map(pb.WatchResponse.FromString, call)):
+            if number == 0:
+                self._transport.adopt_timeline(call)
+            # Even a node without a leader confirms a cursor, so that response doesn't end an outage.
+            if not is_served and (number or response.events or not self._request.cursor):
+                is_served = True
+                self.error = None
+                self._route.record_service()
+                self._retries = Retries(self._transport.endpoint_count)
+            self._request.cursor = response.cursor
+            # It counts only without a cursor, which release 0.2.0 leaves out during a resync.
+            self._request.with_state = True
+            self._silent_since = math.inf
+            self._deliver(_Page(deque(response.events), response.cursor))
+            self._silent_since = now()
+
+    def _deliver(self, page: _Page) -> None:
         while True:
             self.check_open()
-            with suppress(queue.Full):
-                return self._responses.put(response, timeout=_TICK_S)
+            self._page_dropped = Flag()
+            if len(self._pages) < _PAGES_MAX:
+                break
+            self._page_dropped.wait(_TICK_S)
+        self._pages.append(page)
+        self._page_added.set()
+
+
+def _decode(event: pb.WatchEvent) -> Event:
+    previous = event.previous.value if event.HasField("previous") else None
+    return Event(EventKind(event.kind), event.key, event.value, event.version, previous)

@@ -83,6 +83,11 @@ impl Block {
         Some(Block { entries, batches, end, hash })
     }
 
+    /// Number of the records, including those that are left out.
+    pub(super) fn records(&self) -> usize {
+        self.entries.len()
+    }
+
     pub(super) fn into_entries(self) -> Vec<Entry> {
         self.entries
     }

@@ -13,7 +13,7 @@ use super::joined::MARK;
 use super::notes::{Notes, Topic};
 use super::options::ReadOptions;
 use super::pieces::Pieces;
-use super::source::HEAD_BYTES;
+use super::source::{HEAD_BYTES, Text};
 use super::{foreign, header, wrong_file};
 use crate::records::malformed;
 
@@ -37,19 +37,34 @@ pub(super) async fn detect(
     pieces.text.first_line(HEAD_BYTES).await.map_err(not_text)?;
     // An empty file may consist of its mark.
     while pieces.text.is_marked() && pieces.skip(MARK).await.map_err(|stop| stop.failure)? {}
+    let ends_with_returns = ends_lines_with_returns(&mut pieces.text).await.map_err(not_text)?;
+    if ends_with_returns {
+        pieces.line_end = b'\r';
+    }
     let skipped = pieces.skip_lines(options.skip).await.map_err(|stop| stop.failure)?;
+    // The parser of tables knows these line ends, and keeps carriage returns in quotes.
+    if ends_with_returns && !is_table(pieces.text.read_ahead(), options, path) {
+        pieces.text.add_line_feeds();
+        pieces.line_end = b'\n';
+    }
     let first = pieces.text.first_line(HEAD_BYTES).await.map_err(not_text)?.to_vec();
     wrong_file::check_text(&first, name)?;
-    let recognized = format::recognize(&first, options.format, Some(path), HEAD_BYTES);
+    let mut recognized = format::recognize(&first, options.format, Some(path), HEAD_BYTES);
+    if pieces.line_end == b'\r' {
+        recognized = Some((Format::Csv, Layout::Table));
+    }
     if wrong_file::is_odd(&first) {
         let head = pieces.text.head(HEAD_BYTES).await.map_err(not_text)?;
         let is_table = matches!(recognized, Some((Format::Csv, _))) && std::str::from_utf8(head).is_ok();
         wrong_file::check_binary(head, options.format.is_some() || is_table, name)?;
     }
+    if recognized.is_none_or(|(format, _)| format != Format::Csv && foreign::is_comment(&first)) {
+        foreign::check_lines_above_json(pieces.text.head(HEAD_BYTES).await.map_err(not_text)?, options.skip)?;
+    }
     let Some((mut format, layout)) = recognized else {
         let head = pieces.text.read_ahead();
         wrong_file::check_binary(head, false, name)?;
-        let hint = foreign::hint(head, name, false);
+        let hint = foreign::table_hint(head, name);
         let hint =
             hint.unwrap_or_else(|| "`kvctl import --help` lists the formats; --skip N skips titles".into());
         return Err(malformed("the format isn't recognized").hint(hint));
@@ -60,7 +75,26 @@ pub(super) async fn detect(
     if format == Format::Jsonl && options.format.is_none() && first.trim_ascii().starts_with(b"[") {
         format = format_of_array(pieces.text.head(HEAD_BYTES).await.map_err(not_text)?, notes)?;
     }
+    pieces.document.keeps_objects = format == Format::Pairs;
     Ok(Beginning { format, layout, skipped })
+}
+
+/// Whether carriage returns alone end the lines, as spreadsheets on a Mac may save them.
+async fn ends_lines_with_returns(text: &mut Text) -> Result<bool, NotText> {
+    let first = text.first_line(HEAD_BYTES).await?.trim_ascii();
+    let mut parts = first.split(|byte| *byte == b'\r');
+    let has_tab = |part: &[u8]| part.contains(&b'\t');
+    let is_one_record = parts.next().is_some_and(has_tab) && !parts.any(has_tab);
+    if !first.contains(&b'\r') || is_one_record {
+        return Ok(false);
+    }
+    Ok(!text.head(HEAD_BYTES).await?.trim_ascii_end().contains(&b'\n'))
+}
+
+/// Whether a text whose lines end with carriage returns is CSV.
+fn is_table(head: &[u8], options: &ReadOptions, path: &Path) -> bool {
+    let first = head.trim_ascii_start().split(|byte| *byte == b'\r').next().unwrap_or_default();
+    matches!(format::recognize(first, options.format, Some(path), HEAD_BYTES), Some((Format::Csv, _)))
 }
 
 async fn skip_header(
@@ -89,7 +123,8 @@ fn format_of_array(head: &[u8], notes: &mut Notes) -> Result<Format, Failure> {
                 .hint("--format consul decodes them, --format jsonl stores them as they are"));
         }
         Evidence::Weak => {
-            let text = "the values are stored as they are; if they are base64, use --format consul";
+            // Such values are nearly always words or numbers, so a hint about Consul's format would garble them.
+            let text = "the values are stored as they are, and not decoded from base64";
             notes.print(Topic::Format, text);
         }
         Evidence::None => {}

@@ -1,5 +1,8 @@
 //! Splits a JSON document into its values, which are side by side or in an array, without interpreting them.
 
+/// The fields in which `kvctl -o json` lists keys with their values.
+pub(super) const KVCTL_ARRAYS: [&str; 3] = ["pairs", "keys", "results"];
+
 /// The structure that encloses the next value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Around {
@@ -9,6 +12,8 @@ enum Around {
     /// The pairs in a response of etcd: `{"header":{…},"kvs":[…],"count":2}`. The response itself
     /// follows them as a value, with an empty array.
     EtcdPairs,
+    /// One of the [`KVCTL_ARRAYS`]. Its object follows in the same way.
+    Output,
 }
 
 /// Splits a document, given in pieces of any size, into values.
@@ -16,8 +21,10 @@ enum Around {
 pub(super) struct Document {
     around: Around,
     value: Value,
-    /// The response of etcd before its pairs.
+    /// The enclosing object before its array.
     response: Vec<u8>,
+    /// Whether no array is taken out of its object, because the names of the fields are keys.
+    pub(super) keeps_objects: bool,
 }
 
 /// The result of reading a piece.
@@ -43,6 +50,11 @@ impl Document {
         self.around == Around::EtcdPairs
     }
 
+    /// Whether the values are the items of an array that `kvctl -o json` has printed.
+    pub(super) fn is_output(&self) -> bool {
+        self.around == Around::Output
+    }
+
     /// Appends the next value in `piece`, or the available part of it, to `value`.
     pub(super) fn push(&mut self, piece: &[u8], value: &mut Vec<u8>) -> ParsedPiece {
         let mut taken = ParsedPiece::default();
@@ -58,13 +70,16 @@ impl Document {
             if value.is_empty() && self.is_between(*byte) {
                 continue;
             }
-            if *byte == b'[' && self.begins_etcd_pairs(value) {
-                self.around = Around::EtcdPairs;
+            if *byte == b'['
+                && let Some(around) = self.array_after(value)
+            {
+                self.around = around;
                 self.value = Value::default();
                 self.response = std::mem::take(value);
                 continue;
             }
-            if *byte == b']' && value.is_empty() && self.around == Around::EtcdPairs {
+            if *byte == b']' && value.is_empty() && matches!(self.around, Around::EtcdPairs | Around::Output)
+            {
                 self.around = Around::Nothing;
                 self.value.depth = 1;
                 *value = std::mem::take(&mut self.response);
@@ -91,7 +106,7 @@ impl Document {
         match (self.around, byte) {
             (Around::Nothing, b'[') => self.around = Around::Array,
             (Around::Array, b']') => self.around = Around::Nothing,
-            (Around::Array | Around::EtcdPairs, b',') => {}
+            (Around::Array | Around::EtcdPairs | Around::Output, b',') => {}
             // Joined files repeat the byte order mark.
             (Around::Nothing, 0xef | 0xbb | 0xbf) => {}
             (_, byte) => return byte.is_ascii_whitespace(),
@@ -99,14 +114,29 @@ impl Document {
         true
     }
 
-    /// Whether the array that begins after this part of an object contains etcd's pairs.
-    fn begins_etcd_pairs(&self, object: &[u8]) -> bool {
-        let name = || object.trim_ascii_end().strip_suffix(b":").map(<[u8]>::trim_ascii_end);
-        self.around == Around::Nothing
-            && self.value.depth == 1
-            && !self.value.in_string
-            && name().is_some_and(|name| name.ends_with(b"\"kvs\""))
+    /// Returns the kind of the array that begins after this part of an object, if it contains the records.
+    fn array_after(&self, object: &[u8]) -> Option<Around> {
+        if self.keeps_objects
+            || self.around != Around::Nothing
+            || self.value.depth != 1
+            || self.value.in_string
+        {
+            return None;
+        }
+        let before = object.trim_ascii_end().strip_suffix(b":")?.trim_ascii_end().strip_suffix(b"\"")?;
+        let name = before.rsplit(|byte| *byte == b'"').next()?;
+        if name == b"kvs" {
+            return Some(Around::EtcdPairs);
+        }
+        let is_output = KVCTL_ARRAYS.iter().any(|it| it.as_bytes() == name) && begins_output(object);
+        is_output.then_some(Around::Output)
     }
+}
+
+/// Whether a text begins like the output of `kvctl -o json`.
+pub(super) fn begins_output(text: &[u8]) -> bool {
+    const BEGINNING: &[u8] = b"{\"v\":1,";
+    text.iter().filter(|byte| !byte.is_ascii_whitespace()).take(BEGINNING.len()).eq(BEGINNING)
 }
 
 /// Finds the end of a JSON value.

@@ -66,7 +66,7 @@ pub(super) fn read(json: &[u8]) -> Result<Item, String> {
     };
     match serde_json::from_slice::<Response>(json) {
         Ok(Response { kvs: Some(pairs), .. }) if !pairs.is_empty() => {
-            Err("a response of etcd inside an array; `jq -c '.[]'` takes it out".to_owned())
+            Err("a response of etcd inside an array; import the responses without the array".to_owned())
         }
         Ok(response) if json.contains(&b':') => Ok(Item::End(response)),
         _ => Err(format!("not the output of `etcdctl get -w json`: {}", reason(&error))),

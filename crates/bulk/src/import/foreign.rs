@@ -1,55 +1,37 @@
-//! Suggests the commands that convert files of other programs into records.
+//! Explains texts that have no record where one was expected.
 
-use serde_json::Value;
+use cmdline::failure::Failure;
 
-use super::consul;
+use super::format::begins_json;
+use crate::records::malformed;
 
-/// Suggests how to import a text that has no record where one was expected. Returns `None` if the text isn't
-/// recognized. `file` is the name of the file, quoted for a shell. `in_array` says whether the text is in a
-/// JSON array.
-pub(super) fn hint(piece: &[u8], file: &str, in_array: bool) -> Option<String> {
-    let piece = piece.trim_ascii();
-    let is_own =
-        |pair: &consul::Pair| pair.flags.is_none() && !piece.windows(5).any(|name| name == b"\"Key\"");
-    if consul::read(piece).is_ok_and(|pair| !is_own(&pair) || pair.record.value.is_empty()) {
-        return Some(format!(
-            "for a file of Consul, with values in base64: kvctl import --format consul {file}"
-        ));
-    }
-    if piece.starts_with(b"{") || piece.starts_with(b"[") {
-        let filter = jq_filter(piece)?;
-        let each = if in_array { ".[]|" } else { "" };
-        return Some(format!("jq -c '{each}{filter}' {file} | kvctl import -"));
-    }
-    table(&String::from_utf8_lossy(piece), file)
+/// Maximum number of lines above JSON that are examined. That suffices for a license text.
+const LINES_ABOVE_MAX: usize = 100;
+
+/// Whether a line is a comment of some language.
+pub(super) fn is_comment(line: &[u8]) -> bool {
+    [&b"#"[..], b"//", b"/*"].iter().any(|sign| line.trim_ascii_start().starts_with(sign))
 }
 
-/// Returns the `jq` filter that converts a JSON value into records.
-fn jq_filter(piece: &[u8]) -> Option<&'static str> {
-    let value: Value = serde_json::from_slice(piece).ok()?;
-    let Value::Object(fields) = value else {
-        let is_pair = value.as_array().is_some_and(|items| items.len() == 2);
-        return is_pair.then_some("{key:.[0],value:.[1]}");
-    };
-    let has = |name| fields.contains_key(name);
-    Some(match (has("key"), has("value")) {
-        // The output of `kvctl -o json scan`.
-        (false, _) if has("pairs") => ".pairs[]|{key,value}",
-        (true, true) if matches!(fields["value"], Value::Object(_) | Value::Array(_)) => {
-            ".value|=tojson|{key,value}"
+/// Refuses JSON below comments or titles. `skipped` lines precede `head`.
+pub(super) fn check_lines_above_json(head: &[u8], skipped: u64) -> Result<(), Failure> {
+    // A line with one of these bytes may be a damaged record, which must not be skipped.
+    let has_data = |line: &[u8]| !is_comment(line) && line.iter().any(|byte| b"{}[\"\t".contains(byte));
+    let lines = head.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_start).take(LINES_ABOVE_MAX);
+    match (skipped..).zip(lines).find(|(_, line)| has_data(line)) {
+        Some((above, line)) if above > skipped && begins_json(line) && !line.contains(&b'\t') => {
+            let why = format!("JSON allows no comment or title, but it begins only in line {}", above + 1);
+            Err(malformed(why).hint(format!("--skip {above} skips the lines above it")))
         }
-        (true, true) if fields.len() > 2 && !has("ttl_ms") => "{key,value}",
-        (true, _) | (_, true) => return None,
-        (false, false) if has("Key") && has("Value") => "{key:.Key,value:.Value}",
-        // Each field is a key with its value.
-        (false, false) if !fields.is_empty() => "to_entries[]",
-        (false, false) => return None,
-    })
+        Some(_) | None => Ok(()),
+    }
 }
 
-/// Suggests how to import a text that isn't JSON.
-fn table(text: &str, file: &str) -> Option<String> {
-    let line = text.lines().next()?;
+/// Suggests the format for a text that begins with `head`, and isn't JSON. `file` is quoted for a shell.
+pub(super) fn table_hint(head: &[u8], file: &str) -> Option<String> {
+    let text = String::from_utf8_lossy(head.trim_ascii());
+    let line =
+        text.lines().next().filter(|line| !is_comment(line.as_bytes()) && !begins_json(line.as_bytes()))?;
     if line.contains('\t') {
         return Some("--format tsv reads KEY TAB VALUE".to_owned());
     }
@@ -60,32 +42,4 @@ fn table(text: &str, file: &str) -> Option<String> {
     }
     line.contains([',', ';'])
         .then(|| format!("for a table with commas or semicolons: kvctl import --format csv {file}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn check(piece: &str, in_array: bool, expected: &str) {
-        assert_eq!(hint(piece.as_bytes(), "f.json", in_array).unwrap(), expected);
-    }
-
-    #[test]
-    fn json_of_other_programs_goes_through_jq() {
-        check(r#"{"a":"1","b":"2"}"#, false, "jq -c 'to_entries[]' f.json | kvctl import -");
-        check(r#"["a","1"]"#, true, "jq -c '.[]|{key:.[0],value:.[1]}' f.json | kvctl import -");
-        check(
-            r#"{"key":"a","value":{"x":1}}"#,
-            false,
-            "jq -c '.value|=tojson|{key,value}' f.json | kvctl import -",
-        );
-        assert_eq!(hint(br#"{"key":"a"}"#, "f.json", false), None);
-    }
-
-    #[test]
-    fn a_table_needs_its_format() {
-        let hint = |line: &str| hint(line.as_bytes(), "f.txt", false);
-        assert!(hint("a;b").unwrap().ends_with("kvctl import --format csv f.txt"));
-        assert_eq!(hint("just words"), None);
-    }
 }

@@ -5,14 +5,16 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
-use super::redis;
+use super::{document, redis};
 
 /// Format of a file to import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Format {
-    /// {"key":…,"value":…} on lines or in an array, with {"b64":…} for bytes that aren't UTF-8
+    /// {"key":…,"value":…} on lines or in an array, with {"b64":…} for bytes that aren't UTF-8; or the output of `kvctl -o json`
     Jsonl,
+    /// JSON object whose names are the keys, or an array of [KEY, VALUE]
+    Pairs,
     /// KEY TAB VALUE, with the escapes \t \n \r \\
     Tsv,
     /// Table with columns for key and value, as spreadsheets export it
@@ -53,7 +55,9 @@ pub(super) fn recognize(
         Some(Format::Tsv) => return Some((Format::Tsv, Layout::Lines)),
         Some(Format::Redis) => return Some((Format::Redis, Layout::Lines)),
         Some(Format::Csv) => return Some((Format::Csv, Layout::Table)),
-        Some(format @ (Format::Etcd | Format::Consul)) => return Some((format, Layout::Document)),
+        Some(format @ (Format::Etcd | Format::Consul | Format::Pairs)) => {
+            return Some((format, Layout::Document));
+        }
         Some(Format::Jsonl) | None => {}
     }
     // The first key of a tab-separated file may be JSON.
@@ -67,7 +71,7 @@ pub(super) fn recognize(
         }
         // A line that is cut off counts as a record, unless it begins like a response of etcd.
         let is_whole = value.is_ok() || line.len() >= line_bytes_max && !line.starts_with(b"{\"header\"");
-        let is_record = line.first() == Some(&b'{') && is_whole;
+        let is_record = line.first() == Some(&b'{') && is_whole && !document::begins_output(line);
         return Some((Format::Jsonl, if is_record { Layout::Lines } else { Layout::Document }));
     }
     match (requested, extension.as_deref()) {
@@ -83,7 +87,7 @@ pub(super) fn recognize(
 }
 
 /// Whether a line begins like JSON with records. The key `{user1}.name` doesn't.
-fn begins_json(line: &[u8]) -> bool {
+pub(super) fn begins_json(line: &[u8]) -> bool {
     let next = || line[1..].trim_ascii_start().first();
     match line.first() {
         Some(b'{') => matches!(next(), None | Some(b'"' | b'}')),

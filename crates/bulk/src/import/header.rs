@@ -23,6 +23,24 @@ pub(super) fn names_columns(key: &[u8], value: &[u8]) -> bool {
     is_named(key, "key") && is_named(value, "value") || is_named(key, "value") && is_named(value, "key")
 }
 
+/// Whether the name of a column or field suggests that it says when a key expires.
+pub(super) fn is_about_expiry(name: &[u8]) -> bool {
+    let name = String::from_utf8_lossy(name).trim().to_lowercase().replace(['_', '-', ' '], "");
+    let parts = ["expir", "deadline", "lifetime", "timetolive", "timeout", "maxage", "until"];
+    let is_short = matches!(name.as_str(), "ex" | "px" | "exp" | "exat" | "pxat" | "exptime");
+    let has_word = |word| name.starts_with(word) || name == format!("p{word}");
+    is_short
+        || has_word("ttl")
+        || name.ends_with("ttl")
+        || has_word("lease")
+        || parts.iter().any(|part| name.contains(part))
+}
+
+/// Whether a tab-separated line is a header with the columns `key` and `value` among others.
+pub(super) fn has_both_names(line: &[u8]) -> bool {
+    ["key", "value"].iter().all(|name| line.split(|byte| *byte == b'\t').any(|field| is_named(field, name)))
+}
+
 /// The failure for a tab-separated text whose header has the columns in the wrong order.
 pub(super) fn value_first() -> Failure {
     malformed("the header puts the value before the key")

@@ -49,7 +49,8 @@ pub(super) fn mixed_encodings() -> Failure {
         .hint("import each file by itself")
 }
 
-pub(super) fn record_or_header() -> Failure {
+/// `advice` says how to import the row as a record, or is empty.
+pub(super) fn record_or_header(advice: &str) -> Failure {
     malformed("this row may be a record, or the header of a joined file with other columns")
-        .hint("import each file by itself; if it is a record, use --skip 1 --no-header")
+        .hint(format!("import each file by itself{advice}"))
 }

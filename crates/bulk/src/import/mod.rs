@@ -4,6 +4,9 @@
 //! The input passes through `source` (bytes), `detect` (its format), `pieces` (lines, JSON values or rows),
 //! `parser` (records), `reader` (their positions), `block` (batches) and `writer` (the cluster and the progress file).
 //! `joined` finds the places where files were joined, and `recheck` the records that a failover or a restore has lost.
+//!
+//! A user who follows a hint must not lose or change a record. So hints name flags instead of converters such as `jq`,
+//! which rounds numbers. The test `import_hints` of `kvctl` follows each of them.
 
 mod block;
 mod consul;
@@ -15,6 +18,7 @@ mod foreign;
 mod format;
 pub(crate) mod header;
 mod joined;
+mod json;
 mod notes;
 mod options;
 mod parser;
@@ -28,6 +32,7 @@ mod speed;
 mod table;
 #[cfg(test)]
 mod tests;
+mod windows_1252;
 mod writer;
 mod wrong_file;
 
@@ -115,17 +120,20 @@ pub async fn run(args: &ImportArgs, context: &Context) -> Result<(), Failure> {
         signal = signals.next() => return Err(interrupted(signal)),
     };
     let bar = progress_bar(&input);
-    Writer::new(args.writing, context, client, Reader::new(records), progress, signals, bar).run().await
+    let reader = Reader::new(records, context.client_options()?);
+    Writer::new(args.writing, context, client, reader, progress, signals, bar).run().await
 }
 
 /// Reads all records, and prints their number and their size.
 async fn count(args: &ImportArgs, input: &Input, context: &Context) -> Result<(), Failure> {
-    let mut all = Records::begin(input.text(), args.reading, &args.file).await?;
+    let mut all = Records::begin(input.text(), args.reading.clone(), &args.file).await?;
     let (mut records, mut bytes) = (0, 0);
     while let Some(entry) = all.next().await.map_err(|stop| stop.failure)? {
         records += 1;
         bytes += entry.bytes() as u64;
+        all.collections.take(&entry.record).await?;
     }
+    all.check_collections("nothing was written")?;
     if context.is_json() {
         return output::object(json!({ "records": records, "bytes": bytes, "dry_run": true }));
     }
@@ -139,7 +147,7 @@ async fn prepare(
     input: &Input,
     context: &Context,
 ) -> Result<(Client, Progress, Records), Failure> {
-    let begin = || Records::begin(input.text(), args.reading, &args.file);
+    let begin = || Records::begin(input.text(), args.reading.clone(), &args.file);
     let mut records = begin().await?;
     let (client, timeline) = connect(context).await?;
     let (format, selection) = (records.parser.format(), args.reading.selection());

@@ -20,6 +20,10 @@ pub(super) enum Topic {
     BlankRow,
     Escapes,
     Flags,
+    JsonText,
+    Null,
+    Absent,
+    NoTtls,
     Lease,
     LastLine,
 }

@@ -4,7 +4,7 @@ use super::format::Format;
 use crate::pipeline::IN_FLIGHT_KEYS;
 
 /// Options for reading the input.
-#[derive(clap::Args, Clone, Copy, Debug, Default)]
+#[derive(clap::Args, Clone, Debug, Default)]
 pub(super) struct ReadOptions {
     /// Format of the file [default: detected from its name and content]
     #[arg(long, value_enum)]
@@ -21,6 +21,15 @@ pub(super) struct ReadOptions {
     /// Import an etcd dump even if it lacks keys or has no values
     #[arg(long)]
     pub(super) allow_incomplete: bool,
+    /// What to do with keys whose JSON value is null [default: stop]
+    #[arg(long, value_enum, value_name = "ACTION")]
+    pub(super) null: Option<Null>,
+    /// Import JSON records without this field; may be repeated
+    #[arg(long, value_name = "NAME", allow_hyphen_values = true)]
+    pub(super) ignore_field: Vec<String>,
+    /// Read text that isn't UTF-8 as Windows-1252
+    #[arg(long)]
+    pub(super) windows_1252: bool,
 }
 
 /// Options for writing the records.
@@ -50,6 +59,15 @@ pub(super) enum Leased {
     Skip,
     /// Import them as permanent keys
     Keep,
+}
+
+/// The treatment of a key whose value is null.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Null {
+    /// Leave them out
+    Skip,
+    /// Import them with empty values
+    Empty,
 }
 
 impl ReadOptions {

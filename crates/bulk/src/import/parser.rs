@@ -1,5 +1,7 @@
 //! Parses the records of a text. It refuses what would be misread, and prints a note where it has to guess.
 
+use std::borrow::Cow;
+use std::collections::VecDeque;
 use std::path::Path;
 
 use cmdline::failure::Failure;
@@ -10,12 +12,13 @@ use super::csv::{Field, Rows};
 use super::detect::{Beginning, detect};
 use super::format::{Format, Layout};
 use super::joined::{self, KeyOrder, MARK, UTF16_MARKS};
+use super::json::{self, Converter, Fields};
 use super::notes::{Notes, Topic};
 use super::options::{Leased, ReadOptions};
 use super::pieces::{Pieces, Stop};
 use super::source::Text;
 use super::table::{Row, Table};
-use super::{consul, etcd, foreign, header, redis, wrong_file};
+use super::{consul, etcd, foreign, header, redis, windows_1252, wrong_file};
 use crate::records::{LineFormat, Record, malformed};
 
 /// The state of parsing a text.
@@ -41,6 +44,12 @@ pub(super) struct Parser {
     skipped: Option<Vec<u8>>,
     /// The note to print if the first record remains the only one.
     if_alone: Option<String>,
+    /// The further records of the last JSON object.
+    pending: VecDeque<Record>,
+    /// Whether the text is one JSON object whose names could be keys.
+    is_one_map: bool,
+    /// Says how to import a later row that looks like a header. It is empty if no flags do only that.
+    header_advice: String,
     /// The name of the file, quoted for a shell, for use in hints.
     name: String,
 }
@@ -56,6 +65,7 @@ impl Parser {
         let Beginning { format, layout, skipped } = detected.map_err(|failure| failure.at(place))?;
         let head = if layout == Layout::Table { pieces.text.read_ahead() } else { &[] };
         let table = Table::new(head, pieces.text.is_marked(), !options.no_header);
+        let header_line = notes.has(Topic::Header).then(|| pieces.position().0);
         Ok(Parser {
             may_be_redis: options.format.is_none()
                 && (head.starts_with(b"\"") || head.starts_with(b"ERROR,\"")),
@@ -75,6 +85,9 @@ impl Parser {
                 .filter(|line| !line.trim_ascii().is_empty())
                 .map(|line| [&line[..], b"\n"].concat()),
             if_alone: None,
+            pending: VecDeque::new(),
+            is_one_map: false,
+            header_advice: header_advice(header_line),
             name,
         })
     }
@@ -88,8 +101,9 @@ impl Parser {
         loop {
             self.note_repeated_skip().await?;
             let parsed = match self.layout {
-                Layout::Lines => self.pieces.next_line().await?.map(|line| self.parse_line(&line)),
-                Layout::Document => self.pieces.next_value().await?.map(|value| self.parse(&value)),
+                _ if !self.pending.is_empty() => Some(Ok(self.pending.pop_front())),
+                Layout::Lines => self.next_piece().await?.map(|line| self.parse_line(&line)),
+                Layout::Document => self.next_piece().await?.map(|value| self.parse(&value)),
                 Layout::Table => self.next_row().await?.map(|row| self.parse_row(&row)),
             };
             let Some(parsed) = parsed else { return Ok(self.finish().map(|()| None)?) };
@@ -129,6 +143,20 @@ impl Parser {
         Ok(())
     }
 
+    /// Returns the next line or JSON value.
+    async fn next_piece(&mut self) -> Result<Option<Vec<u8>>, Stop> {
+        let piece = if self.layout == Layout::Lines {
+            self.pieces.next_line().await?
+        } else {
+            self.pieces.next_value().await?
+        };
+        let first = piece.as_deref().filter(|_| self.records == 0 && self.format == Format::Jsonl);
+        if first.and_then(Fields::of).is_some_and(|fields| fields.is_map()) {
+            self.is_one_map = self.pieces.is_at_end().await?;
+        }
+        Ok(piece)
+    }
+
     /// Parses a line, which may be the first of a joined file.
     fn parse_line(&mut self, mut line: &[u8]) -> Result<Option<Record>, Failure> {
         // Nearly all lines begin with a byte that rules out a mark.
@@ -166,16 +194,17 @@ impl Parser {
         if self.format != Format::Tsv && piece.trim_ascii().is_empty() {
             return Ok(None);
         }
+        let piece =
+            &*if self.options.windows_1252 { windows_1252::to_utf8(piece) } else { Cow::Borrowed(piece) };
         if self.records == 0 && self.options.format.is_none() {
             self.detect_dump(piece);
         }
         match self.format {
-            Format::Jsonl => LineFormat::Jsonl.read(piece).map_err(|why| {
-                match foreign::hint(piece, &self.name, self.pieces.document().is_open()) {
-                    Some(hint) => malformed(why).hint(hint),
-                    None => malformed(why),
-                }
-            }),
+            Format::Jsonl => LineFormat::Jsonl.read(piece).or_else(|why| self.parse_other_json(piece, &why)),
+            Format::Pairs => {
+                self.pending = self.converter().pairs(piece)?.into();
+                Ok(None)
+            }
             Format::Tsv => self.parse_tsv(piece),
             Format::Csv => unreachable!("a table is read in rows"),
             Format::Etcd => self.parse_etcd(piece),
@@ -184,10 +213,34 @@ impl Parser {
         }
     }
 
+    /// Parses JSON that isn't a record of an export, for the reason `why`.
+    fn parse_other_json(&mut self, piece: &[u8], why: &str) -> Result<Option<Record>, Failure> {
+        let in_output = self.pieces.document.is_output();
+        let is_first = self.records == 0;
+        if self.is_one_map || is_first && json::as_pair(piece).is_some() {
+            return Err(malformed("not a record such as {\"key\":…,\"value\":…}")
+                .hint("--format pairs reads an object whose names are the keys, or [KEY, VALUE]"));
+        }
+        if let Some(fields) = Fields::of(piece) {
+            return self.converter().record(&fields, in_output);
+        }
+        if foreign::is_comment(piece) {
+            return Err(malformed("a comment, which JSON doesn't allow"));
+        }
+        // Another format would misread the earlier records.
+        let hint =
+            foreign::table_hint(piece, &self.name).filter(|_| is_first && self.layout == Layout::Lines);
+        Err(hint.into_iter().fold(malformed(why), Failure::hint))
+    }
+
+    fn converter(&mut self) -> Converter<'_> {
+        Converter { options: &self.options, notes: &mut self.notes, line: self.pieces.line() }
+    }
+
     /// Recognizes the dump of another store by its first JSON value.
     fn detect_dump(&mut self, json: &[u8]) {
         if self.format == Format::Jsonl {
-            if self.pieces.document().is_etcd() || etcd::read(json).is_ok() {
+            if self.pieces.document.is_etcd() || etcd::read(json).is_ok() {
                 self.format = Format::Etcd;
             } else if consul::read(json).is_ok_and(|pair| pair.flags.is_some()) {
                 self.format = Format::Consul;
@@ -198,7 +251,7 @@ impl Parser {
                 self.notes.print(Topic::Format, "an etcd dump: decoding keys and values from base64")
             }
             Format::Consul => self.notes.print(Topic::Format, "a Consul dump: decoding values from base64"),
-            Format::Jsonl | Format::Tsv | Format::Csv | Format::Redis => {}
+            Format::Jsonl | Format::Pairs | Format::Tsv | Format::Csv | Format::Redis => {}
         }
     }
 
@@ -239,7 +292,8 @@ impl Parser {
     }
 
     fn parse_redis(&mut self, line: &[u8]) -> Result<Record, Failure> {
-        let record = redis::read(line).map_err(|why| malformed(why).hint(redis::hint_for(line)))?;
+        let record =
+            redis::read(line).map_err(|why| malformed(why).hint(redis::hint_for(line, &self.name)))?;
         if self.records == 0 && !redis::is_set(line.trim_ascii()) {
             self.if_alone = Some(format!(
                 "the only record is {}; if it came from MGET, which prints no keys, it is wrong",
@@ -250,7 +304,7 @@ impl Parser {
     }
 
     fn parse_tsv(&mut self, line: &[u8]) -> Result<Option<Record>, Failure> {
-        let Some(record) = LineFormat::Tsv.read(line).map_err(|why| self.with_skip_hint(why))? else {
+        let Some(record) = LineFormat::Tsv.read(line).map_err(|why| self.malformed_tsv(&why, line))? else {
             return Ok(None);
         };
         // Spreadsheets write blank rows like this. In an export, the empty key comes first.
@@ -286,13 +340,14 @@ impl Parser {
             |field: &[u8]| std::str::from_utf8(field).is_err() && !field.iter().any(u8::is_ascii_control);
         if fields.into_iter().any(is_legacy) {
             let text = format!(
-                "line {number}: bytes that aren't UTF-8 are imported as they are; convert text from Windows \
-                 first: iconv -f WINDOWS-1252 -t UTF-8 {}",
-                self.name
+                "line {number}: bytes that aren't UTF-8 are imported as they are; --windows-1252 converts text from Windows"
             );
             self.notes.print(Topic::Encoding, text);
         }
-        if matches!(record.value[..], [b'A'..=b'Z', b':', b'\t' | b'\n' | b'\r', ..]) {
+        let is_path =
+            |field: &[u8]| matches!(field, [b'A'..=b'Z' | b'a'..=b'z', b':', b'\t' | b'\n' | b'\r', ..]);
+        // Spreadsheets write no escapes.
+        if fields.into_iter().any(is_path) || line.ends_with(b"\r") && line.contains(&b'\\') {
             let text = format!("line {number}: \\t, \\n and \\r are escapes; --format csv keeps backslashes");
             self.notes.print(Topic::Escapes, text);
         }
@@ -310,7 +365,13 @@ impl Parser {
             }
         }
         let row = self.pieces.next_row(&mut self.rows).await;
-        row.map_err(|stop| Stop { failure: self.with_redis_hint(stop.failure), ..stop })
+        let mut row = row.map_err(|stop| Stop { failure: self.with_redis_hint(stop.failure), ..stop })?;
+        if self.options.windows_1252 {
+            for field in row.iter_mut().flatten() {
+                field.bytes = windows_1252::to_utf8(&field.bytes).into_owned();
+            }
+        }
+        Ok(row)
     }
 
     fn parse_row(&mut self, fields: &[Field]) -> Result<Option<Record>, Failure> {
@@ -318,9 +379,16 @@ impl Parser {
         let may_begin_file = self.follows_mark || self.table.has_header() && !could_be_export;
         // A wrong guess would swap the key and the value of all later records.
         if may_begin_file && !self.follows_mark && self.table.would_move_columns(fields) {
-            return Err(joined::record_or_header());
+            return Err(joined::record_or_header(&self.header_advice));
         }
-        let row = self.table.read(fields, may_begin_file).map_err(|why| self.with_skip_hint(why))?;
+        let had_header = self.table.has_header();
+        let row = self.table.read(fields, may_begin_file);
+        let row = row.map_err(|why| self.with_skip_hint(&why, fields.len(), self.table.delimiter()))?;
+        if self.records == 0 && !had_header && self.table.has_header() {
+            let line = Some(self.pieces.line());
+            self.header_advice =
+                if self.table.has_plain_header() { header_advice(line) } else { String::new() };
+        }
         self.follows_mark &= matches!(row, Row::Blank);
         let record = match row {
             Row::Record(record) => record,
@@ -347,10 +415,8 @@ impl Parser {
     }
 
     fn note_repeated_header(&mut self) {
-        let text = format!(
-            "line {}: skipped the header of a joined file; if it is a record, use --skip 1 --no-header",
-            self.pieces.line()
-        );
+        let text =
+            format!("line {}: skipped the header of a joined file{}", self.pieces.line(), self.header_advice);
         self.notes.print(Topic::RepeatedHeader, text);
     }
 
@@ -361,8 +427,17 @@ impl Parser {
         failure.hint("--format redis reads escapes as redis-cli writes them, --format csv reads plain CSV")
     }
 
-    fn with_skip_hint(&self, why: String) -> Failure {
-        if self.records > 0 || self.table.has_header() {
+    fn malformed_tsv(&self, why: &str, line: &[u8]) -> Failure {
+        if self.records == 0 && header::has_both_names(line) {
+            return malformed(why).hint("--format csv finds the columns by their names");
+        }
+        self.with_skip_hint(why, line.split(|byte| *byte == b'\t').count(), b'\t')
+    }
+
+    /// Suggests skipping a line with this number of fields, if it can't be a record and a table follows.
+    fn with_skip_hint(&self, why: &str, fields: usize, delimiter: u8) -> Failure {
+        let may_be_title = fields == 1 && self.pieces.text.read_ahead().contains(&delimiter);
+        if self.records > 0 || self.has_header() || !may_be_title {
             return malformed(why);
         }
         malformed(why).hint(format!("if this line is a title, --skip {} skips it", self.pieces.line()))
@@ -387,7 +462,9 @@ impl Parser {
         let is_at_top = self.records == 0 && self.options.skip == 0 && !self.has_header();
         if is_at_top && is_unnamed() || self.records == 0 && names_columns && !self.has_header() {
             let record = described(record);
-            let text = format!("the first record is {record}; if it is a header or title, use --skip {line}");
+            // A field in quotes may span several lines.
+            let last = self.pieces.position().0.max(line);
+            let text = format!("the first record is {record}; if it is a header or title, use --skip {last}");
             self.notes.print(Topic::FirstRecord, text);
         } else if names_columns {
             let text = format!("line {line} looks like a header, but is imported as {}", described(record));
@@ -398,6 +475,12 @@ impl Parser {
     fn has_header(&self) -> bool {
         self.table.has_header() || self.notes.has(Topic::Header)
     }
+}
+
+/// Says how to import the rows that look like headers, apart from the real header in this line.
+fn header_advice(header_line: Option<u64>) -> String {
+    let skip = header_line.map(|line| format!("--skip {line} ")).unwrap_or_default();
+    format!("; if it is a record, use {skip}--no-header")
 }
 
 fn described(record: &Record) -> String {

@@ -6,7 +6,7 @@ use textfile::NotText;
 
 use super::csv::{Field, Rows};
 use super::document::Document;
-use super::source::Text;
+use super::source::{HEAD_BYTES, Text};
 use crate::records::{LINE_BYTES_MAX, malformed};
 
 /// The reason why there is no next record.
@@ -32,7 +32,9 @@ impl From<Failure> for Stop {
 /// A text, and the position in it.
 pub(super) struct Pieces {
     pub(super) text: Text,
-    document: Document,
+    pub(super) document: Document,
+    /// The byte that ends a line.
+    pub(super) line_end: u8,
     /// Number of lines before the position.
     lines: u64,
     /// Number of bytes before the position.
@@ -45,7 +47,15 @@ pub(super) struct Pieces {
 
 impl Pieces {
     pub(super) fn new(text: Text) -> Pieces {
-        Pieces { text, document: Document::default(), lines: 0, offset: 0, line: 0, may_be_cut: false }
+        Pieces {
+            text,
+            document: Document::default(),
+            line_end: b'\n',
+            lines: 0,
+            offset: 0,
+            line: 0,
+            may_be_cut: false,
+        }
     }
 
     /// Returns the numbers of lines and of bytes that were consumed.
@@ -63,8 +73,10 @@ impl Pieces {
         self.may_be_cut
     }
 
-    pub(super) fn document(&self) -> &Document {
-        &self.document
+    /// Whether only white space follows.
+    pub(super) async fn is_at_end(&mut self) -> Result<bool, Stop> {
+        let rest = self.text.head(HEAD_BYTES).await.map_err(|why| unreadable(&why, self.line))?;
+        Ok(rest.trim_ascii().is_empty())
     }
 
     /// Returns the last of the skipped lines.
@@ -110,7 +122,7 @@ impl Pieces {
                 self.may_be_cut = !line.is_empty() && !line.ends_with(b"\r");
                 return Ok((!line.is_empty()).then_some(line));
             }
-            let newline = buffer.iter().position(|byte| *byte == b'\n');
+            let newline = buffer.iter().position(|byte| *byte == self.line_end);
             let taken = newline.unwrap_or(buffer.len());
             line.extend_from_slice(&buffer[..taken]);
             self.check_length(&line)?;

@@ -1,8 +1,11 @@
 //! Reads records from a text, a block ahead of those being sent, without loading the whole text.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::path::Path;
+use std::rc::Rc;
 
+use client::ClientOptions;
 use cmdline::failure::Failure;
 use futures_util::stream::{self, LocalBoxStream, StreamExt as _};
 use kvstore::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -14,6 +17,7 @@ use super::parser::Parser;
 use super::pieces::{Stop, too_large};
 use super::progress::FilePosition;
 use super::source::Text;
+use crate::collections::Collections;
 use crate::pipeline::Size;
 use crate::records::Record;
 
@@ -42,13 +46,19 @@ pub(super) struct Records {
     /// The position after the last record that was parsed.
     place: FilePosition,
     held: VecDeque<Entry>,
+    pub(super) collections: Collections,
 }
 
 impl Records {
     /// Examines the beginning of a text. Fails if it isn't text or contains no records.
     pub(super) async fn begin(text: Text, options: ReadOptions, path: &Path) -> Result<Records, Failure> {
         let parser = Parser::begin(text, options, path).await?;
-        Ok(Records { parser, place: FilePosition::default(), held: VecDeque::new() })
+        Ok(Records {
+            parser,
+            place: FilePosition::default(),
+            held: VecDeque::new(),
+            collections: Collections::default(),
+        })
     }
 
     /// Skips to `place`. Returns whether the records before it are the same as when the position was saved.
@@ -56,8 +66,9 @@ impl Records {
         let mut reached = FilePosition::default();
         while reached.records < place.records {
             match self.next().await {
-                Ok(Some(entry)) => reached = entry.end,
-                Ok(None) | Err(_) => return false,
+                // A head before the position may have its pages after it.
+                Ok(Some(entry)) if self.collections.take(&entry.record).await.is_ok() => reached = entry.end,
+                Ok(_) | Err(_) => return false,
             }
         }
         reached.hash == place.hash
@@ -78,6 +89,31 @@ impl Records {
             self.parser.check_so_far()?;
         }
         Ok(entry)
+    }
+
+    /// Fails if the text has ended without all pages of a Redis collection.
+    pub(super) fn check_collections(&self, consequence: &str) -> Result<(), Failure> {
+        self.collections.check_complete(consequence).map_err(Collections::advise_snapshot)
+    }
+
+    /// Like [`Records::next`], but it writes the records of Redis collections itself. That is done when it returns, because
+    /// the position of the next record may be saved.
+    async fn next_for_block(&mut self) -> Result<Option<Entry>, Stop> {
+        let found = self.pass_collections().await;
+        self.collections.settle().await?;
+        if let Ok(None) = found {
+            self.check_collections("all other records were imported")?;
+        }
+        found
+    }
+
+    async fn pass_collections(&mut self) -> Result<Option<Entry>, Stop> {
+        while let Some(entry) = self.next().await? {
+            if !self.collections.take(&entry.record).await? {
+                return Ok(Some(entry));
+            }
+        }
+        Ok(None)
     }
 
     async fn parse(&mut self) -> Result<Option<Entry>, Stop> {
@@ -106,14 +142,28 @@ pub(super) struct Reader {
     bytes: usize,
     /// The reason why the records end before the text does.
     pub(super) stop: Option<Stop>,
+    /// Number of the records that were written as parts of Redis collections.
+    pub(super) in_collections: Rc<Cell<usize>>,
 }
 
 impl Reader {
-    pub(super) fn new(records: Records) -> Reader {
-        let records = stream::unfold(Box::new(records), |mut records| async move {
-            Some((records.next().await.transpose()?, records))
-        });
-        Reader { records: Some(records.boxed_local()), ahead: Vec::new(), bytes: 0, stop: None }
+    /// `target` is the cluster for Redis collections.
+    pub(super) fn new(mut records: Records, target: ClientOptions) -> Reader {
+        records.collections.write_to(target);
+        let in_collections = Rc::new(Cell::new(0));
+        let records =
+            stream::unfold((Box::new(records), in_collections.clone()), |(mut records, count)| async move {
+                let next = records.next_for_block().await;
+                count.update(|count| count + records.collections.take_written());
+                Some((next.transpose()?, (records, count)))
+            });
+        Reader {
+            records: Some(records.boxed_local()),
+            ahead: Vec::new(),
+            bytes: 0,
+            stop: None,
+            in_collections,
+        }
     }
 
     /// Whether the collected records are below both limits, and more may follow.

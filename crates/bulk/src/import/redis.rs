@@ -9,10 +9,12 @@ pub(super) fn hint() -> String {
     "`kvctl import --help` shows how to print each key of Redis with its value".to_owned()
 }
 
-/// Returns the hint for a line that isn't a record.
-pub(super) fn hint_for(line: &[u8]) -> String {
-    if line.starts_with(b"ERROR,") || line.trim_ascii_end().ends_with(b",NULL") {
-        return "only existing strings can be imported; grep -Ev '^ERROR,|,NULL$' drops the rest".to_owned();
+/// Returns the hint for a line that isn't a record. `file` is quoted for a shell.
+pub(super) fn hint_for(line: &[u8], file: &str) -> String {
+    if line.starts_with(b"ERROR,") || line.trim_ascii_end().ends_with(b"\",NULL") {
+        return format!(
+            "to import only the existing strings: grep -aEv '^ERROR,|\",NULL[[:space:]]*$' {file} | kvctl import --format redis -"
+        );
     }
     hint()
 }
@@ -43,7 +45,10 @@ pub(super) fn read(line: &[u8]) -> Result<Record, String> {
     }
     match (<[Vec<u8>; 2]>::try_from(fields), delimiter) {
         (Ok([key, value]), _) => Ok(Record::new(key, value)),
-        (Err(_), b' ') => Err("SET needs a key and a value; options such as EX aren't supported".to_owned()),
+        (Err(_), b' ') => Err(
+            "SET needs a key and a value, in quotes if they have spaces; options such as EX aren't supported"
+                .to_owned(),
+        ),
         (Err(fields), _) if fields.len() == 1 => Err("one field, not a key and a value".to_owned()),
         (Err(fields), _) => {
             Err(format!("{} fields, as MGET or HGETALL print them, not a key and a value", fields.len()))
@@ -66,6 +71,9 @@ fn field(rest: &mut &[u8], delimiter: u8) -> Result<Vec<u8>, String> {
         return match field {
             _ if is_number || is_word => Ok(field.to_vec()),
             b"NULL" | b"NIL" => Err("NULL instead of a value: the key didn't exist".to_owned()),
+            [_, ..] if delimiter == b' ' => {
+                Err("a quote inside a word; put the whole word in single quotes".to_owned())
+            }
             _ => Err(format!("{} is neither a quoted string nor a number", quoted(field))),
         };
     };

@@ -119,6 +119,8 @@ pub(super) struct Text {
     /// Offset of the first byte in `buffer` that isn't consumed.
     at: usize,
     is_marked: Arc<AtomicBool>,
+    /// Whether a line feed is added after each carriage return.
+    adds_line_feeds: bool,
 }
 
 impl Text {
@@ -132,7 +134,7 @@ impl Text {
                 let _ = send.blocking_send(Err(error));
             }
         });
-        Text { buffers, buffer: Vec::new(), at: 0, is_marked }
+        Text { buffers, buffer: Vec::new(), at: 0, is_marked, adds_line_feeds: false }
     }
 
     /// Returns the next bytes, or none at the end.
@@ -140,11 +142,18 @@ impl Text {
         if self.at == self.buffer.len() {
             self.at = 0;
             self.buffer.clear();
-            if let Some(buffer) = self.buffers.recv().await {
+            if let Some(buffer) = self.receive().await {
                 self.buffer = buffer?;
             }
         }
         Ok(&self.buffer[self.at..])
+    }
+
+    /// Converts the line ends of the classic Mac OS to those of Windows, from here on.
+    pub(super) fn add_line_feeds(&mut self) {
+        self.adds_line_feeds = true;
+        self.buffer = with_line_feeds(self.read_ahead());
+        self.at = 0;
     }
 
     /// Marks bytes as consumed.
@@ -165,7 +174,7 @@ impl Text {
     /// Returns the next `most` bytes, or fewer at the end, without consuming them.
     pub(super) async fn head(&mut self, most: usize) -> Result<&[u8], NotText> {
         while self.read_ahead().len() < most
-            && let Some(more) = self.buffers.recv().await
+            && let Some(more) = self.receive().await
         {
             self.buffer.extend(more?);
         }
@@ -186,13 +195,22 @@ impl Text {
                 _ if self.buffer.len() >= most => break self.buffer.len(),
                 _ => {}
             }
-            match self.buffers.recv().await {
+            match self.receive().await {
                 Some(more) => self.buffer.extend(more?),
                 None => break self.buffer.len(),
             }
         };
         Ok(&self.buffer[..end])
     }
+
+    async fn receive(&mut self) -> Option<io::Result<Vec<u8>>> {
+        let buffer = self.buffers.recv().await?;
+        Some(if self.adds_line_feeds { buffer.map(|bytes| with_line_feeds(&bytes)) } else { buffer })
+    }
+}
+
+fn with_line_feeds(text: &[u8]) -> Vec<u8> {
+    text.split(|byte| *byte == b'\r').collect::<Vec<_>>().join(&b"\r\n"[..])
 }
 
 fn read_all(

@@ -22,6 +22,9 @@ impl ImportSpeed {
     }
 
     pub(super) fn count(&mut self, records: usize) {
+        if records == 0 {
+            return;
+        }
         let now = Instant::now();
         if let Some(last) = self.last.replace(now) {
             self.longest_pause = self.longest_pause.max(now - last);

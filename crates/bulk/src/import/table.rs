@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use cmdline::output::quoted;
 
 use super::csv::{Field, Rows};
-use super::header::is_named;
+use super::header::{is_about_expiry, is_named};
 use crate::records::{NOT_UTF8, Record};
 use crate::spreadsheet;
 
@@ -65,6 +65,12 @@ impl Table {
         self.columns.is_some_and(|columns| columns.has_header)
     }
 
+    /// Whether the rows below the header have the same meaning without it.
+    pub(super) fn has_plain_header(&self) -> bool {
+        let plain = Columns { key: 0, value: 1, count: 2, used: 2, has_header: true, has_spaces: false };
+        self.columns == Some(plain) && !self.dialect.is_named
+    }
+
     /// Whether a row would assign other columns to key and value if it were a header.
     pub(super) fn would_move_columns(&self, fields: &[Field]) -> bool {
         let Some(old) = self.columns.filter(|_| is_header(fields)) else { return false };
@@ -105,8 +111,11 @@ impl Table {
     fn read_header(&mut self, fields: &[Field]) -> Result<Row, String> {
         let columns = *self.columns.insert(Columns::named(fields)?);
         let is_ignored = |index: &usize| ![columns.key, columns.value].contains(index);
-        let names = (0..columns.used).filter(is_ignored).map(|index| quoted(&fields[index].bytes));
-        let names = names.collect::<Vec<_>>().join(", ");
+        let ignored = (0..columns.used).filter(is_ignored).map(|index| &fields[index].bytes[..]);
+        let mut names = ignored.clone().map(quoted).collect::<Vec<_>>().join(", ");
+        if ignored.into_iter().any(is_about_expiry) {
+            names += "; the keys won't expire, because only JSON has times to live";
+        }
         Ok(if names.is_empty() { Row::Blank } else { Row::Skipped(format!("ignoring the columns {names}")) })
     }
 }

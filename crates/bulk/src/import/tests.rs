@@ -258,6 +258,54 @@ fn a_cut_off_file_is_refused_or_named() {
 }
 
 #[test]
+fn json_of_other_programs_is_copied_as_it_is_written() {
+    let nested = r#"{"id":12345678901234567890, "price":1.50}"#;
+    accepts("-", &format!(r#"{{"key":"a","value":{nested}}}"#), &[("a", nested)], "their JSON text");
+    accepts(
+        "- --format pairs",
+        r#"{"kvs":[1],"b":{"b64":"MQ=="}}"#,
+        &[("kvs", "[1]"), ("b", "1")],
+        "JSON text",
+    );
+    let put = "{\"v\":1,\"kind\":\"synced\"}\n{\"v\":1,\"key\":\"a\",\"kind\":\"put\",\"value\":\"1\",\"version\":2}\n";
+    accepts("-", put, &[("a", "1")], "won't expire");
+    refuses("-", format!(r#"{put}{{"v":1,"key":"a","kind":"deleted","version":3}}"#), 1, "can't remove keys");
+    refuses("-", r#"{"v":1,"pairs":[{"key":"a","value":"1","version":1}"#, 1, "cut off");
+    refuses("-", "{\"key\":\"a\",\"value\":1}\n// next\n", 1, "line 2: a comment");
+    accepts("f.csv", "key,value,TTL\na,1,60\n", &[("a", "1")], "the keys won't expire");
+}
+
+#[test]
+fn no_hint_is_given_that_would_lose_or_change_a_record() {
+    for (arguments, text) in [
+        ("-", r#"{"key":"a","value":"1","ttl":60}"#),
+        ("-", r#"{"key":"a","value":"1","note":"","expiresAt":1}"#),
+        ("-", "{\"id\":1,\"name\":\"ann\"}\n{\"id\":2,\"name\":\"bob\"}\n"),
+        ("-", r#"[{"id":1,"name":"ann"},{"id":2,"name":"bob"}]"#),
+        ("-", "{\"key\":\"a\",\"value\":\"1\"}\nb\t2\n"),
+        ("-", "{\"key\":\"a\",\"value\":\"1\",}\n"),
+        ("f.tsv", "a\tC:\\dir\nb\t2\n"),
+        ("f.tsv", "a,b\t1\t2\n"),
+        ("f.tsv", "a 1\nb 2\n"),
+        ("f.csv", "a,1,2\nb,3,4\n"),
+        ("f.csv", "value,key\n1,a\nkey,value\n"),
+    ] {
+        let error = read(arguments, text).error;
+        assert!(!error.is_empty(), "{text}");
+        assert!(!error.contains("--"), "{text}: {error}");
+    }
+}
+
+#[test]
+fn a_carriage_return_ends_lines_only_in_a_text_without_line_feeds() {
+    let many: String = (0..200_000).map(|number| format!("k/{number}\t1\r")).collect();
+    assert_eq!(read("f.tsv", many).records.len(), 200_000);
+    accepts("-", "SET a 1\rSET b 2\r", &[("a", "1"), ("b", "2")], "");
+    accepts("-", "a/1\tx\ry\nb\t2\n", &[("a/1", "x\ry"), ("b", "2")], "");
+    accepts("f.csv --skip 1", "name,note\ra,\"x\ry\"\r", &[("a", "x\ry")], "");
+}
+
+#[test]
 fn a_repeated_json_field_is_refused() {
     for text in [
         r#"{"key":"a","value":"1","value":"2"}"#,
@@ -313,7 +361,7 @@ fn values_of_consul_never_stay_in_base64_silently() {
     refuses("-", by_hand, 0, "--format consul decodes them");
     let later_flags = r#"[{"key":"a","value":"MQ=="},{"key":"b/","flags":7,"value":null}]"#;
     accepts("-", later_flags, &[("a", "1"), ("b/", "")], "flags aren't imported");
-    accepts("-", r#"[{"key":"a","value":"blue"}]"#, &[("a", "blue")], "--format consul");
+    accepts("-", r#"[{"key":"a","value":"blue"}]"#, &[("a", "blue")], "not decoded");
     accepts("-", r#"[{"key":"a","value":"MQ=="},{"key":"b","value":"2"}]"#, &[("a", "MQ=="), ("b", "2")], "");
     accepts("-", r#"{"key":"a","value":"MQ=="}"#, &[("a", "MQ==")], "");
     refuses("- --format consul", r#"[{"key":"a"}]"#, 0, "missing field `value`");
@@ -329,6 +377,7 @@ fn replies_of_redis_that_are_no_pairs_are_refused() {
     refuses(redis, "\"f1\",\"v1\",\"f2\",\"v2\"\n", 0, "HGETALL");
     refuses(redis, "\"gone\",NULL\n", 0, "the key didn't exist");
     refuses(redis, "ERROR,\"WRONGTYPE Operation\"\n", 0, "an error of Redis: \"WRONGTYPE");
+    refuses(redis, "SET a {b:\"1\"}\n", 0, "single quotes");
     refuses(redis, "SET a 1 EX 60\n", 0, "options such as EX");
     for text in ["\"gone\",NULL\n", "ERROR,\"WRONGTYPE\"\n", "\"a\",\"\\\"b\\\"\"\n"] {
         refuses("dump.csv", text, 0, "--format redis");

@@ -88,6 +88,7 @@ impl<'a> Writer<'a> {
     pub(super) async fn run(mut self) -> Result<(), Failure> {
         self.speed.begin();
         let written = self.write_blocks().await;
+        self.speed.count(self.reader.in_collections.get());
         self.bar.finish_and_clear();
         let ended = self.end(written).await;
         self.speed.print(self.recheck.kept(), self.context)?;
@@ -204,9 +205,8 @@ impl<'a> Writer<'a> {
     }
 
     fn open_block(&mut self, block: Block, batch_keys: usize) -> Block {
-        let records = (block.end.records - self.progress.place.records) as usize;
         self.progress.block = Some(OpenBlock {
-            records,
+            records: block.records(),
             batch_keys,
             hash: block.hash,
             repeats_keys: block.repeats_keys(),

@@ -12,9 +12,10 @@ use std::time::Duration;
 use kvstore::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvstore::query::WatchedKeys;
 use parking_lot::Mutex;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+use wire::ordered_watch;
 
 use super::Client;
 use super::lock_key::LockKey;
@@ -69,7 +70,7 @@ struct Held {
     key: LockKey,
     token: u64,
     /// The time at which the last answered renewal was first sent. `None` if the claim is lost.
-    renewed: watch::Sender<Option<BootTime>>,
+    renewed: ordered_watch::Sender<Option<BootTime>>,
     /// The errors of the last renewal and of the last check, if they failed.
     renewal_error: Mutex<Option<Error>>,
     check_error: Mutex<Option<Error>>,
@@ -77,7 +78,7 @@ struct Held {
 
 impl Claim {
     fn new(key: LockKey, token: u64, since: BootTime) -> Claim {
-        let renewed = watch::Sender::new(Some(since));
+        let renewed = ordered_watch::Sender::new(Some(since));
         let held = Arc::new(Held {
             key,
             token,

@@ -10,21 +10,29 @@
 //! A link whose address doesn't lead to its node is *relayed*: its stream passes through a node that the client does
 //! reach. Only [`crate::stream`] handles such a link differently.
 //!
-//! While a group has no leader, its calls wait in a queue, so that thousands of them cost nothing during an
-//! election. The client sends *probes* to the members: small linearizable reads, which only an active leader
-//! can answer. Every member is probed at once and then every few milliseconds, including the old leader,
-//! which may only have been slow.
+//! [`search`] describes how the client finds a leader, and [`frame`] what a stream sends.
+//!
+//! # Example: the first call
+//!
+//! The user gave the endpoint `lb:7001`, a load balancer in front of three nodes.
+//!
+//! 1. The client has one link, to the endpoint. It connects, and n2 answers with the cluster's id and the routing table.
+//! 2. The table lists n1, n2 and n3 at their own addresses, so the client adds three links. It connects them only when
+//!    it needs them, or to keep two members connected. For n2 it goes on using the endpoint, because that link works.
+//! 3. The table names n1 as the leader of group 1. A put is queued at the link to n1, which now connects.
+//! 4. The address of n1 is valid only inside the cluster's network, so the connection fails. The stream goes through
+//!    n2 instead, and sends the put.
 
+mod frame;
 mod link;
+mod search;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use bytes::Bytes;
 use kvstore::command::ShardId;
-use kvstore::query::{Answer, Query};
-use paxos::codec;
+use kvstore::query::Answer;
 use paxos::ids::NodeId;
 use paxos::rsm::formats::Formats;
 use rand::rngs::SmallRng;
@@ -32,62 +40,25 @@ use shardmaster::ids::Owner;
 use tokio::time::Instant;
 use wire::v1::{self, Code};
 
-use super::pair::{Pair, number};
+pub(super) use frame::{encode_call, probed_group};
+pub(crate) use link::{LinkId, Path, Silence};
+
+use super::pair::{Pair, decode_id};
 use super::router::{GroupIndex, Router};
 use super::{Key, Response, Signal};
 use crate::backoff;
 use crate::error::{Error, ErrorKind};
-use crate::options::Consistency;
 use crate::routing::Routing;
-use link::Link;
+use frame::Frame;
+use link::{Item, Link};
+use search::Search;
 
-/// Size limit of a frame of calls, in bytes. The call that reaches it is still included, so a frame has at
-/// least one call.
-const FRAME_BYTES: usize = 256 << 10;
-const FRAME_CALLS: usize = 4096;
-/// How long a call waits for a connection before it goes elsewhere.
-const SUSPECT_CONNECT_AFTER: Duration = Duration::from_millis(250);
-/// Additional silence that a node is allowed for each MiB of unanswered requests.
-const SILENCE_PER_MIB: Duration = Duration::from_millis(100);
-/// How long to wait before an unanswered probe is repeated on the same stream.
-const PROBE_AGAIN: Duration = Duration::from_secs(1);
 /// Number of failures after which the client tries a relay for a node that it has reached directly before. Such a
-/// node is more likely down than out of reach.
+/// node is more likely down than out of reach. The first pauses between connections are short, so the relay comes soon.
 const RELAY_AFTER_FAILURES: u32 = 3;
 /// Number of members to which even an idle client stays connected. They send each new routing table. One isn't
 /// enough, since a node that was replaced may not learn of it.
 const MEMBERS_CONNECTED: usize = 2;
-/// Marks the ids of probes on the wire. The rest of the id is the index of the group.
-const PROBE_BIT: u64 = 1 << 63;
-
-/// Identifies a link. Links are never removed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LinkId(pub(crate) usize);
-
-/// An outgoing item.
-#[derive(Clone, Copy, Debug)]
-enum Item {
-    Call(Key),
-    Probe(GroupIndex),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    Down,
-    Connecting(Instant),
-    Up,
-}
-
-/// The route of a stream to its node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Path {
-    /// At the link's address.
-    Direct,
-    /// At the link's address, where a node of an earlier release answers. It doesn't relay.
-    DirectToOld,
-    /// Through another node.
-    Relayed,
-}
 
 /// The next step of a stream's sending side.
 #[derive(Debug)]
@@ -102,18 +73,13 @@ pub(crate) enum NextFrame {
     End,
 }
 
-/// The search for the leader of one group.
-#[derive(Debug, Default)]
-struct Search {
-    /// Calls that wait for a leader, in order.
-    waiting: VecDeque<Key>,
-    /// Time of the next probes. `None` if there is no search.
-    next: Option<Instant>,
-    round: u32,
-    /// Time of the last answer from a leader of this group.
-    answered: Option<Instant>,
-    /// The leader that the last denial named.
-    named: Option<NodeId>,
+/// The decision about the first frame of a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// The stream may carry the calls of its link.
+    Accepted,
+    /// The node belongs to another cluster, or another node was expected.
+    Rejected,
 }
 
 /// The reason why a call can't be sent to a group now.
@@ -134,19 +100,23 @@ pub(crate) struct Cluster {
     pub(crate) router: Router,
     pub(crate) pair: Pair,
     links: Vec<Link>,
+    /// The link that the client uses for each node.
     by_node: BTreeMap<NodeId, LinkId>,
+    /// By the index of the group.
     searches: Vec<Search>,
     /// Calls whose group has a leader again.
     pub(super) resumed: VecDeque<Key>,
     /// Shards have new owners, so calls may have to be sent elsewhere.
     pub(super) owners_changed: bool,
+    /// Draws the pauses between connections and between probes.
     random: SmallRng,
-    /// Raised when a link was added, or the client should go over to the other cluster of a mirror.
+    /// Raised when a link was added, or the client should switch to the other cluster of a mirror.
     pub(crate) added: Signal,
     /// Raised when a connecting client should check again: a table arrived, or a link failed.
     pub(crate) changed: Signal,
     /// Raised when a newer routing table is needed.
     pub(crate) outdated: Signal,
+    /// The tasks to wake after the engine's lock is released.
     pub(super) wakers: Vec<Waker>,
 }
 
@@ -197,10 +167,11 @@ impl Cluster {
         if self.links[link.0].path == Some(Path::DirectToOld) { Formats::BASE } else { Formats::TENANTS }
     }
 
-    /// Addresses for calls that any node accepts, the best first: those of connected nodes, and the endpoints. Any
-    /// other address may lead nowhere or to another cluster. The client connects to them now, so a later call returns
-    /// those that work.
-    pub(crate) fn reachable(&mut self) -> Vec<String> {
+    /// Requests connections to all nodes, and returns addresses for calls that any node accepts, the best first.
+    ///
+    /// They are those of connected nodes, and the endpoints. Any other address may lead nowhere or to another cluster.
+    /// A later call also returns the addresses at which the new connections have succeeded.
+    pub(crate) fn gather_addresses(&mut self) -> Vec<String> {
         self.want_all();
         let is_alone = !self.links.iter().any(Link::is_direct);
         let is_untried = |link: &Link| link.failures == 0 && !link.is_up();
@@ -214,8 +185,8 @@ impl Cluster {
         links.into_iter().map(|link| link.address.clone()).collect()
     }
 
-    /// Fails if another cluster has replaced a mirrored one. [`Cluster::reachable`] omits its nodes, so calls to those
-    /// addresses can't find that out by themselves.
+    /// Fails if another cluster has replaced a mirrored one. [`Cluster::gather_addresses`] omits its nodes, so calls to
+    /// those addresses can't find that out by themselves.
     pub(crate) fn check_mirror_not_replaced(&self) -> Result<(), Error> {
         match self.replaced_at() {
             Some(address) if self.pair.id.is_some() => Err(Error::another_cluster(address)),
@@ -230,8 +201,8 @@ impl Cluster {
         links.into_iter().map(|link| link.address.clone()).collect()
     }
 
-    /// Returns the address of a node that can relay a link, and the link's node.
-    pub(crate) fn relay_for(&mut self, id: LinkId) -> Option<(String, NodeId)> {
+    /// Chooses a node that can relay a link. Returns its address, and the link's node.
+    pub(crate) fn choose_relay(&mut self, id: LinkId) -> Option<(String, NodeId)> {
         if !self.links.iter().any(Link::is_direct) {
             // An endpoint may be a name or a load balancer that leads to another node by now.
             self.want_endpoints();
@@ -243,6 +214,7 @@ impl Cluster {
         }
         let relays = self.links.iter().filter(|relay| relay.is_up() && relay.path == Some(Path::Direct));
         let relays: Vec<&Link> = relays.collect();
+        // Each failure moves on to the next relay.
         let relay = relays.get(link.failures as usize % relays.len().max(1))?;
         Some((relay.address.clone(), node))
     }
@@ -272,6 +244,7 @@ impl Cluster {
         }
     }
 
+    /// Requests connections to the endpoints.
     pub(super) fn want_endpoints(&mut self) {
         for link in self.links.iter_mut().filter(|link| link.endpoint) {
             link.want(&mut self.wakers);
@@ -288,28 +261,28 @@ impl Cluster {
         self.links[link.0].want(&mut self.wakers);
     }
 
-    /// Raised when a connection is requested.
-    pub(crate) fn wanted(&mut self, link: LinkId) -> &mut Signal {
+    /// The signal that is raised when a connection is requested.
+    pub(crate) fn wanted_mut(&mut self, link: LinkId) -> &mut Signal {
         &mut self.links[link.0].wanted
     }
 
     /// Records that a connection is being made.
-    pub(crate) fn connecting(&mut self, link: LinkId, now: Instant) {
-        let link = &mut self.links[link.0];
-        link.state = State::Connecting(now);
-        link.epoch += 1;
+    pub(crate) fn on_connecting(&mut self, link: LinkId, now: Instant) {
+        self.links[link.0].on_connecting(now);
     }
 
-    /// Returns the address for the next direct connection of a link.
-    pub(crate) fn next_address(&mut self, link: LinkId) -> String {
+    /// Adopts the new address of a link, if its node has moved. Returns the address for the next direct connection.
+    pub(crate) fn adopt_address(&mut self, link: LinkId) -> String {
         let link = &mut self.links[link.0];
-        link.address = link.moved.take().unwrap_or(std::mem::take(&mut link.address));
+        if let Some(address) = link.moved.take() {
+            link.address = address;
+        }
         link.address.clone()
     }
 
-    /// Checks the first frame of a node. Returns false if the node belongs to another cluster, or if another node
-    /// was expected.
-    pub(crate) fn accepts(&mut self, link: LinkId, hello: &v1::Hello, path: Path) -> bool {
+    /// Decides whether the client may use the node that sent this first frame. Records whether the link's address leads
+    /// to another cluster.
+    pub(crate) fn screen_hello(&mut self, link: LinkId, hello: &v1::Hello, path: Path) -> Verdict {
         let id = cluster_id(hello);
         // A node that doesn't know its cluster yet may be about to found another one.
         let is_other = self.id.is_some() && id != self.id;
@@ -318,11 +291,14 @@ impl Cluster {
             self.id.is_none() && id.is_some() && self.links.iter().any(|it| it.endpoint && it.is_up());
         let link = &mut self.links[link.0];
         let is_expected = link.node == Some(NodeId(hello.node));
-        if path == Path::Relayed {
-            return !is_other && is_expected;
-        }
-        link.foreign = is_other && id.is_some();
-        !is_other && (link.endpoint || (is_expected && !is_early))
+        let is_right_node = match path {
+            Path::Relayed => is_expected,
+            Path::Direct | Path::DirectToOld => {
+                link.foreign = is_other && id.is_some();
+                link.endpoint || (is_expected && !is_early)
+            }
+        };
+        if is_right_node && !is_other { Verdict::Accepted } else { Verdict::Rejected }
     }
 
     /// Handles the role that a node reports for its cluster.
@@ -331,10 +307,10 @@ impl Cluster {
         if self.id.is_none() && !link.endpoint {
             return;
         }
-        let is_new = self.pair.on_hello(self.id, hello, &link.address);
+        let has_new_role = self.pair.on_hello(self.id, hello, &link.address);
         link.is_of_pair =
-            hello.mirror.as_ref().is_some_and(|role| number(&role.pair) == self.pair.id.or(self.id));
-        if is_new {
+            hello.mirror.as_ref().is_some_and(|role| decode_id(&role.pair) == self.pair.id.or(self.id));
+        if has_new_role {
             // The other cluster may be the primary, or become it in a moment.
             for link in self.links.iter_mut().filter(|link| link.foreign) {
                 link.failures = link.failures.min(1);
@@ -346,7 +322,7 @@ impl Cluster {
         }
     }
 
-    /// Forgets all about this cluster, and begins with the routing table of the new primary.
+    /// Forgets this cluster, and begins with the routing table of the new primary.
     pub(super) fn switch(&mut self, now: Instant) {
         let Some(hello) = self.pair.take_successor(&self.links[0].address) else { return };
         self.id = cluster_id(&hello);
@@ -364,29 +340,19 @@ impl Cluster {
     }
 
     /// Handles the first frame of a node, which was accepted. Returns the number of the stream.
-    pub(super) fn hello(&mut self, link: LinkId, hello: v1::Hello, path: Path, now: Instant) -> u64 {
-        let (node, id) = (NodeId(hello.node), cluster_id(&hello));
-        let speaker = &mut self.links[link.0];
-        let before = speaker.node.filter(|before| *before != node);
-        self.id = self.id.or(id);
-        speaker.node = Some(node);
-        speaker.path = Some(path);
-        speaker.busy = None;
-        speaker.state = State::Up;
-        speaker.failures = 0;
-        speaker.refused = None;
-        speaker.suspect = false;
-        speaker.draining = false;
-        speaker.quiet_since = now;
-        self.wakers.extend(speaker.writer.take());
-        self.choose(node);
+    pub(super) fn on_hello(&mut self, link: LinkId, hello: v1::Hello, path: Path, now: Instant) -> u64 {
+        let node = NodeId(hello.node);
+        let before = self.node_at(link).filter(|before| *before != node);
+        self.id = self.id.or(cluster_id(&hello));
+        self.links[link.0].on_hello(node, path, now, &mut self.wakers);
+        self.choose_link(node);
         if let Some(table) = hello.routing.and_then(Routing::from_wire) {
             self.learn(&table, now);
         }
         if let Some(before) = before {
             // Another node answers at this endpoint now, so the client needs the new address of the old one.
             let address = self.router.address(before).to_string();
-            self.know(before, &address, now);
+            self.learn_address(before, &address, now);
         }
         if !self.router.is_ready() {
             self.want_refresh();
@@ -399,36 +365,40 @@ impl Cluster {
     /// Applies a routing table from any source. Returns whether it was newer.
     pub(super) fn learn(&mut self, table: &Routing, now: Instant) -> bool {
         let had_table = self.router.is_ready();
-        let is_news = self.router.update(table);
-        if is_news {
+        let is_newer = self.router.update(table);
+        if is_newer {
             self.owners_changed = true;
             self.changed.raise(&mut self.wakers);
             for member in table.groups.iter().flat_map(|group| &group.members) {
-                self.know(member.node, &member.address, now);
+                self.learn_address(member.node, &member.address, now);
             }
             if had_table {
                 self.stay_connected();
             }
         }
         for group in &table.groups {
-            if let (Some(index), Some(leader)) = (self.router.index(group.id), group.leader) {
-                self.hinted(index, leader);
+            if let Some(index) = self.router.index(group.id)
+                && let Some(leader) = group.leader
+            {
+                self.on_hint(index, leader);
             }
         }
-        is_news
+        is_newer
     }
 
     /// Records the address of a node, unless it is empty.
-    fn know(&mut self, node: NodeId, address: &str, now: Instant) {
-        let leads = |link: &Link| link.node.is_none_or(|known| known == node) && link.address == address;
-        let own = |link: &Link| link.node == Some(node) && !link.endpoint;
+    fn learn_address(&mut self, node: NodeId, address: &str, now: Instant) {
+        let is_at_address =
+            |link: &Link| link.node.is_none_or(|known| known == node) && link.address == address;
+        let is_own = |link: &Link| link.node == Some(node) && !link.endpoint;
         if address.is_empty() {
-            return self.choose(node);
+            return self.choose_link(node);
         }
-        if let Some(link) = self.links.iter_mut().find(|link| leads(link)) {
+        if let Some(link) = self.links.iter_mut().find(|link| is_at_address(link)) {
             link.node = Some(node);
             link.moved = None;
-        } else if let Some(link) = self.links.iter_mut().find(|link| own(link)) {
+        } else if let Some(link) = self.links.iter_mut().find(|link| is_own(link)) {
+            // Failures at the old address say nothing about the new one.
             if link.moved.as_deref() != Some(address) && !link.is_up() {
                 link.failures = 0;
             }
@@ -438,12 +408,12 @@ impl Cluster {
             self.added.raise(&mut self.wakers);
             self.changed.raise(&mut self.wakers);
         }
-        self.choose(node);
+        self.choose_link(node);
     }
 
     /// Chooses the link for a node: a working one, or else the one with the fewest failures since it last
     /// worked.
-    fn choose(&mut self, node: NodeId) {
+    fn choose_link(&mut self, node: NodeId) {
         let links = (0..).map(LinkId).zip(&self.links).filter(|(_, link)| link.node == Some(node));
         match links.min_by_key(|(_, link)| link.demerits()) {
             Some((link, _)) => self.by_node.insert(node, link),
@@ -460,18 +430,10 @@ impl Cluster {
 
     /// Handles a connection that broke or couldn't be made. `refused` says why the node rejected it, if it
     /// did. Returns the pause before the next attempt.
-    pub(super) fn down(&mut self, link: LinkId, refused: Option<String>) -> Duration {
+    pub(super) fn on_down(&mut self, link: LinkId, refused: Option<String>) -> Duration {
         let broken = &mut self.links[link.0];
         let was_up = broken.is_up();
-        broken.was_up = was_up;
-        broken.state = State::Down;
-        broken.epoch += 1;
-        broken.open = 0;
-        broken.suspect = false;
-        broken.refused = refused;
-        broken.outbox.clear();
-        broken.probes.clear();
-        self.wakers.extend(broken.writer.take());
+        broken.on_down(refused, &mut self.wakers);
         self.changed.raise(&mut self.wakers);
         let delay = backoff::CONNECT.next(&mut broken.failures, &mut self.random);
         if broken.refused.is_some() {
@@ -483,41 +445,27 @@ impl Cluster {
         if was_up { Duration::ZERO } else { delay }
     }
 
-    /// Suspects a node that takes too long to connect or to answer, so that its link isn't used. `unanswered_bytes`
-    /// returns the size of its unanswered requests, in bytes. Returns whether the suspicion is new.
-    pub(super) fn suspects(
+    /// Counts the silence of a node from now on.
+    pub(super) fn restart_silence(&mut self, link: LinkId, now: Instant) {
+        self.links[link.0].quiet_since = now;
+    }
+
+    /// See [`Link::suspect_if_silent`].
+    pub(super) fn suspect_if_silent(
         &mut self,
         link: LinkId,
         silence: Duration,
-        was_suspended: bool,
         unanswered_bytes: impl FnOnce() -> usize,
         now: Instant,
-    ) -> bool {
-        let link = &mut self.links[link.0];
-        if was_suspended {
-            // Frames from the node may not have been read yet.
-            link.quiet_since = now;
-        }
-        let quiet = now.saturating_duration_since(link.quiet_since);
-        let is_silent = match link.state {
-            _ if link.suspect => false,
-            State::Down => false,
-            State::Connecting(since) => since + SUSPECT_CONNECT_AFTER <= now,
-            State::Up if link.open == 0 || quiet < silence => false,
-            State::Up => {
-                let mebibytes = u32::try_from(unanswered_bytes() >> 20).unwrap_or(u32::MAX);
-                quiet >= silence + SILENCE_PER_MIB.saturating_mul(mebibytes)
-            }
-        };
-        link.suspect |= is_silent;
-        is_silent
+    ) -> Silence {
+        self.links[link.0].suspect_if_silent(silence, unanswered_bytes, now)
     }
 
     /// Stops using a link.
     pub(super) fn leave(&mut self, link: LinkId) {
         if let Some(node) = self.links[link.0].node {
-            self.router.lost(node);
-            self.choose(node);
+            self.router.forget_node(node);
+            self.choose_link(node);
         }
     }
 
@@ -545,7 +493,7 @@ impl Cluster {
     }
 
     /// Records why a node turned a connection away for now.
-    pub(crate) fn turned_away(&mut self, link: LinkId, why: Option<String>) {
+    pub(crate) fn on_turned_away(&mut self, link: LinkId, why: Option<String>) {
         self.links[link.0].busy = why;
     }
 
@@ -559,7 +507,7 @@ impl Cluster {
         self.refusal_at(self.link_to(node)?)
     }
 
-    /// The same for a link.
+    /// The error of a call at this link, if its last connection was answered with a refusal.
     pub(super) fn refusal_at(&self, link: LinkId) -> Option<(ErrorKind, &str)> {
         let link = &self.links[link.0];
         let rejected = link.refused.as_deref().map(|why| (ErrorKind::NotAuthenticated, why));
@@ -572,14 +520,15 @@ impl Cluster {
         (!self.links.iter().any(Link::is_up)).then_some(&foreign.address)
     }
 
-    /// Records that an attempt on a link isn't unanswered any more.
-    pub(super) fn closed(&mut self, link: LinkId) {
+    /// Records that an attempt on a link was answered, or that its call has ended.
+    pub(super) fn close_attempt(&mut self, link: LinkId) {
         let open = &mut self.links[link.0].open;
+        debug_assert!(*open > 0, "a link counts each of its unanswered attempts");
         *open = open.saturating_sub(1);
     }
 
     /// Number of unanswered attempts on all links.
-    pub(super) fn open(&self) -> usize {
+    pub(super) fn open_attempts(&self) -> usize {
         self.links.iter().map(|link| link.open).sum()
     }
 
@@ -589,7 +538,7 @@ impl Cluster {
     }
 
     /// Returns the next frame of a stream. `more_to_come` means that callers are about to submit more calls.
-    /// `send` returns a queued call with its id and its lock's token, unless it isn't queued at this link any more.
+    /// `send` returns the group and the message of a call, unless the call isn't queued at this link any more.
     pub(super) fn take(
         &mut self,
         id: LinkId,
@@ -607,35 +556,34 @@ impl Cluster {
             link.writer = Some(context.waker().clone());
             return NextFrame::Nothing;
         }
-        if more_to_come && !std::mem::replace(&mut link.yielded, true) {
+        if more_to_come && !link.yielded {
+            // Yielding makes the frame fuller. The stream yields only once, so busy callers can't starve it.
+            link.yielded = true;
             return NextFrame::Soon;
         }
         link.yielded = false;
         if link.open == 0 {
             link.quiet_since = now;
         }
-        let mut calls = Vec::with_capacity(link.outbox.len().min(FRAME_CALLS));
-        let mut bytes = 0;
-        while bytes < FRAME_BYTES && calls.len() < FRAME_CALLS {
-            let Some(item) = link.outbox.pop_front() else { break };
+        let mut frame = Frame::new(link.outbox.len());
+        while frame.has_room()
+            && let Some(item) = link.outbox.pop_front()
+        {
             let (group, mut call) = match item {
                 Item::Probe(group) => {
-                    let Some(kind) = probe(&self.router, group) else { continue };
-                    (group, encode_call(PROBE_BIT | group.0 as u64, Consistency::Linearizable, kind))
+                    let Some(probe) = frame::encode_probe(&self.router, group) else { continue };
+                    (group, probe)
                 }
                 Item::Call(key) => {
-                    let Some(call) = send(key) else { continue };
+                    let Some(routed) = send(key) else { continue };
                     link.open += 1;
-                    call
+                    routed
                 }
             };
-            if let Some(v1::call::Kind::Write(body) | v1::call::Kind::Read(body)) = &call.kind {
-                bytes += body.len() + 16;
-            }
             call.group = self.router.group(group).id.0;
-            calls.push(call);
+            frame.push(call);
         }
-        NextFrame::Frame(v1::ClientFrame { calls, traced: Vec::new() })
+        NextFrame::Frame(frame.into_wire())
     }
 
     /// Wakes the sending sides of all streams.
@@ -645,29 +593,39 @@ impl Cluster {
 
     // ---------------------------------------------------------------------------------------------- routing
 
-    /// The link for a call to this group: the one to its leader or, for a stale read, to any member,
-    /// preferably a connected one.
-    ///
-    /// For a stale read, `skipped` is the number of members that have refused it.
-    pub(super) fn route(&mut self, group: GroupIndex, skipped: Option<usize>) -> Result<LinkId, NoRoute> {
+    /// Chooses the link to the leader of a group.
+    pub(super) fn route_to_leader(&mut self, group: GroupIndex) -> Result<LinkId, NoRoute> {
+        self.require_members(group)?;
+        let link = self.router.group(group).leader.and_then(|leader| self.link_to(leader));
+        link.filter(|link| self.links[link.0].may_queue()).ok_or(NoRoute::Leaderless)
+    }
+
+    /// Chooses the link for a stale read that `skipped` members have refused. The first attempt prefers a connected
+    /// member. Later ones try the members in turn.
+    pub(super) fn route_to_member(&mut self, group: GroupIndex, skipped: usize) -> Result<LinkId, NoRoute> {
+        self.require_members(group)?;
+        let members = self.router.group(group).members.iter().filter_map(|node| self.link_to(*node));
+        if skipped == 0
+            && let Some(link) = members.clone().find(|link| self.links[link.0].is_usable())
+        {
+            return Ok(link);
+        }
+        if let Some(link) = members.filter(|link| self.links[link.0].may_queue()).cycle().nth(skipped) {
+            return Ok(link);
+        }
+        for link in self.member_links(group) {
+            self.want(link);
+        }
+        Err(NoRoute::Unreachable)
+    }
+
+    /// Fails if a group is known only from a redirect, and requests the routing table that lists its members.
+    fn require_members(&mut self, group: GroupIndex) -> Result<(), NoRoute> {
         if !self.router.is_reachable(group) {
-            // The group is known only from a redirect.
             self.want_refresh();
             return Err(NoRoute::Unreachable);
         }
-        let route = self.router.group(group);
-        let link_to = |node: &NodeId| self.link_to(*node);
-        let may_queue = |link: &LinkId| self.links[link.0].may_queue();
-        let Some(skipped) = skipped else {
-            return route.leader.as_ref().and_then(link_to).filter(may_queue).ok_or(NoRoute::Leaderless);
-        };
-        let members = route.members.iter().filter_map(link_to);
-        let up = members.clone().find(|link| skipped == 0 && self.links[link.0].is_usable());
-        if let Some(link) = up.or_else(|| members.filter(may_queue).cycle().nth(skipped)) {
-            return Ok(link);
-        }
-        self.member_links(group).into_iter().for_each(|link| self.want(link));
-        Err(NoRoute::Unreachable)
+        Ok(())
     }
 
     /// The link that is used for a node.
@@ -704,10 +662,10 @@ impl Cluster {
     }
 
     /// Applies a redirect. Returns whether it changes the owner of the shard.
-    pub(super) fn redirected(&mut self, shard: ShardId, owner: &Owner) -> bool {
-        let is_news = self.router.moved(shard, owner);
-        self.owners_changed |= is_news;
-        is_news
+    pub(super) fn apply_redirect(&mut self, shard: ShardId, owner: &Owner) -> bool {
+        let has_changed = self.router.apply_redirect(shard, owner);
+        self.owners_changed |= has_changed;
+        has_changed
     }
 
     /// Forgets a redirect to a group that doesn't serve the shard. The move may have been cancelled, and then no routing
@@ -716,34 +674,34 @@ impl Cluster {
         self.owners_changed |= self.router.revert_redirect(shard, asked);
     }
 
-    /// Handles a group that doesn't serve a shard, and names the owner and that one's leader if it knows
-    /// them. Returns whether this client knows another group to ask.
-    pub(super) fn wrong_group(
+    /// Handles a group that doesn't serve a shard. It may name the owner, and the owner's leader.
+    pub(super) fn on_wrong_group(
         &mut self,
         shard: ShardId,
         asked: GroupIndex,
         owner: Option<Owner>,
         leader: Option<(NodeId, String)>,
         now: Instant,
-    ) -> bool {
+    ) {
         if let Some(owner) = owner {
-            self.redirected(shard, &owner);
+            self.apply_redirect(shard, &owner);
             let unreachable =
                 self.router.index(owner.group.group).filter(|group| !self.router.is_reachable(*group));
-            if let (Some(group), Some((node, address))) = (unreachable, leader) {
-                self.know(node, &address, now);
-                self.hinted(group, node);
+            if let Some(group) = unreachable
+                && let Some((node, address)) = leader
+            {
+                self.learn_address(node, &address, now);
+                self.on_hint(group, node);
             }
         }
         self.revert_redirect(shard, asked);
         // If one shard has moved, others may have moved too.
         self.want_refresh();
-        self.router.owner(shard).is_some_and(|owner| owner != asked)
     }
 
     // ---------------------------------------------------------------------------------------------- leaders
 
-    fn search(&mut self, group: GroupIndex) -> &mut Search {
+    fn search_mut(&mut self, group: GroupIndex) -> &mut Search {
         if self.searches.len() <= group.0 {
             self.searches.resize_with(group.0 + 1, Search::default);
         }
@@ -753,9 +711,9 @@ impl Cluster {
     /// Queues a call until its group has a leader.
     pub(super) fn wait_for_leader(&mut self, key: Key, group: GroupIndex, now: Instant) {
         self.router.forget_leader(group);
-        let search = self.search(group);
+        let search = self.search_mut(group);
         search.waiting.push_back(key);
-        if search.next.is_none() {
+        if !search.is_running() {
             search.round = 0;
             self.probe_all(group, now);
         }
@@ -763,94 +721,77 @@ impl Cluster {
 
     /// Sends the probes that are due. Searches for which no call waits end. Returns whether any other is
     /// running.
-    pub(super) fn search_leaders(&mut self, now: Instant, mut waits: impl FnMut(Key) -> bool) -> bool {
-        let mut searching = false;
-        for index in 0..self.searches.len() {
-            let search = &mut self.searches[index];
+    pub(super) fn search_leaders(&mut self, now: Instant, is_waiting: impl Fn(Key) -> bool) -> bool {
+        let mut is_searching = false;
+        for group in (0..self.searches.len()).map(GroupIndex) {
+            let search = &mut self.searches[group.0];
+            if search.is_running() {
+                search.end_if_unneeded(&is_waiting);
+            }
             let Some(due) = search.next else { continue };
-            while search.waiting.front().is_some_and(|key| !waits(*key)) {
-                search.waiting.pop_front();
-            }
-            if search.waiting.is_empty() {
-                search.next = None;
-                continue;
-            }
-            searching = true;
+            is_searching = true;
             if due <= now {
-                self.router.reset_redirect_count(GroupIndex(index));
-                self.probe_all(GroupIndex(index), now);
+                self.router.allow_one_hint(group);
+                self.probe_all(group, now);
             }
         }
-        searching
+        is_searching
     }
 
+    /// Sends a round of probes to the members of a group.
     fn probe_all(&mut self, group: GroupIndex, now: Instant) {
         for link in self.member_links(group) {
-            self.probe(group, link, now);
+            self.links[link.0].probe(group, now, &mut self.wakers);
         }
         let search = &mut self.searches[group.0];
-        search.next = Some(now + backoff::DISCOVERY.next(&mut search.round, &mut self.random));
-        // The group may have moved or gone, and another node may have a newer table.
-        if search.round == 9 {
+        search.schedule_next_round(now, &mut self.random);
+        if search.needs_refresh() {
             self.want_refresh();
         }
-    }
-
-    /// Probes one node, unless a recent probe is unanswered.
-    fn probe(&mut self, group: GroupIndex, link: LinkId, now: Instant) {
-        let link = &mut self.links[link.0];
-        if !link.is_up() {
-            return link.want(&mut self.wakers);
-        }
-        match link.probes.iter_mut().find(|(of, _)| *of == group) {
-            Some((_, asked)) if now.duration_since(*asked) < PROBE_AGAIN => return,
-            Some((_, asked)) => *asked = now,
-            None => link.probes.push((group, now)),
-        }
-        link.push(Item::Probe(group), &mut self.wakers);
     }
 
     /// Probes a node that has just become reachable, for each of its groups that has no leader.
     fn probe_new(&mut self, node: NodeId, link: LinkId, now: Instant) {
         for index in 0..self.searches.len() {
-            let searching = self.searches[index].next.is_some();
-            if searching && self.router.groups()[index].members.contains(&node) {
-                self.probe(GroupIndex(index), link, now);
+            if self.searches[index].is_running() && self.router.groups()[index].members.contains(&node) {
+                self.links[link.0].probe(GroupIndex(index), now, &mut self.wakers);
             }
         }
     }
 
-    /// The group that a probe was for, from its id on the wire. `None` for other calls.
-    pub(super) fn probed(id: u64) -> Option<GroupIndex> {
-        let index = (id & PROBE_BIT != 0).then_some(id & !PROBE_BIT)?;
-        usize::try_from(index).ok().map(GroupIndex)
-    }
-
     /// Handles the answer to a probe.
-    pub(super) fn probe_answered(&mut self, group: GroupIndex, link: LinkId, answer: Response, now: Instant) {
+    pub(super) fn on_probe_answer(
+        &mut self,
+        group: GroupIndex,
+        link: LinkId,
+        answer: Response,
+        now: Instant,
+    ) {
         self.links[link.0].probes.retain(|(of, _)| *of != group);
         match answer {
             Response::Found(found) => {
                 if let Answer::WrongGroup { shard, owner: Some(owner) } = found {
-                    self.redirected(shard, &owner);
+                    self.apply_redirect(shard, &owner);
                 }
-                self.leads(group, link, now);
+                self.confirm_leader(group, link, now);
             }
             // This doesn't tell who leads the group.
             Response::Refused(refused) if refused.code == Code::WrongGroup => self.want_refresh(),
-            Response::Refused(refused) if refused.code == Code::Awaiting => self.leads(group, link, now),
-            Response::Refused(refused) => self.denied(group, link, refused.leader, now),
+            Response::Refused(refused) if refused.code == Code::Awaiting => {
+                self.confirm_leader(group, link, now)
+            }
+            Response::Refused(refused) => self.on_denial(group, link, refused.leader, now),
             Response::Reply(_) | Response::Elsewhere | Response::Malformed => {}
         }
     }
 
     /// Handles a node that is shutting down.
-    pub(super) fn drains(&mut self, link: LinkId) {
+    pub(super) fn on_stopping(&mut self, link: LinkId) {
         self.links[link.0].draining = true;
     }
 
     /// Handles a node that denies that it leads the group, and follows its hint.
-    pub(super) fn denied(
+    pub(super) fn on_denial(
         &mut self,
         group: GroupIndex,
         link: LinkId,
@@ -858,54 +799,54 @@ impl Cluster {
         now: Instant,
     ) {
         let Some(node) = self.links[link.0].node else { return };
-        let follow = self.router.deny(group, node);
-        self.search(group).named = hint.as_ref().map(|(leader, _)| *leader);
+        let may_follow = self.router.deny(group, node);
+        self.search_mut(group).named = hint.as_ref().map(|(leader, _)| *leader);
         if let Some((leader, address)) = hint
-            && follow
+            && may_follow
             && leader != node
         {
-            self.know(leader, &address, now);
-            self.hinted(group, leader);
+            self.learn_address(leader, &address, now);
+            self.on_hint(group, leader);
         }
     }
 
     /// Handles a hint that `node` leads the group. The client follows it if it knows no other leader and the
     /// node may be reachable.
-    fn hinted(&mut self, group: GroupIndex, node: NodeId) {
-        let askable = self.link_to(node).is_some_and(|link| self.links[link.0].may_queue());
-        if askable && self.router.group(group).leader.is_none() {
-            self.router.lead(group, node);
+    fn on_hint(&mut self, group: GroupIndex, node: NodeId) {
+        let may_queue = self.link_to(node).is_some_and(|link| self.links[link.0].may_queue());
+        if may_queue && self.router.group(group).leader.is_none() {
+            self.router.set_leader(group, node);
             self.resume(group);
         }
     }
 
     /// Handles an answer that only the leader of the group gives.
-    pub(super) fn leads(&mut self, group: GroupIndex, link: LinkId, now: Instant) {
+    pub(super) fn confirm_leader(&mut self, group: GroupIndex, link: LinkId, now: Instant) {
         let Some(node) = self.links[link.0].node else { return };
-        let is_news = self.router.confirm(group, node);
+        let was_leaderless = self.router.confirm(group, node);
         let leads = self.router.group(group).leader == Some(node);
-        let search = self.search(group);
+        let search = self.search_mut(group);
         if leads {
             search.answered = Some(now);
             search.named = None;
         }
-        if is_news || !search.waiting.is_empty() {
+        if was_leaderless || !search.waiting.is_empty() {
             self.resume(group);
         }
     }
 
+    /// Ends the search for a leader. The engine then dispatches the calls that waited for it.
     fn resume(&mut self, group: GroupIndex) {
-        let search = self.search(group);
-        search.next = None;
-        let mut waiting = std::mem::take(&mut search.waiting);
+        let mut waiting = self.search_mut(group).end();
         self.resumed.append(&mut waiting);
     }
 
     /// Handles a call that the node at the other end of a link hasn't answered in time. If the node leads the
     /// group but has answered no other call since `sent`, the client looks for another leader.
-    pub(super) fn unanswered(&mut self, group: GroupIndex, link: LinkId, sent: Instant) {
-        let lives = self.search(group).answered.is_some_and(|answered| answered > sent);
-        if let (false, Some(node)) = (lives, self.links[link.0].node)
+    pub(super) fn on_timeout(&mut self, group: GroupIndex, link: LinkId, sent: Instant) {
+        let is_alive = self.search_mut(group).answered.is_some_and(|answered| answered > sent);
+        if !is_alive
+            && let Some(node) = self.links[link.0].node
             && self.router.group(group).leader == Some(node)
         {
             self.router.deny(group, node);
@@ -915,24 +856,5 @@ impl Cluster {
 
 /// The id of a node's cluster; `None` until the cluster exists.
 pub(crate) fn cluster_id(hello: &v1::Hello) -> Option<u128> {
-    number(&hello.cluster)
-}
-
-/// Builds a probe. Returns `None` if the group serves no shard that could be read.
-fn probe(router: &Router, group: GroupIndex) -> Option<v1::call::Kind> {
-    let query = Query::Get { shard: router.a_shard_of(group)?, key: vec![0] };
-    Some(v1::call::Kind::Read(Bytes::from(codec::encode(&query))))
-}
-
-/// A call without its group.
-pub(super) fn encode_call(id: u64, consistency: Consistency, kind: v1::call::Kind) -> v1::Call {
-    v1::Call { id, consistency: on_wire(consistency).into(), kind: Some(kind), ..v1::Call::default() }
-}
-
-fn on_wire(consistency: Consistency) -> v1::Consistency {
-    match consistency {
-        Consistency::Linearizable => v1::Consistency::Linearizable,
-        Consistency::Lease => v1::Consistency::Lease,
-        Consistency::Stale => v1::Consistency::Stale,
-    }
+    decode_id(&hello.cluster)
 }

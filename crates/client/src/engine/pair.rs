@@ -1,7 +1,21 @@
 //! Chooses between the two clusters of a mirror (P15).
 //!
-//! The client follows the primary with the highest term. After its first write or answer, it stays in its timeline: it ignores
-//! older ones, and ends at a newer one, which may lack writes that it has seen.
+//! Each change of the primary begins a new *term*. A switchover loses no write. A failover may lose the last ones, so it
+//! also begins a new *timeline*.
+//!
+//! The client follows the primary with the highest term. After its first write or answer, it stays in its timeline. It
+//! ignores older timelines, and fails when it meets a newer one, which may lack writes that it has seen.
+//!
+//! # Example
+//!
+//! The endpoints of a client lead to both clusters. It has written to the primary A.
+//!
+//! 1. An operator switches over to B. A node of A reports that A is no longer the primary, so the client connects to all
+//!    its endpoints.
+//! 2. A node of B reports that B is the primary, in the same timeline and a new term. B becomes the *successor*.
+//! 3. The client closes its streams, and sends its open calls to B. The callers only notice a delay.
+//! 4. Later B is lost, and the operator fails over to A. A node of A reports a newer timeline, so all calls of this
+//!    client fail from now on. A new client can use A.
 
 use wire::v1;
 
@@ -14,25 +28,34 @@ pub(crate) struct Pair {
     /// The id that both clusters share. `None` until a node has named it.
     pub(crate) id: Option<u128>,
     /// The newest timeline and term of the client's cluster.
-    era: (u64, u64),
+    era: Era,
+    /// Whether the client's cluster has stopped being the primary.
     is_passive: bool,
     /// Whether the client has sent a write or received an answer in this timeline.
     is_bound: bool,
     /// The address of a node in a newer timeline.
     failed_over_at: Option<String>,
-    /// The first frame of the new primary, until the client has gone over to it.
+    /// The first frame of the new primary, until the client has switched to it.
     successor: Option<v1::Hello>,
+}
+
+/// A timeline and a term. Eras are ordered by their timelines first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Era {
+    timeline: u64,
+    term: u64,
 }
 
 impl Pair {
     /// Handles a node's role. `own` is the id of the client's cluster. Returns whether that cluster has a new role.
     pub(super) fn on_hello(&mut self, own: Option<u128>, hello: &v1::Hello, address: &str) -> bool {
         let Some(role) = &hello.mirror else { return false };
-        let (id, era) = (number(&role.pair), (role.timeline, role.term));
-        let is_own = own.is_none() || own == number(&hello.cluster);
+        let id = decode_id(&role.pair);
+        let era = Era { timeline: role.timeline, term: role.term };
+        let is_own = own.is_none() || own == decode_id(&hello.cluster);
         // A target that the client reached before it was paired has no data that the client could have seen.
         let is_same_pair = id == self.id.or(own);
-        if is_same_pair && self.is_bound && role.timeline > self.era.0 {
+        if is_same_pair && self.is_bound && role.timeline > self.era.timeline {
             self.failed_over_at = Some(address.to_owned());
         } else if is_own && era > self.era {
             self.id = id;
@@ -50,7 +73,7 @@ impl Pair {
         false
     }
 
-    /// Whether the client should go over to the other cluster.
+    /// Whether the client should switch to the other cluster.
     pub(crate) fn has_successor(&self) -> bool {
         self.successor.is_some()
     }
@@ -60,11 +83,11 @@ impl Pair {
         let hello = self.successor.take()?;
         let role = hello.mirror.as_ref()?;
         // The first answer may have arrived in the meantime.
-        if self.is_bound && role.timeline != self.era.0 {
+        if self.is_bound && role.timeline != self.era.timeline {
             self.failed_over_at = Some(address.to_owned());
         }
-        self.id = number(&role.pair);
-        self.era = (role.timeline, role.term);
+        self.id = decode_id(&role.pair);
+        self.era = Era { timeline: role.timeline, term: role.term };
         self.is_passive = false;
         Some(hello)
     }
@@ -80,13 +103,13 @@ impl Pair {
     }
 
     /// A value that changes with each switchover.
-    pub(crate) fn era(&self) -> ((u64, u64), bool) {
+    pub(crate) fn era(&self) -> (Era, bool) {
         (self.era, self.is_passive)
     }
 
     /// The timeline of the client.
     pub(crate) fn timeline(&self) -> u64 {
-        self.era.0
+        self.era.timeline
     }
 
     /// Fails after a failover.
@@ -96,6 +119,7 @@ impl Pair {
     }
 }
 
-pub(super) fn number(id: &[u8]) -> Option<u128> {
+/// Decodes the id of a cluster or a mirror. Returns `None` unless it has 16 bytes.
+pub(super) fn decode_id(id: &[u8]) -> Option<u128> {
     id.try_into().map(u128::from_be_bytes).ok()
 }

@@ -22,13 +22,15 @@ pub(crate) enum Response {
 }
 
 /// The refusal of a node.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Refused {
     pub(crate) code: Code,
     pub(crate) message: String,
+    /// The leader that the node names, with its address.
     pub(crate) leader: Option<(NodeId, String)>,
     /// For `WrongGroup`: the owner of the shard, with epoch 0 if the epoch is unknown.
     pub(crate) owner: Option<Owner>,
+    /// Whether the attempt may be executed in spite of the refusal.
     pub(crate) unknown: bool,
     /// For `TooLarge`: whether a node has no memory for more data.
     pub(crate) state_full: bool,

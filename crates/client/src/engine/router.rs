@@ -7,6 +7,18 @@
 //!
 //! Leaders are only hints. The client drops a leader when the node denies that it leads, adopts one that
 //! another node names, and confirms one when it answers as the leader.
+//!
+//! # Example: shard 5 moves from group 1 to group 2
+//!
+//! | the client receives | owner and epoch afterwards | reason |
+//! |---|---|---|
+//! | table 8: group 1, epoch 3 | group 1, epoch 3 | |
+//! | a redirect: group 2, epoch 4 | group 2, epoch 4 | The epoch is higher. |
+//! | table 9: group 1, epoch 3 | group 2, epoch 4 | The table is newer, but doesn't contain the move yet. |
+//! | table 10: group 2, epoch 4 | group 2, epoch 4 | |
+//!
+//! If the move is cancelled instead, no table names group 2. Group 2 then refuses the next call, and
+//! [`Router::revert_redirect`] returns to group 1 with epoch 3.
 
 use std::collections::BTreeMap;
 
@@ -28,11 +40,10 @@ pub(crate) struct GroupRoute {
     pub(crate) members: Vec<NodeId>,
     pub(crate) leader: Option<NodeId>,
     generation: Generation,
-    // The group is neither in the table nor the owner of a shard. Its entry stays, since calls may refer to
-    // it.
+    /// The group is neither in the table nor the owner of a shard. Its entry stays, since calls may refer to it.
     gone: bool,
-    // Denials since a leader was last confirmed. The limit stops the client from following two members that
-    // name each other.
+    /// Number of denials since a leader was last confirmed. Their limit stops the client from following two members
+    /// that name each other.
     denials: usize,
 }
 
@@ -49,6 +60,7 @@ pub(crate) struct Router {
     version: u64,
     config: ConfigNum,
     shards: u16,
+    /// The owners that the client uses, by shard: those of the table, updated by redirects.
     seats: Vec<ShardRoute>,
     /// The owners according to the table, without redirects.
     tabled: Vec<ShardRoute>,
@@ -128,7 +140,8 @@ impl Router {
             |(owner, epoch): (&GroupId, &Epoch)| ShardRoute { group: self.index(*owner), epoch: *epoch };
         self.tabled = table.owners.iter().zip(&table.epochs).map(seat).collect();
         for shard in 0..self.tabled.len() {
-            let (seat, tabled) = (self.seats[shard], self.tabled[shard]);
+            let seat = self.seats[shard];
+            let tabled = self.tabled[shard];
             if tabled.epoch >= seat.epoch || seat.group.is_none_or(|group| self.has_left(group, table)) {
                 self.seats[shard] = tabled;
             }
@@ -139,7 +152,7 @@ impl Router {
 
     fn update_group(&mut self, group: &Group) {
         self.addresses.extend(group.members.iter().map(|m| (m.node, m.address.clone())));
-        let index = self.live(group.id, group.generation);
+        let index = self.register(group.id, group.generation);
         let route = &mut self.groups[index.0];
         if route.generation > group.generation {
             return;
@@ -150,7 +163,7 @@ impl Router {
 
     /// Returns the entry of a group that is known to exist in this generation or a later one. Creates it if
     /// necessary.
-    fn live(&mut self, id: GroupId, generation: Generation) -> GroupIndex {
+    fn register(&mut self, id: GroupId, generation: Generation) -> GroupIndex {
         let index = self.place(id).unwrap_or(GroupIndex(self.groups.len()));
         if index.0 == self.groups.len() {
             self.groups.push(GroupRoute {
@@ -188,14 +201,14 @@ impl Router {
 
     /// Applies a redirect. Returns whether it changes the owner. An epoch of 0 means that the epoch is
     /// unknown; such a redirect applies until a higher epoch is known or a newer table arrives.
-    pub(crate) fn moved(&mut self, shard: ShardId, owner: &Owner) -> bool {
+    pub(crate) fn apply_redirect(&mut self, shard: ShardId, owner: &Owner) -> bool {
         let GroupRef { group, generation } = owner.group;
         let Some(seat) = self.seats.get(usize::from(shard.0)).copied() else { return false };
         let named = owner.epoch > Epoch(0);
         if (named && owner.epoch < seat.epoch) || (!named && self.index(group).is_none()) {
             return false;
         }
-        let group = self.live(group, generation);
+        let group = self.register(group, generation);
         let news = seat.group != Some(group);
         let epoch = owner.epoch.max(seat.epoch);
         self.seats[usize::from(shard.0)] = ShardRoute { group: Some(group), epoch };
@@ -214,18 +227,18 @@ impl Router {
     /// move was cancelled, and the owner from the table applies again. Returns whether that is so.
     pub(crate) fn revert_redirect(&mut self, shard: ShardId, group: GroupIndex) -> bool {
         let place = usize::from(shard.0);
-        let (Some(seat), Some(tabled)) = (self.seats.get(place), self.tabled.get(place)) else {
-            return false;
-        };
-        let called_off = seat.group == Some(group) && tabled.group != seat.group && seat.epoch > tabled.epoch;
-        if called_off {
+        let Some(seat) = self.seats.get(place) else { return false };
+        let Some(tabled) = self.tabled.get(place) else { return false };
+        let is_cancelled =
+            seat.group == Some(group) && tabled.group != seat.group && seat.epoch > tabled.epoch;
+        if is_cancelled {
             self.seats[place] = *tabled;
         }
-        called_off
+        is_cancelled
     }
 
     /// Sets the node to ask as the group's leader.
-    pub(crate) fn lead(&mut self, group: GroupIndex, node: NodeId) {
+    pub(crate) fn set_leader(&mut self, group: GroupIndex, node: NodeId) {
         self.groups[group.0].leader = Some(node);
     }
 
@@ -252,6 +265,7 @@ impl Router {
             _ => {
                 route.leader = None;
                 route.denials += 1;
+                // This is enough to ask each member once, and one of them again.
                 route.denials <= route.members.len() + 1
             }
         }
@@ -263,13 +277,13 @@ impl Router {
     }
 
     /// Allows one more hint to be followed.
-    pub(crate) fn reset_redirect_count(&mut self, group: GroupIndex) {
+    pub(crate) fn allow_one_hint(&mut self, group: GroupIndex) {
         let route = &mut self.groups[group.0];
         route.denials = route.denials.min(route.members.len());
     }
 
     /// Forgets `node` as the leader of all its groups, because it can't be reached.
-    pub(crate) fn lost(&mut self, node: NodeId) {
+    pub(crate) fn forget_node(&mut self, node: NodeId) {
         for route in &mut self.groups {
             route.leader = route.leader.filter(|leader| *leader != node);
         }
@@ -345,9 +359,9 @@ mod tests {
     #[test]
     fn a_redirect_of_no_known_epoch_holds_until_a_newer_table() {
         let mut router = router();
-        assert!(router.moved(ShardId(0), &owner(2, 0)));
-        assert!(!router.moved(ShardId(0), &owner(2, 0)), "no news");
-        assert!(!router.moved(ShardId(0), &owner(9, 0)), "a group nobody told us of");
+        assert!(router.apply_redirect(ShardId(0), &owner(2, 0)));
+        assert!(!router.apply_redirect(ShardId(0), &owner(2, 0)), "no news");
+        assert!(!router.apply_redirect(ShardId(0), &owner(9, 0)), "a group nobody told us of");
         assert!(!router.update(&table(5, [1, 1, 2, 2])));
         assert_eq!(router.owner(ShardId(0)), router.index(GroupId(2)));
         assert!(router.update(&table(6, [1, 1, 2, 2])));
@@ -357,8 +371,8 @@ mod tests {
     #[test]
     fn a_redirect_of_a_higher_epoch_outlives_newer_tables_of_lower_ones() {
         let mut router = router();
-        assert!(router.moved(ShardId(0), &owner(2, 3)));
-        assert!(!router.moved(ShardId(0), &owner(1, 2)), "an old redirect");
+        assert!(router.apply_redirect(ShardId(0), &owner(2, 3)));
+        assert!(!router.apply_redirect(ShardId(0), &owner(1, 2)), "an old redirect");
         assert!(router.update(&table(6, [1, 2, 2, 2])));
         assert_eq!(router.owner(ShardId(0)), router.index(GroupId(2)));
         assert_eq!(router.owner(ShardId(1)), router.index(GroupId(2)), "the other shards are taken");
@@ -371,20 +385,20 @@ mod tests {
     #[test]
     fn a_redirect_to_a_move_that_was_called_off_is_forgotten() {
         let mut router = router();
-        assert!(router.moved(ShardId(0), &owner(2, 3)));
+        assert!(router.apply_redirect(ShardId(0), &owner(2, 3)));
         let second = router.owner(ShardId(0)).unwrap();
         assert!(!router.revert_redirect(ShardId(0), G1), "only who was named can tell");
         assert!(router.revert_redirect(ShardId(0), second));
         assert_eq!(router.owner(ShardId(0)), Some(G1));
         assert!(!router.revert_redirect(ShardId(0), G1), "what the table says isn't refuted");
-        assert!(router.moved(ShardId(0), &owner(2, 3)), "the next move may have begun");
+        assert!(router.apply_redirect(ShardId(0), &owner(2, 3)), "the next move may have begun");
     }
 
     #[test]
     fn a_redirect_to_a_group_that_left_is_forgotten() {
         let mut router = router();
         let group = GroupRef { group: GroupId(3), generation: Generation(2) };
-        assert!(router.moved(ShardId(0), &Owner { group, epoch: Epoch(3) }));
+        assert!(router.apply_redirect(ShardId(0), &Owner { group, epoch: Epoch(3) }));
         assert!(router.update(&table(6, [1, 1, 2, 2])), "too old to know of group 3");
         assert_ne!(router.owner(ShardId(0)), Some(G1));
         let newer = Routing { config: ConfigNum(2), ..table(7, [1, 1, 2, 2]) };
@@ -396,7 +410,7 @@ mod tests {
     #[test]
     fn a_group_is_unreachable_until_a_table_names_its_members_and_goes_with_its_last_shard() {
         let mut router = router();
-        assert!(router.moved(ShardId(0), &owner(3, 2)));
+        assert!(router.apply_redirect(ShardId(0), &owner(3, 2)));
         let third = router.owner(ShardId(0)).unwrap();
         assert!(!router.is_reachable(third));
         let mut next = table(6, [3, 1, 2, 2]);
@@ -415,7 +429,7 @@ mod tests {
     #[test]
     fn a_denial_by_who_is_not_believed_to_lead_changes_nothing() {
         let mut router = router();
-        router.lead(G1, NodeId(2));
+        router.set_leader(G1, NodeId(2));
         assert!(!router.deny(G1, NodeId(1)));
         assert_eq!(router.group(G1).leader, Some(NodeId(2)));
         assert!(router.deny(G1, NodeId(2)));
@@ -430,17 +444,18 @@ mod tests {
         while router.deny(G1, NodeId(node)) {
             followed += 1;
             node = 3 - node;
-            router.lead(G1, NodeId(node));
+            router.set_leader(G1, NodeId(node));
         }
         assert_eq!(followed, 4);
-        router.reset_redirect_count(G1);
-        assert!(router.deny(G1, NodeId(1)) && !router.deny(G1, NodeId(1)), "one more");
+        router.allow_one_hint(G1);
+        assert!(router.deny(G1, NodeId(1)), "one more");
+        assert!(!router.deny(G1, NodeId(1)), "only one");
     }
 
     #[test]
     fn another_generation_forgets_the_leader() {
         let mut router = router();
-        router.lead(G1, NodeId(2));
+        router.set_leader(G1, NodeId(2));
         router.update(&table(6, [1, 1, 2, 2]));
         assert_eq!(router.group(G1).leader, Some(NodeId(2)));
         let mut next = table(7, [1, 1, 2, 2]);
@@ -493,7 +508,7 @@ mod tests {
                     shards = (0..4).collect();
                 } else {
                     let shard = shards[0];
-                    router.moved(ShardId(moves[at].0), &owner(table.owners[shard].0, table.epochs[shard].0));
+                    router.apply_redirect(ShardId(moves[at].0), &owner(table.owners[shard].0, table.epochs[shard].0));
                 }
                 for shard in shards {
                     if table.epochs[shard] > highest.epochs[shard] {
@@ -502,7 +517,8 @@ mod tests {
                     }
                 }
                 let now = router.snapshot();
-                prop_assert_eq!((&now.epochs, &now.owners), (&highest.epochs, &highest.owners));
+                prop_assert_eq!(&now.epochs, &highest.epochs);
+                prop_assert_eq!(&now.owners, &highest.owners);
             }
         }
     }

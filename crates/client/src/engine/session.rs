@@ -1,16 +1,29 @@
 //! The client's side of exactly-once writes: sequence numbers, acknowledgements, and a window of writes per
 //! shard.
 //!
-//! Sequence numbers are unique over all shards, but `ack_through` is per home shard (rule B7), so that one
-//! stuck shard doesn't fill the session tables of the others. An abandoned write counts as answered.
-//! Otherwise `ack_through` could never advance past it.
+//! Sequence numbers are unique over all shards, but `ack_through` is per home shard (rule B7 of the glossary), so
+//! that one stuck shard doesn't fill the session tables of the others. An abandoned write counts as answered. Otherwise
+//! `ack_through` could never advance past it.
 //!
 //! A lock has a session of its own, with one write at a time. So its renewals never wait for room in a window, and the
 //! shard knows the session from the write that took the lock.
 //!
-//! [`Attempts`] tells whether a request took effect, over all its attempts. Only a refusal proves that an
-//! attempt wasn't executed. An attempt without an answer may be in a log and be chosen later, so the outcome
-//! of the request stays *unknown* until the session table answers it.
+//! # Example
+//!
+//! Each write carries `ack_through`: the lowest unanswered sequence number of its shard, minus one. The shard deletes its
+//! replies up to that number, and executes no such write any more.
+//!
+//! | event | sequence | `ack_through` | reason |
+//! |---|---|---|---|
+//! | write to shard A | 1 | 0 | |
+//! | write to shard B | 2 | 1 | Write 1 is unanswered, but shard B doesn't keep its reply. |
+//! | write to shard A | 3 | 0 | |
+//! | reply to write 3 | | | |
+//! | write to shard A | 4 | 0 | Write 1 may still be retried, so its reply must stay. |
+//! | reply to write 1 | | | |
+//! | write to shard A | 5 | 3 | Now write 4 is the lowest unanswered one. |
+//!
+//! Before the reply to write 1, writes 1, 3 and 4 take three places in the window of shard A, although 3 is answered.
 
 use std::collections::VecDeque;
 
@@ -18,10 +31,8 @@ use kvstore::command::ShardId;
 use kvstore::limits::SESSION_WINDOW;
 use paxos::ids::{ClientId, LogTime, Sequence};
 
-use super::LinkId;
-use crate::error::Outcome;
-
-// The window is small, so the conversion loses nothing.
+/// Maximum number of writes with one home shard, from the lowest unanswered one on. A shard keeps no more replies for
+/// one session. The number is small, so the conversion loses nothing.
 const WINDOW: usize = SESSION_WINDOW as usize;
 
 /// The fields that identify a write. All its attempts carry the same stamp.
@@ -37,10 +48,13 @@ pub(crate) struct RequestStamp {
 #[derive(Debug)]
 pub(crate) struct Session {
     client: ClientId,
+    /// The sequence number of the next write.
     next: u64,
     /// Whether the program chooses the sequence numbers, so that no acknowledgement may take one unasked.
     pub(crate) is_manual: bool,
+    /// The highest log time that a node has sent.
     log_time: LogTime,
+    /// By the id of the shard.
     shards: Vec<ShardWrites>,
     /// The id of the newest session for locks.
     lock_client: ClientId,
@@ -49,12 +63,20 @@ pub(crate) struct Session {
 /// The writes of one home shard, from the lowest unanswered one on.
 #[derive(Debug, Default)]
 struct ShardWrites {
-    // Sequence numbers in order, each with a flag for "answered". The first one is unanswered.
-    writes: VecDeque<(u64, bool)>,
-    // Whether the shard keeps replies for this session.
+    /// In the order of their sequence numbers. The first one is unanswered.
+    writes: VecDeque<Write>,
+    /// Whether the shard keeps replies for this session.
     kept: bool,
-    // Sessions for locks that are free, each with its next sequence number. A shard has room for only so many.
+    /// Sessions for locks that are free, each with its next sequence number. They are reused, because a shard has room
+    /// for only so many.
     idle_lock_sessions: Vec<(ClientId, Sequence)>,
+}
+
+/// A write that takes a place in a window.
+#[derive(Debug)]
+struct Write {
+    sequence: u64,
+    is_answered: bool,
 }
 
 impl Session {
@@ -80,7 +102,8 @@ impl Session {
     /// Sets the id and the next sequence number. Returns `false` if that would disturb the order of open writes.
     pub(crate) fn set_position(&mut self, client: ClientId, next: Sequence) -> bool {
         let goes_forward = client == self.client && next.0 >= self.next;
-        if next.0 == 0 || !goes_forward && self.shards.iter().any(|home| !home.writes.is_empty()) {
+        let has_open_writes = self.shards.iter().any(|home| !home.writes.is_empty());
+        if next.0 == 0 || (has_open_writes && !goes_forward) {
             return false;
         }
         self.client = client;
@@ -89,7 +112,7 @@ impl Session {
         true
     }
 
-    /// Takes over a node's log time if it is higher.
+    /// Adopts a node's log time if it is higher.
     pub(crate) fn on_log_time(&mut self, log_time: LogTime) {
         self.log_time = self.log_time.max(log_time);
     }
@@ -101,23 +124,28 @@ impl Session {
         }
         let sequence = self.next;
         self.next += 1;
-        let home = self.home(shard);
-        home.writes.push_back((sequence, false));
+        let home = self.home_mut(shard);
+        debug_assert!(
+            home.writes.back().is_none_or(|last| last.sequence < sequence),
+            "sequence numbers grow"
+        );
+        home.writes.push_back(Write { sequence, is_answered: false });
         home.kept = true;
         Some(Sequence(sequence))
     }
 
     /// The stamp of an open write.
-    pub(crate) fn ticket(&mut self, shard: ShardId, sequence: Sequence) -> RequestStamp {
-        // The write itself is unanswered, so the queue isn't empty.
-        let lowest = self.home(shard).writes.front().map_or(sequence.0, |(lowest, _)| *lowest);
+    pub(crate) fn ticket(&self, shard: ShardId, sequence: Sequence) -> RequestStamp {
+        let oldest = self.home(shard).and_then(|home| home.writes.front());
+        let lowest = oldest.map_or(sequence.0, |write| write.sequence);
+        debug_assert!(lowest <= sequence.0, "a write never acknowledges itself");
         let ack_through = Sequence(lowest - 1);
         RequestStamp { client: self.client, sequence, ack_through, sent_at: self.log_time }
     }
 
     /// Lends a session for a lock in this shard. Returns its id and its next sequence number.
     pub(crate) fn borrow_for_lock(&mut self, shard: ShardId) -> (ClientId, Sequence) {
-        self.home(shard).idle_lock_sessions.pop().unwrap_or_else(|| {
+        self.home_mut(shard).idle_lock_sessions.pop().unwrap_or_else(|| {
             self.lock_client.0 = self.lock_client.0.wrapping_add(1);
             (self.lock_client, Sequence(1))
         })
@@ -125,7 +153,7 @@ impl Session {
 
     /// Takes back the session of a lock that has ended.
     pub(crate) fn return_from_lock(&mut self, shard: ShardId, session: (ClientId, Sequence)) {
-        self.home(shard).idle_lock_sessions.push(session);
+        self.home_mut(shard).idle_lock_sessions.push(session);
     }
 
     /// The stamp of a write in the session of a lock.
@@ -135,16 +163,19 @@ impl Session {
 
     /// Number of writes that can be opened with this home shard now. The shard limits the number of replies
     /// that it keeps, so this counts all writes from the lowest unanswered one on, answered or not.
-    pub(crate) fn room(&mut self, shard: ShardId) -> usize {
-        WINDOW.saturating_sub(self.home(shard).writes.len())
+    pub(crate) fn room(&self, shard: ShardId) -> usize {
+        WINDOW.saturating_sub(self.home(shard).map_or(0, |home| home.writes.len()))
     }
 
     /// Marks a write as answered or abandoned. Returns whether `ack_through` advanced.
     pub(crate) fn close(&mut self, shard: ShardId, sequence: Sequence) -> bool {
-        let home = self.home(shard);
-        let Ok(index) = home.writes.binary_search_by_key(&sequence.0, |(s, _)| *s) else { return false };
-        home.writes[index].1 = true;
-        while home.writes.front().is_some_and(|(_, answered)| *answered) {
+        let home = self.home_mut(shard);
+        let found = home.writes.binary_search_by_key(&sequence.0, |write| write.sequence);
+        debug_assert!(found.is_ok(), "a write stays in the window until it is closed");
+        let Ok(index) = found else { return false };
+        debug_assert!(!home.writes[index].is_answered, "a write is closed only once");
+        home.writes[index].is_answered = true;
+        while home.writes.front().is_some_and(|write| write.is_answered) {
             home.writes.pop_front();
         }
         index == 0
@@ -157,82 +188,21 @@ impl Session {
     }
 
     /// Records that the shard received an acknowledgement of all answered writes.
-    pub(crate) fn acknowledged(&mut self, shard: ShardId) {
-        let home = self.home(shard);
+    pub(crate) fn on_acknowledged(&mut self, shard: ShardId) {
+        let home = self.home_mut(shard);
         home.kept = !home.writes.is_empty();
     }
 
-    fn home(&mut self, shard: ShardId) -> &mut ShardWrites {
+    fn home(&self, shard: ShardId) -> Option<&ShardWrites> {
+        self.shards.get(usize::from(shard.0))
+    }
+
+    fn home_mut(&mut self, shard: ShardId) -> &mut ShardWrites {
         let index = usize::from(shard.0);
         if self.shards.len() <= index {
             self.shards.resize_with(index + 1, ShardWrites::default);
         }
         &mut self.shards[index]
-    }
-}
-
-/// An unanswered attempt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Open {
-    number: u32,
-    pub(crate) link: LinkId,
-}
-
-/// All attempts of one request.
-#[derive(Debug, Default)]
-pub(crate) struct Attempts {
-    sent: u32,
-    current: Option<Open>,
-    // Nearly always empty, and an empty `Vec` doesn't allocate.
-    older: Vec<Open>,
-    lost: bool,
-}
-
-impl Attempts {
-    /// Records a new attempt and returns its number.
-    pub(crate) fn send(&mut self, link: LinkId) -> u32 {
-        self.sent += 1;
-        self.older.extend(self.current.take());
-        self.current = Some(Open { number: self.sent, link });
-        self.sent
-    }
-
-    /// Records the answer to the attempt whose number equals `number` under `mask`. Returns the attempt, and
-    /// whether it was the newest.
-    pub(crate) fn answered(&mut self, number: u32, mask: u32) -> Option<(Open, bool)> {
-        if let Some(open) = self.current.take_if(|o| o.number & mask == number) {
-            return Some((open, true));
-        }
-        let index = self.older.iter().position(|o| o.number & mask == number)?;
-        Some((self.older.swap_remove(index), false))
-    }
-
-    /// Records that a node can't tell whether it executed an attempt.
-    pub(crate) fn unknown(&mut self) {
-        self.lost = true;
-    }
-
-    /// Records a broken connection: its attempts stay without an answer.
-    pub(crate) fn broken(&mut self, link: LinkId) {
-        self.lost |= self.current.take_if(|o| o.link == link).is_some();
-        let before = self.older.len();
-        self.older.retain(|o| o.link != link);
-        self.lost |= self.older.len() < before;
-    }
-
-    /// Whether the newest attempt is unanswered, and was sent on this link.
-    pub(crate) fn is_open_at(&self, link: LinkId) -> bool {
-        self.current.is_some_and(|open| open.link == link)
-    }
-
-    /// The unanswered attempts.
-    pub(crate) fn open(&self) -> impl Iterator<Item = Open> + '_ {
-        self.current.into_iter().chain(self.older.iter().copied())
-    }
-
-    /// The outcome if the request isn't retried again.
-    pub(crate) fn given_up(&self) -> Outcome {
-        if self.lost || self.open().next().is_some() { Outcome::Unknown } else { Outcome::NotExecuted }
     }
 }
 
@@ -276,7 +246,8 @@ mod tests {
             !session.close(HOME, tickets[1].sequence),
             "the shard keeps its reply as long as the first's is missing"
         );
-        assert_eq!((session.room(HOME), write(&mut session, HOME)), (0, None));
+        assert_eq!(session.room(HOME), 0);
+        assert_eq!(write(&mut session, HOME), None);
         assert!(session.close(HOME, tickets[0].sequence));
         assert_eq!(session.room(HOME), 2);
     }
@@ -284,8 +255,11 @@ mod tests {
     #[test]
     fn each_lock_has_its_own_session_and_a_later_lock_continues_it() {
         let mut session = session();
-        let [one, other] = [(); 2].map(|()| session.borrow_for_lock(HOME).0);
-        assert!(one != other && ![one, other].contains(&session.position().0));
+        let (one, _) = session.borrow_for_lock(HOME);
+        let (other, _) = session.borrow_for_lock(HOME);
+        assert_ne!(one, other);
+        assert_ne!(one, session.position().0);
+        assert_ne!(other, session.position().0);
         session.return_from_lock(HOME, (one, Sequence(5)));
         assert_eq!(session.borrow_for_lock(HOME), (one, Sequence(5)));
     }
@@ -305,54 +279,8 @@ mod tests {
         assert_eq!(session.idle_homes().count(), 0);
         session.close(HOME, ticket.sequence);
         assert_eq!(session.idle_homes().collect::<Vec<_>>(), vec![HOME]);
-        session.acknowledged(HOME);
+        session.on_acknowledged(HOME);
         assert_eq!(session.idle_homes().count(), 0);
-    }
-
-    const A: LinkId = LinkId(0);
-    const B: LinkId = LinkId(1);
-    const MASK: u32 = 0xfff;
-
-    #[test]
-    fn never_sent_and_refused_are_not_executed() {
-        let mut attempts = Attempts::default();
-        assert_eq!(attempts.given_up(), Outcome::NotExecuted);
-        let number = attempts.send(A);
-        assert_eq!(attempts.given_up(), Outcome::Unknown);
-        assert!(matches!(attempts.answered(number, MASK), Some((_, true))));
-        assert_eq!(attempts.given_up(), Outcome::NotExecuted);
-    }
-
-    #[test]
-    fn a_later_refusal_says_nothing_about_a_silent_try() {
-        let mut attempts = Attempts::default();
-        attempts.send(A);
-        let second = attempts.send(B);
-        assert!(attempts.answered(second, MASK).is_some());
-        assert_eq!(attempts.given_up(), Outcome::Unknown, "the first may still be chosen");
-        assert!(matches!(attempts.answered(1, MASK), Some((_, false))));
-        assert_eq!(attempts.given_up(), Outcome::NotExecuted, "both were refused");
-    }
-
-    #[test]
-    fn a_broken_connection_leaves_the_outcome_unknown() {
-        let mut attempts = Attempts::default();
-        attempts.send(A);
-        attempts.broken(B);
-        assert_eq!(attempts.open().count(), 1);
-        attempts.broken(A);
-        assert_eq!(attempts.open().count(), 0);
-        let second = attempts.send(B);
-        attempts.answered(second, MASK);
-        assert_eq!(attempts.given_up(), Outcome::Unknown);
-    }
-
-    #[test]
-    fn an_answer_counts_once() {
-        let mut attempts = Attempts::default();
-        let number = attempts.send(A);
-        assert!(attempts.answered(number, MASK).is_some());
-        assert!(attempts.answered(number, MASK).is_none());
     }
 
     proptest! {
@@ -376,7 +304,8 @@ mod tests {
                     match write(&mut session, ShardId(shard)) {
                         None => prop_assert_eq!(all.range(expected + 1..).count(), WINDOW),
                         Some(ticket) => {
-                            prop_assert_eq!((ticket.sequence.0, ticket.ack_through.0), (next, expected));
+                            prop_assert_eq!(ticket.sequence.0, next);
+                            prop_assert_eq!(ticket.ack_through.0, expected);
                             prop_assert!(ticket.ack_through.0 >= last[usize::from(shard)]);
                             last[usize::from(shard)] = ticket.ack_through.0;
                             home.insert(next);

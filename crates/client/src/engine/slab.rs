@@ -1,12 +1,26 @@
 //! The storage of calls, and the ids by which answers find them.
+//!
+//! The id of an attempt has 64 bits. From the top, they are the flag for probes, the index of the call's slot, the
+//! generation of the slot, and the number of the attempt. So an answer finds its call without a search.
+//!
+//! # Example
+//!
+//! A get in slot 5, generation 2, misses its deadline. When its caller collects the error, the slot advances to
+//! generation 3, and a put takes it. The late answer to the get still names generation 2, so the put doesn't receive it.
 
+/// Number of bits for the number of an attempt. The numbers wrap around, so two attempts of a call can only be confused
+/// if the older one stays unanswered during 4,096 others.
 const ATTEMPT_BITS: u32 = 12;
+/// Number of bits for the generation of a slot. It gets the most, because a busy client reuses the same slots all the
+/// time, and a late answer must not meet its own generation again.
 const GENERATION_BITS: u32 = 28;
+/// Number of bits for the index of a slot. Waiting calls take slots too, so this allows far more calls than are in flight.
 const INDEX_BITS: u32 = 23;
+const _: () = assert!(ATTEMPT_BITS + GENERATION_BITS + INDEX_BITS < u64::BITS, "the top bit marks probes");
 const GENERATION_MASK: u32 = (1 << GENERATION_BITS) - 1;
 /// Mask for the bits of an attempt's number that are sent.
 pub(super) const ATTEMPT_MASK: u32 = (1 << ATTEMPT_BITS) - 1;
-/// Maximum number of calls, including waiting ones.
+/// Maximum number of calls, including waiting ones. Each needs an index that fits into its id.
 const CALLS_MAX: usize = 1 << INDEX_BITS;
 
 /// Identifies a call. It contains the generation of a slot in a [`Slab`], so a late answer to a finished call
@@ -58,11 +72,18 @@ impl<T> Slab<T> {
             }
         };
         let (generation, slot) = &mut self.slots[index as usize];
+        debug_assert!(slot.is_none(), "a free slot holds no value");
         *slot = Some(value);
         Some(Key { index, generation: *generation })
     }
 
     /// The value, unless it was removed.
+    pub(super) fn get(&self, key: Key) -> Option<&T> {
+        let (generation, value) = self.slots.get(key.index as usize)?;
+        if *generation == key.generation { value.as_ref() } else { None }
+    }
+
+    /// Like [`Slab::get`], to change the value.
     pub(super) fn get_mut(&mut self, key: Key) -> Option<&mut T> {
         let (generation, value) = self.slots.get_mut(key.index as usize)?;
         if *generation == key.generation { value.as_mut() } else { None }
@@ -71,7 +92,10 @@ impl<T> Slab<T> {
     /// Removes the value and invalidates the key.
     pub(super) fn remove(&mut self, key: Key) -> Option<T> {
         let (generation, value) = self.slots.get_mut(key.index as usize)?;
-        let value = if *generation == key.generation { value.take() } else { None }?;
+        if *generation != key.generation {
+            return None;
+        }
+        let value = value.take()?;
         *generation = (*generation + 1) & GENERATION_MASK;
         self.free.push(key.index);
         Some(value)
@@ -80,6 +104,15 @@ impl<T> Slab<T> {
     /// Number of values.
     pub(super) fn len(&self) -> usize {
         self.slots.len() - self.free.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// All values.
+    pub(super) fn values(&self) -> impl Iterator<Item = &T> {
+        self.slots.iter().filter_map(|(_, value)| value.as_ref())
     }
 
     /// All values with their keys.
@@ -91,8 +124,14 @@ impl<T> Slab<T> {
     }
 
     /// The keys of the values for which `fits` returns true.
-    pub(super) fn keys(&mut self, fits: impl Fn(&T) -> bool) -> Vec<Key> {
-        self.iter_mut().filter(|(_, value)| fits(value)).map(|(key, _)| key).collect()
+    pub(super) fn keys(&self, fits: impl Fn(&T) -> bool) -> Vec<Key> {
+        let mut keys = Vec::new();
+        for (index, (generation, value)) in (0..).zip(&self.slots) {
+            if value.as_ref().is_some_and(&fits) {
+                keys.push(Key { index, generation: *generation });
+            }
+        }
+        keys
     }
 }
 

@@ -1,4 +1,4 @@
-//! Tests of what callers can't see: the links to nodes that move.
+//! Tests of what callers can't see: links to nodes that move, admission, mirrors and the end of an overload.
 
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use wire::v1;
 
 use super::{Engine, Kind, LinkId, NextFrame, Path, Target};
-use super::{Event, LockCall, Refused, Response};
+use super::{Event, LockCall, Refused, Response, Verdict};
 use crate::error::{Error, ErrorKind};
 use crate::options::{ClientOptions, Consistency};
 use crate::routing::Routing;
@@ -29,14 +29,15 @@ fn connect(engine: &mut Engine, link: usize, node: u32, cluster: u8) -> bool {
 }
 
 fn connect_on(path: Path, engine: &mut Engine, link: usize, node: u32, cluster: u8) -> bool {
-    let (link, now) = (LinkId(link), Instant::now());
-    engine.cluster.connecting(link, now);
-    engine.cluster.next_address(link);
+    let link = LinkId(link);
+    let now = Instant::now();
+    engine.cluster.on_connecting(link, now);
+    engine.cluster.adopt_address(link);
     let routing = Some(table(1, ["n1:1", "n2:1", "n3:1"]));
     let hello = v1::Hello { node, cluster: Bytes::from(vec![cluster; 16]), routing, ..v1::Hello::default() };
-    let is_accepted = engine.cluster.accepts(link, &hello, path);
+    let is_accepted = engine.cluster.screen_hello(link, &hello, path) == Verdict::Accepted;
     if is_accepted {
-        engine.hello(link, hello, path, LogTime(1), now);
+        engine.on_hello(link, hello, path, LogTime(1), now);
     }
     is_accepted
 }
@@ -49,7 +50,8 @@ fn engine() -> Engine {
 fn engine_on(path: Path) -> Engine {
     let options = ClientOptions { endpoints: vec!["n1:1".to_string()], ..ClientOptions::default() };
     let mut engine = Engine::new(options, (ClientId(7), Sequence(1)), 1, Instant::now());
-    assert!(connect_on(path, &mut engine, 0, 1, 1) && engine.cluster.links() == 3);
+    assert!(connect_on(path, &mut engine, 0, 1, 1));
+    assert_eq!(engine.cluster.links(), 3);
     engine
 }
 
@@ -60,13 +62,15 @@ fn a_cluster_of_another_id_is_not_spoken_to() {
 
 #[test]
 fn one_refusal_locks_a_client_out_only_after_it_has_tried_the_other_nodes_again() {
-    let (mut engine, now) = (engine(), Instant::now());
-    assert!(connect(&mut engine, 1, 2, 1) && connect(&mut engine, 2, 3, 1));
-    engine.down(LinkId(2), None, now);
-    engine.down(LinkId(2), Some("unknown user".to_string()), now);
+    let mut engine = engine();
+    let now = Instant::now();
+    assert!(connect(&mut engine, 1, 2, 1));
+    assert!(connect(&mut engine, 2, 3, 1));
+    engine.on_down(LinkId(2), None, now);
+    engine.on_down(LinkId(2), Some("unknown user".to_string()), now);
     for expected in [None, Some("unknown user")] {
-        engine.down(LinkId(0), None, now);
-        engine.down(LinkId(1), None, now);
+        engine.on_down(LinkId(0), None, now);
+        engine.on_down(LinkId(1), None, now);
         assert_eq!(engine.cluster.locked_out().as_deref(), expected);
     }
 }
@@ -81,7 +85,7 @@ fn nodes_that_change_places_are_found_again_and_endpoints_stay() {
         assert!(engine.learn(&Routing::from_wire(table(version, addresses)).unwrap(), Instant::now()));
     };
     // Node 2 now answers at the endpoint, where node 1 was. No node knows the new address of node 1.
-    engine.down(LinkId(0), None, Instant::now());
+    engine.on_down(LinkId(0), None, Instant::now());
     assert!(connect(&mut engine, 0, 2, 1));
     assert_eq!(at(&engine, 2).as_deref(), Some("n1:1"));
     // Now the routing table contains it.
@@ -101,7 +105,8 @@ fn nodes_that_change_places_are_found_again_and_endpoints_stay() {
 
 #[test]
 fn attempts_are_recorded_only_for_receivers() {
-    let (mut engine, now) = (engine(), Instant::now());
+    let mut engine = engine();
+    let now = Instant::now();
     let mut led = table(2, ["n1:1", "n2:1", "n3:1"]);
     led.groups[0].leader = 1;
     engine.learn(&Routing::from_wire(led).unwrap(), now);
@@ -130,14 +135,16 @@ fn attempts_are_recorded_only_for_receivers() {
 
 #[test]
 fn a_full_window_and_the_limit_on_calls_in_flight_dont_delay_the_holder_of_a_lock() {
-    let (mut engine, now) = (engine(), Instant::now());
+    let mut engine = engine();
+    let now = Instant::now();
     let is_granted = |engine: &mut Engine, kind, lock: Option<LockCall>| {
         let key = engine.begin(Target::Shard(ShardId(0)), kind, 1, lock.map(Box::new), now).unwrap();
-        engine.event(key).is_some()
+        engine.take_event(key).is_some()
     };
     while is_granted(&mut engine, Kind::Write, None) {}
     engine.options.in_flight_max = 1;
-    let (read, write) = (Kind::Read(Consistency::Linearizable), Some((ClientId(8), Sequence(1))));
+    let read = Kind::Read(Consistency::Linearizable);
+    let write = Some((ClientId(8), Sequence(1)));
     assert!(!is_granted(&mut engine, read, None));
     assert!(is_granted(&mut engine, read, Some(LockCall { token: 5, write: None })));
     assert!(is_granted(&mut engine, Kind::Write, Some(LockCall { token: 5, write })));
@@ -172,7 +179,7 @@ fn error_of(
     let NextFrame::Frame(frame) = engine.take(LinkId(0), 1, now, &mut context) else { panic!("no frame") };
     engine.on_answers(LinkId(0), answer(frame.calls[0].id), LogTime(1), now);
     engine.tick(now + engine.options.timeout);
-    let Some(Event::Done(Err(error))) = engine.event(key) else { panic!("no error") };
+    let Some(Event::Done(Err(error))) = engine.take_event(key) else { panic!("no error") };
     error
 }
 
@@ -196,14 +203,15 @@ fn an_old_node_that_cannot_decode_a_request_is_named() {
     assert_eq!(error_of_put_with_ttl(&mut engine(), invalid).kind, ErrorKind::Invalid);
 
     let error = error_of_put_with_ttl(&mut engine_on(Path::DirectToOld), invalid);
-    assert!(error.is_old_release() && error.message.contains("n1 runs a release"), "{error}");
+    assert!(error.is_old_release(), "{error}");
+    assert!(error.message.contains("n1 runs a release"), "{error}");
     assert!(error.is_temporary(), "a client that waits for a lock goes on waiting");
 }
 
 #[test]
 fn a_leader_that_cannot_be_reached_is_not_reported_as_missing() {
     let mut engine = engine_on(Path::DirectToOld);
-    engine.down(LinkId(1), None, Instant::now());
+    engine.on_down(LinkId(1), None, Instant::now());
     let redirect = |id| vec![(id, refusal(v1::Code::NotLeader, Some((NodeId(2), "n2:1".to_string()))))];
     let error = error_of_put_with_ttl(&mut engine, redirect);
     assert_eq!(error.message, "n2 leads group 1, but can't be reached at n2:1");
@@ -216,8 +224,8 @@ fn a_leader_that_refuses_the_client_is_not_reported_as_unreachable() {
         [(reason(), None, ErrorKind::NotAuthenticated), (None, reason(), ErrorKind::Unavailable)]
     {
         let mut engine = engine();
-        engine.cluster.turned_away(LinkId(1), busy);
-        engine.down(LinkId(1), rejected, Instant::now());
+        engine.cluster.on_turned_away(LinkId(1), busy);
+        engine.on_down(LinkId(1), rejected, Instant::now());
         let redirect = |id| vec![(id, refusal(v1::Code::NotLeader, Some((NodeId(2), "n2:1".to_string()))))];
         let error = error_of_put_with_ttl(&mut engine, redirect);
         assert_eq!(
@@ -236,8 +244,15 @@ fn a_scan_that_an_old_node_cannot_decode_stays_invalid_so_that_it_falls_back() {
     assert_eq!(error.kind, ErrorKind::Invalid);
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum Role {
+    Primary,
+    Secondary,
+}
+
 /// Lets the cluster with this id report its role in a mirror.
-fn report_role(engine: &mut Engine, cluster: u8, timeline: u64, primary: bool) {
+fn report_role(engine: &mut Engine, cluster: u8, timeline: u64, role: Role) {
+    let primary = role == Role::Primary;
     let mirror = Some(v1::MirrorRole { pair: vec![1; 16].into(), timeline, term: 1, primary });
     let routing = Some(table(1, ["n1:1", "n2:1", "n3:1"]));
     engine.on_role(
@@ -250,32 +265,35 @@ fn report_role(engine: &mut Engine, cluster: u8, timeline: u64, primary: bool) {
 fn a_client_follows_a_failover_only_if_it_has_sent_no_write() {
     for has_written in [false, true] {
         let mut engine = engine();
-        report_role(&mut engine, 1, 0, true);
+        report_role(&mut engine, 1, 0, Role::Primary);
         if has_written {
             error_of_put_with_ttl(&mut engine, |_| Vec::new());
         }
-        report_role(&mut engine, 2, 1, true);
+        report_role(&mut engine, 2, 1, Role::Primary);
         let pair = &engine.cluster.pair;
-        assert_eq!((pair.has_successor(), pair.check_timeline().is_err()), (!has_written, has_written));
+        assert_eq!(pair.has_successor(), !has_written);
+        assert_eq!(pair.check_timeline().is_err(), has_written);
     }
 }
 
 #[test]
 fn only_the_full_memory_of_a_primary_ends_a_write() {
-    for primary in [false, true] {
+    for role in [Role::Secondary, Role::Primary] {
         let mut engine = engine();
-        report_role(&mut engine, 1, 0, primary);
+        report_role(&mut engine, 1, 0, role);
         let Response::Refused(mut full) = refusal(v1::Code::TooLarge, None) else { unreachable!() };
         full.state_full = true;
         let error = error_of_put_with_ttl(&mut engine, |id| vec![(id, Response::Refused(full))]);
-        assert_eq!((error.is_state_full(), error.is_not_primary()), (primary, !primary));
+        assert_eq!(error.is_state_full(), role == Role::Primary);
+        assert_eq!(error.is_not_primary(), role == Role::Secondary);
     }
 }
 
 #[test]
 fn an_overload_ends_when_the_client_has_no_calls() {
     for has_rested in [false, true] {
-        let (mut engine, timeout) = (engine(), Duration::from_secs(1));
+        let mut engine = engine();
+        let timeout = Duration::from_secs(1);
         engine.options.timeout = timeout;
         assert_eq!(error_of_put_with_ttl(&mut engine, |_| Vec::new()).kind, ErrorKind::Timeout);
         let now = Instant::now() + 2 * timeout;
@@ -292,7 +310,7 @@ fn an_overload_ends_when_the_client_has_no_calls() {
         engine.cancel(first);
         engine.tick(now + timeout / 5);
         let is_shed =
-            matches!(engine.event(second), Some(Event::Done(Err(it))) if it.kind == ErrorKind::Busy);
+            matches!(engine.take_event(second), Some(Event::Done(Err(it))) if it.kind == ErrorKind::Busy);
         assert_eq!(is_shed, !has_rested, "has rested: {has_rested}");
     }
 }

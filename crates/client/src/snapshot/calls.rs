@@ -130,7 +130,7 @@ impl Calls {
         let mut untried = Vec::new().into_iter();
         loop {
             if untried.len() == 0 {
-                untried = self.shared.with(|engine| engine.cluster.reachable()).into_iter();
+                untried = self.shared.with(|engine| engine.cluster.gather_addresses()).into_iter();
             }
             let known = self.node.lock().clone();
             let address = known.as_ref().map(|(address, _)| address.clone()).or_else(|| untried.next());
@@ -177,7 +177,7 @@ impl Calls {
             let pause = self.shared.with(|engine| engine.pause(backoff::SNAPSHOT));
             if Instant::now() + pause >= end {
                 self.shared.with(|engine| engine.cluster.check_mirror_not_replaced())?;
-                return Err(reason.unwrap_or(error));
+                return Err(self.shared.with_refusal_of_primary(reason.unwrap_or(error)));
             }
             sleep(pause).await;
         }

@@ -177,7 +177,7 @@ pub const KEYS: &[Key<Config>] = &[
     key!("limits.segment", Size, MIB, GIB, bounds.segment_bytes, "Size of a log segment on disk. On a small volume at most 1/64 of the volume, but at least 1 MiB."),
     key!("limits.checkpoint_log", Size, MIB, 1024 * GIB, bounds.checkpoint_log_bytes, "Size of the live log at which a checkpoint starts; on a small volume at most 1/16 of the volume. A third of the state's size applies instead if that is larger."),
     key!("limits.checkpoint_rate", Size, MIB, 64 * GIB, bounds.checkpoint_bytes_per_s, "Maximum number of bytes per second that a checkpoint writes."),
-    key!("limits.state", Size, 0, 1024 * GIB, bounds.state_bytes, "Maximum size of the data that the node holds in memory. Above it, writes are refused, except for deletes. `0B` stands for about 45 % of the available memory."),
+    key!("limits.state", Size, 0, 1024 * GIB, bounds.state_bytes, "Maximum size of the data that the node holds in memory. At this size, writes that add data are refused. `0B` stands for about 45 % of the available memory."),
     key!("limits.window_slots", Count, 1, 65_536, limits.window_slots, "Maximum number of slots that a leader has in flight."),
     key!("limits.window", Size, MIB, 16 * GIB, limits.window_bytes, "Maximum size of the entries in these slots. One slot is always allowed."),
     key!("limits.accept_ahead", Count, 1, ACCEPT_AHEAD_SLOTS_MAX, limits.accept_ahead_slots, "How many slots above its own `chosen_end` a follower accepts."),

@@ -2,6 +2,7 @@
 //! Flags override the environment, which overrides the file, which overrides the defaults.
 
 pub(crate) mod addresses;
+pub(crate) mod hold;
 pub mod keys;
 pub mod layers;
 mod memory;
@@ -394,6 +395,8 @@ impl Config {
             limits,
             bounds,
             formats: Formats::NEWEST,
+            // A simulated node doesn't read the variables of its process.
+            holds_upgrade: env.platform().is_none() && hold::is_wanted(program) == Ok(true),
             env,
         }
     }

@@ -27,6 +27,9 @@ const REPLICA_GAUGES: &[(&str, &str, OfReplica)] = &[
     ("replica_log_bytes", "Size of the log entries in memory", |r| r.log_bytes),
     ("replica_state_bytes", "Size of the data of this replica", |r| r.state_bytes),
     ("queued_requests", "Writes that wait to be proposed", |r| r.queued_requests as u64),
+    ("writes_slowed", "Whether this leader delays writes for a catch-up, or because memory is scarce", |r| {
+        u64::from(r.slowdown.is_some())
+    }),
     ("group_voters", "Voters of the group, as far as this replica knows", |r| r.voters.len() as u64),
 ];
 
@@ -81,6 +84,12 @@ fn write_replicas(page: &mut Page<'_>, replicas: &[ReplicaStatus]) -> fmt::Resul
     let current =
         replicas.iter().filter(|r| r.leads).map(|r| (vec![group(r)], Gauge(r.reachable_voters as u64)));
     page.family("group_voters_current", "Voters that answer this leader, including itself", current)?;
+    let busy = replicas.iter().map(|r| (vec![group(r)], Counter(r.refusals.total)));
+    page.family(
+        "writes_busy",
+        "Writes that this replica refused as BUSY, mostly because of an overload",
+        busy,
+    )?;
     let changes = replicas.iter().flat_map(|r| {
         [("election", r.leader_changes.elections), ("transfer", r.leader_changes.transfers)]
             .map(|(cause, count)| (vec![group(r), label("cause", cause)], Counter(count)))

@@ -11,9 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use hyper::body::Body as _;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 use tonic::body::Body;
+use wire::ordered_watch;
 
 use crate::refusal::{Rejected, refusal_of, status_of};
 
@@ -42,7 +43,7 @@ pub(crate) struct CallQueue {
     turns: Arc<Semaphore>,
     /// Size of the waiting requests, in bytes: of all, and of the complete ones.
     queued_bytes: AtomicUsize,
-    complete_bytes: watch::Sender<usize>,
+    complete_bytes: ordered_watch::Sender<usize>,
 }
 
 impl CallQueue {
@@ -50,7 +51,7 @@ impl CallQueue {
         CallQueue {
             turns: Arc::new(Semaphore::new(TURNS)),
             queued_bytes: AtomicUsize::new(0),
-            complete_bytes: watch::Sender::new(0),
+            complete_bytes: ordered_watch::Sender::new(0),
         }
     }
 
@@ -79,7 +80,8 @@ impl CallQueue {
             }
             request.extend_from_slice(&data);
             if request.len() > SMALL_BYTES {
-                drop(self.complete_bytes.subscribe().wait_for(|bytes| *bytes < PAUSE_BYTES).await);
+                let _never_closed =
+                    self.complete_bytes.subscribe().wait_for(|bytes| *bytes < PAUSE_BYTES).await;
             }
         }
         queued.complete();

@@ -4,3 +4,4 @@ pub(crate) mod json;
 pub(crate) mod legacy;
 pub(crate) mod members;
 pub(crate) mod names;
+pub(crate) mod releases;

@@ -11,7 +11,10 @@ pub(crate) const HEADINGS: [(&str, &[&str]); 10] = [
     ("Coordination commands", &["watch", "lock", "elect"]),
     ("Import and backup commands", &["import", "export", "backup"]),
     ("Inspection commands", &["status", "health", "console", "locate", "log", "explain", "trace"]),
-    ("Cluster commands", &["node", "member", "group", "shard", "config", "migration", "rebalance"]),
+    (
+        "Cluster commands",
+        &["node", "upgrade", "member", "group", "shard", "config", "migration", "rebalance"],
+    ),
     ("Tenant commands", &["tenant", "usage"]),
     ("Security commands", &["certs", "token", "whoami"]),
     ("Demo and test commands", &["demo", "fault", "check", "bench"]),

@@ -64,7 +64,10 @@ fn is_unknown_command(error: &clap::Error, word: &str) -> bool {
 fn unexpected_word<'a>(error: &clap::Error, words: &'a [String]) -> Option<&'a str> {
     let mut words = words.iter().map(String::as_str);
     match (error.kind(), error.get(ContextKind::InvalidArg)) {
-        (ErrorKind::InvalidSubcommand, _) => words.find(|word| is_unknown_command(error, word)),
+        // A surplus argument of `txn` is reported as a subcommand that conflicts with the file.
+        (ErrorKind::InvalidSubcommand | ErrorKind::ArgumentConflict, _) => {
+            words.find(|word| is_unknown_command(error, word))
+        }
         // The parser reports `-recurse` as `-r`, and `--lease=1` as `--lease`.
         (ErrorKind::UnknownArgument, Some(ContextValue::String(reported))) => {
             let exact = words.clone().find(|word| word == reported);

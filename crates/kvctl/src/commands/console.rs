@@ -7,7 +7,7 @@ use crate::cli::{Cli, Command, help};
 use crate::commands::member::MemberCommand;
 use crate::failure::{Exit, Failure};
 use crate::settings::{Flags, ReadConsistency};
-use crate::shell::words;
+use crate::shell::words::{self, Line};
 
 /// The commands of [`refusal`], for people.
 const COMMANDS: &str = "the console runs get, put, append, del, cas, incr, mget, mput, swap, txn, scan, locate, status, \
@@ -31,10 +31,15 @@ pub(super) fn parse(line: &str, consistency: ReadConsistency) -> Result<(Vec<Str
 
 /// Splits a line into words as the shell does. Fails if it isn't exactly one command that a page may run.
 fn check(line: &str) -> Result<(Vec<String>, Cli), Done> {
-    let commands = words::split(line).map_err(|failure| Done::failed(&failure))?;
+    let Line { commands, doubts } = Line::parse(line).map_err(|failure| Done::failed(&failure))?;
+    // The page has no place for a warning.
+    if let Some(doubt) = doubts.first() {
+        return Err(Done::failed(&Failure::usage(doubt)));
+    }
     let [words] = &commands[..] else {
         return Err(Done::failed(&Failure::usage("one command at a time")));
     };
+    let words = words::texts(words);
     let words = match &words[..] {
         [first, rest @ ..] if first == "kvctl" => rest,
         words => words,

@@ -3,6 +3,7 @@
 use std::io::IsTerminal as _;
 use std::time::Instant;
 
+use bulk::collections::Collections;
 use bulk::export::Format;
 use bulk::records::Record;
 use client::SnapshotEntry;
@@ -39,11 +40,14 @@ async fn print(mut scan: Listing<'_>, args: &ExportArgs) -> Result<(), Failure> 
     let mut lines = Vec::from(args.format.header());
     let mut is_first = true;
     let mut lost = 0;
+    let mut collections = Collections::default();
     while let Some(page) = scan.next_page().await? {
         progress.inc(page.len() as u64);
         for SnapshotEntry { key, value, ttl_ms, .. } in page {
             lost += u64::from(ttl_ms.is_some() && args.format != Format::Jsonl);
-            args.format.write(&Record { ttl_ms, ..Record::new(key, value) }, &mut lines)?;
+            let record = Record { ttl_ms, ..Record::new(key, value) };
+            collections.take(&record).await?;
+            args.format.write(&record, &mut lines)?;
         }
         is_first = is_first && !args.format.mark_beginning(&mut lines, false);
         if !is_first {
@@ -64,6 +68,11 @@ async fn print(mut scan: Listing<'_>, args: &ExportArgs) -> Result<(), Failure> 
         message(format!("warning: the time to live of {keys} is left out; only --format jsonl keeps it"));
     }
     message(format!("exported {records} in {seconds:.3} s, {rate:.0} records/s"));
+    match collections.check_complete("`import` refuses such a collection") {
+        // The cluster has the damage, and no other export would be better.
+        Err(failure) if args.source.snapshot => message(format!("warning: {}", failure.message())),
+        checked => checked.map_err(Collections::advise_snapshot)?,
+    }
     Ok(())
 }
 

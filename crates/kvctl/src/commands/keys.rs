@@ -190,7 +190,7 @@ pub(crate) async fn get(args: &GetArgs, context: &Context) -> Result<(), Failure
         return scan::with_prefix(key, &args.scan, context).await;
     }
     if args.scan.is_any_set() {
-        return Err(Failure::usage("--limit, --keys-only and --snapshot need --prefix"));
+        return Err(Failure::usage("--limit, --keys-only, --count and --snapshot need --prefix"));
     }
     let found = context.client().await?.get(key, context.consistency()).await?;
     let Some(found) = found else {

@@ -23,6 +23,7 @@ pub(crate) mod tenant;
 pub(crate) mod token;
 pub(crate) mod trace;
 pub(crate) mod txn;
+pub(crate) mod upgrade;
 pub(crate) mod usage;
 pub(crate) mod values;
 pub(crate) mod watch;
@@ -91,9 +92,10 @@ pub(crate) async fn run_traced(command: &Command, context: &Context, trace: bool
     client::traced(client::TraceParent::sampled(trace_id, span_id), work).await
 }
 
-/// Runs a command. If it timed out because its key is locked, the failure says so.
+/// Runs a command. If an endpoint has the wrong port, or a locked key has caused a timeout, the failure says so.
 async fn run_or_say_why(command: &Command, context: &Context) -> Result<(), Failure> {
     let Err(failure) = run(command, context).await else { return Ok(()) };
+    let failure = connections::ports::explain(failure, context).await;
     let key = match command {
         Command::Get(args) => args.single_key(),
         Command::Put(args) => Some(args.write.key()),
@@ -173,6 +175,7 @@ async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
         Command::Trace(args) => trace::run(args, context).await,
         Command::Member(command) => member::run(command, context).await,
         Command::Node(command) => node::run(command, context).await,
+        Command::Upgrade(command) => upgrade::run(*command, context).await,
         Command::Group(command) => group::run(command, context).await,
         Command::Shard(command) => shard::run(command, context).await,
         Command::Config(command) => config::run(command, context).await,

@@ -15,6 +15,7 @@ use wire::v1::{ReplicaStatus, StatusResponse};
 
 use crate::admin::members::{self, Change, MembersArgs};
 use crate::admin::names::{self, NodeName, group_name};
+use crate::admin::releases;
 use crate::deadline::Deadline;
 use crate::failure::{Exit, Failure};
 use crate::output;
@@ -238,17 +239,8 @@ struct Leaders {
 
 impl Leaders {
     async fn take(context: &Context) -> Result<Leaders, Failure> {
-        let mut all = nodes::discover(context).await?;
-        let reach = nodes::reach(context);
-        let registered = nodes::registered(&all, &reach).await.unwrap_or_default();
-        for entry in &registered {
-            // Nodes without a replica are in no routing table.
-            if !all.iter().any(|node| node.id == Some(entry.node)) {
-                all.push(Node { id: Some(entry.node), address: entry.client_address.clone() });
-            }
-        }
-        all.sort_by_key(|node| node.id);
-        let answers = nodes::statuses(&all, &reach).await;
+        let (all, registered) = nodes::discover_all(context).await?;
+        let answers = nodes::statuses(&all, &nodes::reach(context)).await;
         if answers.iter().all(Result::is_err) {
             return Err(nodes::nobody(&all, nodes::reason(&answers)));
         }
@@ -379,13 +371,14 @@ impl Leaders {
                     "up": answer.is_ok(),
                     "drained": is_drained(node),
                     "zone": zone(answer),
+                    "version": answer.as_ref().ok().map(|status| &status.version),
                     "replicas": answer.as_ref().ok().map(|status| of(status, false)),
                     "leads": answer.as_ref().ok().map(|status| of(status, true)),
                 })
             };
             return output::object(json!({ "nodes": all().map(node).collect::<Vec<_>>() }));
         }
-        let mut table = output::table(["node", "address", "state", "replicas", "leads"]);
+        let mut table = output::table(["node", "address", "state", "replicas", "leads", "release"]);
         for (node, answer) in all() {
             let state = match (answer, is_drained(node)) {
                 (Ok(_), false) => "up",
@@ -395,7 +388,15 @@ impl Leaders {
             };
             let groups = |leads| answer.as_ref().map_or_else(|_| String::new(), |it| listed(&of(it, leads)));
             let name = zone(answer).map_or_else(|| node.name(), |zone| format!("{} ({zone})", node.name()));
-            table.add_row([name, node.address.clone(), state.to_owned(), groups(false), groups(true)]);
+            let release = answer.as_ref().map_or_else(|_| String::new(), releases::of);
+            table.add_row([
+                name,
+                node.address.clone(),
+                state.to_owned(),
+                groups(false),
+                groups(true),
+                release,
+            ]);
         }
         output::line(table.to_string())
     }

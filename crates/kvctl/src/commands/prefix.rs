@@ -1,6 +1,6 @@
 //! `del --prefix` and `del --all`: deletes all keys that begin with a prefix, in batches of one shard each.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::pin::pin;
 
 use bulk::pipeline::{BATCH_BYTES_MAX, Event, IN_FLIGHT_KEYS, Pipeline, Size};
@@ -12,6 +12,8 @@ use futures_util::{StreamExt as _, future, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use kvstore::key::shard_of;
 use kvstore::query::SCAN_PAIRS_MAX;
+use redis_layout::keys::{Format, PageKey, page_key};
+use redis_layout::stage::FIRST_MARKER;
 use serde_json::json;
 
 use crate::commands::wildcard;
@@ -90,6 +92,10 @@ async fn remove_pages(client: &Client, prefix: &[u8], progress: &Progress) -> Re
                 }
             },
             page = pages.next(), if result.is_ok() && !is_scanned && batches.ready.len() < READY_MAX => match page {
+                Some(Ok(ref page)) if let Some(head) = page.iter().find_map(|pair| head_outside(&pair.key, prefix)) => {
+                    let text = format!("the prefix selects pages of the Redis collection {}, but not its key", quoted(head));
+                    result = Err(Failure::usage(text).hint("delete that key; the gateway then removes its pages"));
+                }
                 Some(Ok(page)) => {
                     for pair in page {
                         batches.add(pair.key, pipeline.batch_keys());
@@ -104,6 +110,11 @@ async fn remove_pages(client: &Client, prefix: &[u8], progress: &Progress) -> Re
         }
     }
     result
+}
+
+/// The key of a page's collection, unless it has the prefix too.
+fn head_outside<'a>(key: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
+    PageKey::of_collection(key).map(|page| page.head).filter(|head| !head.starts_with(prefix))
 }
 
 /// The keys that were found and aren't sent yet.
@@ -142,6 +153,13 @@ impl Batch {
 
     /// Deletes the keys, and counts those that existed.
     async fn remove(self, client: Client, progress: Progress) -> Result<(), Failure> {
+        // A Redis collection must be gone before its pages, although a client may have created it anew, or still be
+        // staging it. Without its marker, a stage can't commit.
+        let pages = || self.keys.iter().filter_map(|key| PageKey::of_collection(key));
+        let staged = pages().filter(|page| page.id.format == Format::Staged);
+        let markers = BTreeSet::from_iter(staged.map(|page| page_key(page.head, page.id, FIRST_MARKER)));
+        remove_each(&client, markers.iter().map(Vec::as_slice), &progress).await?;
+        remove_each(&client, BTreeSet::from_iter(pages().map(|page| page.head)), &progress).await?;
         if let [first, _, ..] = &self.keys[..] {
             let deletes = self.keys.iter().fold(Transaction::new(), Transaction::delete);
             match client::resolve_throttled_writes(client.transact(deletes)).await.map_err(Failure::from) {
@@ -160,13 +178,21 @@ impl Batch {
                 Err(_) => {}
             }
         }
-        let delete = async |key: &Vec<u8>| {
-            let existed = patiently(async || Ok(client.delete(key).await?)).await;
-            progress.add(existed.map_err(|failure| failure.at(quoted(key)))?.into());
-            Ok(())
-        };
-        future::join_all(self.keys.iter().map(delete)).await.into_iter().collect()
+        remove_each(&client, self.keys.iter().map(Vec::as_slice), &progress).await
     }
+}
+
+async fn remove_each(
+    client: &Client,
+    keys: impl IntoIterator<Item = &[u8]>,
+    progress: &Progress,
+) -> Result<(), Failure> {
+    let delete = async |key: &[u8]| {
+        let existed = patiently(async || Ok(client.delete(key).await?)).await;
+        progress.add(existed.map_err(|failure| failure.at(quoted(key)))?.into());
+        Ok(())
+    };
+    future::join_all(keys.into_iter().map(delete)).await.into_iter().collect()
 }
 
 fn progress_bar() -> ProgressBar {

@@ -32,13 +32,16 @@ pub(crate) struct ScanFlags {
     /// Omit the values
     #[arg(long)]
     keys_only: bool,
+    /// Print only the number of keys
+    #[arg(long, alias = "count-only")]
+    count: bool,
     #[command(flatten)]
     pub(crate) source: SnapshotFlags,
 }
 
 impl ScanFlags {
     pub(crate) fn is_any_set(&self) -> bool {
-        self.limit.is_some() || self.keys_only || self.source.snapshot
+        self.limit.is_some() || self.keys_only || self.count || self.source.snapshot
     }
 }
 
@@ -48,8 +51,29 @@ pub(crate) async fn run(args: &ScanArgs, context: &Context) -> Result<(), Failur
 
 /// Prints the keys that begin with `prefix`.
 pub(crate) async fn with_prefix(prefix: &[u8], flags: &ScanFlags, context: &Context) -> Result<(), Failure> {
-    let selection = Selection { prefix, limit: flags.limit, keys_only: flags.keys_only, ttls: false };
+    let keys_only = flags.keys_only || flags.count;
+    let selection = Selection { prefix, limit: flags.limit, keys_only, ttls: false };
+    if flags.count {
+        return list(selection, &flags.source, context, async |scan| count(scan, prefix, context).await)
+            .await;
+    }
     list(selection, &flags.source, context, async |scan| print(scan, flags, context).await).await
+}
+
+async fn count(mut scan: Listing<'_>, prefix: &[u8], context: &Context) -> Result<(), Failure> {
+    let mut count = 0;
+    while let Some(page) = scan.next_page().await? {
+        count += page.len();
+    }
+    // In Redis, `--count 10` is the size of a page.
+    if count == 0 && !prefix.is_empty() && prefix.iter().all(u8::is_ascii_digit) {
+        output::message("note: the number is taken as a prefix; --limit N lists at most N keys");
+    }
+    if context.is_json() {
+        output::object(json!({ "count": count }))
+    } else {
+        output::line(count.to_string())
+    }
 }
 
 async fn print(mut scan: Listing<'_>, flags: &ScanFlags, context: &Context) -> Result<(), Failure> {

@@ -70,7 +70,8 @@ impl DemoConsole {
         command.stdin(self.parent_pipe.for_stdin()?).stdout(Stdio::piped()).stderr(log);
         // Ctrl-C at the terminal reaches only this process.
         command.process_group(0).kill_on_drop(true);
-        let mut child = command.spawn().map_err(|e| Failure::local("cannot start the console", &e))?;
+        let child = cmdline::job_control::with_stops_blocked(|| command.spawn());
+        let mut child = child.map_err(|e| Failure::local("cannot start the console", &e))?;
         let mut line = String::new();
         if let Some(stdout) = child.stdout.take() {
             let _late = timeout(START_WITHIN, BufReader::new(stdout).read_line(&mut line)).await;

@@ -4,6 +4,7 @@
 
 mod complete;
 mod history;
+mod operators;
 pub(crate) mod words;
 
 use std::path::{Path, PathBuf};
@@ -25,6 +26,7 @@ use crate::output::{self, message};
 use crate::settings::{self, Endpoints, Flags, Settings};
 use crate::terminal::SavedTerminal;
 use complete::Verbs;
+use words::{Line, Word};
 
 /// The commands that end the shell.
 pub(crate) const EXIT_COMMANDS: [&str; 2] = ["exit", "quit"];
@@ -92,7 +94,8 @@ impl Shell {
         let mut lines = BufReader::new(tokio::io::stdin()).lines();
         let mut first = 0;
         while let Some(line) = lines.next_line().await.map_err(|e| Failure::local("cannot read stdin", &e))? {
-            let ran = self.run_line(&line).await;
+            // Editors of Windows begin a file with a byte order mark.
+            let ran = self.run_line(line.trim_start_matches('\u{feff}')).await;
             first = if first == 0 { ran.code } else { first };
             if ran.is_exit {
                 break;
@@ -138,8 +141,8 @@ impl Shell {
     /// Runs all commands of a line one after the other, and prints their errors.
     async fn run_line(&mut self, line: &str) -> LineResult {
         let mut code = 0;
-        let commands = match words::split(line) {
-            Ok(commands) => commands,
+        let Line { commands, doubts } = match Line::parse(line) {
+            Ok(line) => line,
             Err(failure) => {
                 return LineResult {
                     code: output::failure(&failure, settings::format(&self.flags)),
@@ -147,13 +150,16 @@ impl Shell {
                 };
             }
         };
+        for doubt in doubts {
+            message(format!("warning: {doubt}"));
+        }
         for words in commands {
-            if EXIT_COMMANDS.contains(&words[0].as_str()) {
+            if EXIT_COMMANDS.contains(&words[0].text.as_str()) {
                 return LineResult { code, is_exit: true };
             }
             // The line may be copied from a script or the documentation.
             let words = match &words[..] {
-                [first, rest @ ..] if first == "kvctl" && !rest.is_empty() => rest,
+                [first, rest @ ..] if first.text == "kvctl" && !rest.is_empty() => rest,
                 words => words,
             };
             let ended = self.run_words(words).await;
@@ -162,11 +168,19 @@ impl Shell {
         LineResult { code, is_exit: false }
     }
 
-    async fn run_words(&mut self, words: &[String]) -> u8 {
+    async fn run_words(&mut self, typed: &[Word]) -> u8 {
+        let mut words = words::texts(typed);
         if words == [CLEAR_COMMAND] {
             return clear_screen();
         }
-        let parsed = definition().try_get_matches_from(words).and_then(|found| Cli::from_arg_matches(&found));
+        if words[0] == "?" {
+            "help".clone_into(&mut words[0]);
+        }
+        let parsed =
+            definition().try_get_matches_from(&words).and_then(|found| Cli::from_arg_matches(&found));
+        if let Err(failure) = operators::check(typed, parsed.as_ref().ok().map(|cli| &cli.command)) {
+            return output::failure(&failure, settings::format(&self.flags));
+        }
         match parsed {
             Ok(cli) => {
                 let flags = cli.flags.clone().or(&self.flags);
@@ -175,7 +189,7 @@ impl Shell {
                     Err(failure) => output::failure(&failure, settings::format(&flags)),
                 }
             }
-            Err(error) => help::print(error, words),
+            Err(error) => help::print(error, &words),
         }
     }
 

@@ -14,6 +14,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
+use cmdline::job_control::unblock_stops;
 use launcher::shutdown::ShutdownSignals;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
@@ -68,6 +69,7 @@ async fn run(program: &OsString, arguments: &[OsString]) -> io::Result<()> {
         ShutdownSignals::of(&[&[Signal::INT, Signal::TERM, Signal::HUP][..], &PASSED, &STOPS].concat())?;
     let changes = ShutdownSignals::children()?;
     let suspends = ShutdownSignals::of(&[Signal::TSTP])?;
+    unblock_stops()?;
     let (mut link, stdin) = Link::to_kvctl(io::stdin().as_fd().try_clone_to_owned()?.into())?;
     let Some(Order::Start { deadline, can_lend_terminal }) = link.receive().await else { return Ok(()) };
     // The command asks for the terminal by stopping. An interactive shell ignores these signals within `$(...)`.

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use cmdline::job_control::with_stops_blocked;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, kill_process_group, waitpgid, waitpid};
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
@@ -51,7 +52,7 @@ impl GuardProcess {
                 None => guard.env_remove(name),
             };
         }
-        let process = guard.spawn()?;
+        let process = with_stops_blocked(|| guard.spawn())?;
         descendants::adopt_orphans(true);
         Ok(GuardProcess { process, link, unrelated, was_childless })
     }
@@ -118,12 +119,12 @@ pub(super) struct Backstop {
 impl Backstop {
     /// Returns `None` if there is no shell.
     pub(super) fn start(group: Pid) -> Option<Backstop> {
-        const SCRIPT: &str = r#"trap '' HUP INT TERM; read -r line; kill -s KILL -- "-$0""#;
+        const SCRIPT: &str = r#"trap '' HUP INT TERM TSTP TTIN TTOU; read -r line; kill -s KILL -- "-$0""#;
         let (input, pipe) = io::pipe().ok()?;
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", SCRIPT, &group.as_raw_nonzero().to_string()]).env_clear().process_group(0);
         shell.stdin(input).stdout(Stdio::null()).stderr(Stdio::null());
-        Some(Backstop { shell: shell.spawn().ok()?, _pipe: pipe })
+        Some(Backstop { shell: with_stops_blocked(|| shell.spawn()).ok()?, _pipe: pipe })
     }
 
     /// Ends the shell, and leaves the group alone.

@@ -33,6 +33,11 @@ fn records_are_the_same_however_they_were_saved() {
         ("windows.tsv", windows.clone().into()),
         ("unicode-text.txt", utf16(&windows)),
         ("no-last-newline.tsv", RECORDS.trim_end().into()),
+        ("mac.tsv", RECORDS.replace('\n', "\r").into()),
+        ("mac-header.txt", format!("key\tvalue\n{RECORDS}").replace('\n', "\r").into()),
+        ("mac-table.txt", "key,value\ra,1\rb,Zürich\r".into()),
+        ("trailing-tab.tsv", format!("\t\nkey\tvalue\n{RECORDS}").replace('\n', "\t\n").into()),
+        ("capitals.jsonl", lines.replace("key", "Key").replace("value", "Value").into()),
         ("lines.jsonl", lines.into()),
         ("lines-utf16.jsonl", utf16(lines)),
         ("array.json", r#"[{"key":"a","value":1},{"key":"b","value":"Z\u00fcrich"}]"#.into()),
@@ -83,6 +88,28 @@ fn dumps_and_tables_of_other_programs_are_read() {
 }
 
 #[test]
+fn what_kvctl_prints_as_json_can_be_imported() {
+    let source = Fake::start(1);
+    assert_eq!(run_with(&source, &["import", "-"], RECORDS.as_bytes()).0, 0);
+    let json = |args: &[&str]| run(&source, &[&["-o", "json"], args].concat()).1;
+    for printed in [
+        json(&["scan"]),
+        json(&["scan"]).replace([','], ",\n  ").replace('{', "{\n  "),
+        json(&["export"]),
+        json(&["mget", "a", "absent", "b"]),
+        json(&["txn", "-c", "get a; get b"]),
+        json(&["get", "a"]) + &json(&["scan", "none"]) + &json(&["get", "--prefix", "b"]),
+    ] {
+        let cluster = Fake::start(1);
+        let (code, _, stderr) = run_with(&cluster, &["import", "-"], printed.as_bytes());
+        assert_eq!((code, run(&cluster, &["scan"]).1.as_str()), (0, RECORDS), "{printed}: {stderr}");
+    }
+    let (code, _, stderr) = run_with(&source, &["import", "-"], json(&["scan", "--keys-only"]).as_bytes());
+    assert_eq!(code, 2);
+    assert!(stderr.contains("lacks a key or its value"), "{stderr}");
+}
+
+#[test]
 fn a_table_for_spreadsheets_comes_back_as_it_was() {
     let cluster = Fake::start(1);
     let records = "=1+1\t007\n\"\t,;\na\t x\\ty\\r\\n\\\\\nb\t\nc\t-5\n";
@@ -118,7 +145,7 @@ fn what_is_no_record_is_named_before_anything_is_written() {
         ("redis.csv", br#""a","b\nc""#, "--format redis reads escapes"),
         ("cut.json", b"[{\"key\":\"a\",\n", "line 2: the JSON document ends too early"),
         ("strings.jsonl", br#"["a","b"]"#, "line 1: not a record"),
-        ("pairs.json", br#"[["a","b"]]"#, "hint: jq -c '.[]|{key:.[0],value:.[1]}' "),
+        ("pairs.json", br#"[["a","b"]]"#, "hint: --format pairs "),
     ] {
         let (code, stderr) = import(&cluster, directory.path(), name, saved);
         assert!(code == 2 && stderr.contains(reason), "{name}: {code} {stderr}");

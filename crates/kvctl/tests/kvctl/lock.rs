@@ -92,6 +92,35 @@ fn guard_of(command: u32) -> Pid {
 }
 
 #[test]
+fn ctrl_z_at_any_moment_of_the_start_is_harmless() {
+    let cluster = Fake::start(1);
+    for _ in 0..20 {
+        let mut command = kvctl(&cluster, &["lock", "a", "--ttl", "10m", "--", "true"]);
+        let mut child = command.process_group(0).spawn().unwrap();
+        let group = Pid::from_child(&child);
+        for _ in 0..200 {
+            if child.try_wait().unwrap().is_some() {
+                break;
+            }
+            // A new child is in this group for only a few microseconds, so the stops must follow each other closely.
+            for _ in 0..500 {
+                kill_process_group(group, Signal::TSTP).unwrap();
+            }
+            kill_process_group(group, Signal::CONT).unwrap();
+            std::thread::sleep(Duration::from_micros(100));
+        }
+        until("kvctl ends", || {
+            let has_ended = child.try_wait().unwrap().is_some();
+            if !has_ended {
+                kill_process_group(group, Signal::CONT).unwrap();
+            }
+            has_ended
+        });
+        assert!(child.wait().unwrap().success());
+    }
+}
+
+#[test]
 fn a_command_runs_while_nobody_else_has_the_lock() {
     let cluster = Fake::start(2);
     let (code, stdout, stderr) = run(&cluster, &["lock", "a", "--", "sh", "-c", "echo $SYNOD_TOKEN; exit 7"]);

@@ -7,10 +7,12 @@ mod console;
 mod everyday;
 mod files;
 mod import;
+mod import_hints;
 mod lock;
 mod partway;
 mod reshard;
 mod transactions;
+mod typing;
 
 use std::ffi::OsStr;
 use std::os::unix::process::ExitStatusExt as _;

@@ -5,7 +5,9 @@ use bytes::Bytes;
 use daemon::refusal::Rejected;
 use kvstore::command::{Op, Request, ShardId, is_group_request};
 use kvstore::key::shard_of;
-use kvstore::limits::{KEY_BYTES_MAX, TTL_MS_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX, VALUE_BYTES_MAX};
+use kvstore::limits::{
+    KEY_BYTES_MAX, LARGE_TXN_BYTES_FACTOR, TTL_MS_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX, VALUE_BYTES_MAX,
+};
 use kvstore::machine::{self, Machine};
 use kvstore::query::Query;
 use kvstore::txn::{InvalidTxn, Txn};
@@ -24,6 +26,8 @@ use crate::stats::lock_call::LockCall;
 const REQUEST_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + KEY_BYTES_MAX + 256;
 /// Maximum size of an encoded query, in bytes: a cursor for each shard, each with a key.
 const QUERY_BYTES_MAX: usize = 32 << 20;
+/// Maximum memory of a pair beside the bytes in its request: its version, its deadline and a number, in bytes.
+const PAIR_BYTES_MAX: u64 = 64;
 
 const TOO_MANY_CURSORS: Rejected = Rejected::Invalid("the scan has more cursors than there are shards");
 const TOO_MANY_KEYS: Rejected = Rejected::TooLarge("the read names more than 4,096 keys, or 8 MiB of keys");
@@ -120,6 +124,9 @@ pub(crate) fn admit_write(shards: u16, request: Bytes) -> Result<Admitted, Rejec
     let flags = WriteFlags {
         formats: view.op.formats(),
         grows: may_grow(&view.op),
+        growth_max: growth_max(&view.op, request.len()),
+        copies: matches!(&view.op, Op::Txn(txn) | Op::TxnSince(_, txn) if txn.copies()),
+        is_slow: matches!(&view.op, Op::Txn(txn) | Op::TxnSince(_, txn) if txn.is_large()),
         sheddable: true,
         ..WriteFlags::default()
     };
@@ -146,6 +153,18 @@ fn may_grow(op: &Op<&[u8]>) -> bool {
     }
 }
 
+/// Maximum growth of the state by a request of this size, in bytes.
+fn growth_max(op: &Op<&[u8]>, request_bytes: usize) -> u64 {
+    let (Op::Txn(txn) | Op::TxnSince(_, txn)) = op else {
+        return if may_grow(op) { request_bytes as u64 + PAIR_BYTES_MAX } else { 0 };
+    };
+    let pairs = (txn.then.len() + txn.otherwise.len()) as u64;
+    let own = if txn.may_grow() { request_bytes as u64 + pairs * PAIR_BYTES_MAX } else { 0 };
+    // Its writes and its reply each have a limit.
+    let factor = if txn.is_large() { LARGE_TXN_BYTES_FACTOR } else { 1 };
+    own + if txn.stores_other_values() { (factor + 1) * TXN_BYTES_MAX } else { 0 }
+}
+
 /// Returns the shards of a transaction other than its home shard. Fails if no key is in the home shard.
 fn other_shards(shards: u16, home: ShardId, txn: &Txn) -> Result<Vec<ShardId>, Rejected> {
     let mut of: Vec<ShardId> = txn.uses().map(|(key, _)| shard_of(key, shards)).collect();
@@ -168,7 +187,10 @@ pub(crate) fn check_txn(txn: &Txn) -> Result<(), Rejected> {
     txn.ttls().try_for_each(check_ttl)?;
     txn.check(TXN_KEYS_MAX, TXN_BYTES_MAX).map_err(|unfit| match unfit {
         InvalidTxn::NoKey => Rejected::Invalid("the transaction names no key"),
-        InvalidTxn::Operations => Rejected::TooLarge(
+        InvalidTxn::Operations(..) | InvalidTxn::Keys(_) | InvalidTxn::Bytes(_) if txn.is_large() => {
+            Rejected::TooLarge("a large transaction has at most 131,072 keys, and carries at most 16 MiB")
+        }
+        InvalidTxn::Operations(..) => Rejected::TooLarge(
             "the transaction has more than 12,288 comparisons, or 4,096 operations in a branch",
         ),
         InvalidTxn::Key => Rejected::TooLarge("the key is larger than 16 KiB"),
@@ -241,7 +263,7 @@ pub(crate) fn admit_query(
     check_known(shards)?;
     let mut others = Vec::new();
     let shard = match &query {
-        Query::Keys(keys) => {
+        Query::Keys(keys) | Query::KeysWithoutValues(keys) => {
             check_keys(keys)?;
             let first = checked_shard(shards, keys[0].0)?;
             for (shard, _) in keys.iter().filter(|(shard, _)| *shard != first) {
@@ -271,7 +293,9 @@ pub(crate) fn admit_query(
     };
     let cost = Cost::of_read(shard, &query);
     let (op, query) = match query {
-        Query::Get { .. } | Query::Keys(_) => (Operation::Get, machine::Query::SizeLimited(query)),
+        Query::Get { .. } | Query::Keys(_) | Query::KeysWithoutValues(_) => {
+            (Operation::Get, machine::Query::SizeLimited(query))
+        }
         Query::Ttl { .. } => (Operation::Ttl, machine::Query::Store(query)),
         _ => (Operation::Scan, machine::Query::Store(query)),
     };

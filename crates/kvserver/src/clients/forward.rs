@@ -241,6 +241,8 @@ impl Forwarder {
         let (mut node, mut turn, mut pause, mut time_limit) =
             (self.first_node(to, call, budget), 0, PAUSE_MIN, TRY);
         let mut last_answer = None;
+        // The node of the last try at another node, if that try didn't get there.
+        let mut unreachable = None;
         loop {
             let group = match to {
                 // The group may be removed meanwhile.
@@ -259,6 +261,11 @@ impl Forwarder {
                     .await
                     .map_err(|refused| budget.end(status_of(&refused)))?
             };
+            if node != here {
+                // No node refuses a call and names itself as the leader.
+                let has_failed = matches!(&tried, Tried::Refused(it) if it.code() == v1::Code::NotLeader && it.leader == node.0);
+                unreachable = has_failed.then_some(node);
+            }
             match tried {
                 Tried::Answered(answer) if answer.is_elsewhere() && self.context.mirror_role.is_passive() => {
                     return Err(budget.end(not_primary()));
@@ -275,7 +282,7 @@ impl Forwarder {
             }
             let next = match decide(tried, node, self.time_left(budget, began, pause), &mut last_answer) {
                 Next::Return(answer) => return Ok(answer),
-                Next::Fail(refused) => return Err(budget.end(self.final_status(refused))),
+                Next::Fail(refused) => return Err(budget.end(self.final_status(refused, unreachable))),
                 Next::TimeOut => return Err(budget.end(timed_out(call))),
                 Next::Retry(next) => next,
             };
@@ -311,14 +318,20 @@ impl Forwarder {
     }
 
     /// Returns the status of a refused call. If no leader was found, its message says why.
-    fn final_status(&self, refused: v1::Refusal) -> Status {
+    fn final_status(&self, refused: v1::Refusal, unreachable: Option<NodeId>) -> Status {
         let is_first_start = refused.code() == v1::Code::NoLeader && self.context.node.cluster().is_none();
         let message = match refused.code() {
             _ if is_first_start => FIRST_START.to_string(),
-            v1::Code::NotLeader => {
+            v1::Code::NotLeader if unreachable == Some(NodeId(refused.leader)) => {
                 format!(
                     "n{} leads the group, but {} can't reach it",
                     refused.leader, self.context.directory.node
+                )
+            }
+            v1::Code::NotLeader => {
+                format!(
+                    "n{} leads the group, but hasn't answered in time; it may be overloaded",
+                    refused.leader
                 )
             }
             _ => refused.message.clone(),

@@ -80,6 +80,8 @@ pub(crate) fn status_of_session(refusal: &Refusal, only_try: bool) -> Status {
         Refusal::Awaiting => (Code::Unavailable, "AWAITING", not),
         Refusal::Conflict(_) => (Code::Aborted, "CONFLICT", not),
         Refusal::Quota(refusal) => return status_of(&quota_refusal(refusal)),
+        // The leader has replaced this reply by its own refusal.
+        Refusal::NoRoom(_) => (Code::Internal, "MISMATCHED_REPLY", not),
         Refusal::Invalid => (Code::InvalidArgument, "INVALID", not),
     };
     let message = if *refusal == Refusal::Awaiting { AWAITING.to_string() } else { refusal.to_string() };

@@ -625,6 +625,7 @@ fn gives_way(refusal: &Refusal) -> bool {
         | Refusal::SessionExpired
         | Refusal::FromTheFuture
         | Refusal::SequenceReused
+        | Refusal::NoRoom(_)
         | Refusal::Quota(_)
         | Refusal::WrongGroup { .. }
         | Refusal::Invalid => false,

@@ -98,12 +98,22 @@ fn outcome(status: &Status) -> &str {
     status.metadata().get("synod-outcome").unwrap().to_str().unwrap()
 }
 
-#[test]
-fn a_follower_that_cant_reach_the_leader_answers_unavailable_and_names_it() {
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_cant_reach_the_leader_answers_unavailable_and_names_it() {
     let kv = service(|_| refused(3, false));
-    let status = run(kv.put(hurried(put(None)))).unwrap_err();
+    let status = kv.put(hurried(put(None))).await.unwrap_err();
     assert_eq!((status.code(), outcome(&status)), (Code::Unavailable, "not executed"));
     assert_eq!(status.metadata().get("synod-leader").unwrap(), "127.0.0.1:7103");
+    assert!(status.message().contains("n3 leads the group, but n1 can't reach it"), "{status}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_without_time_to_try_the_leader_doesnt_call_it_unreachable() {
+    let kv = service(|_| refused(3, false));
+    let mut request = put(None);
+    request.metadata_mut().insert("grpc-timeout", "1m".parse().unwrap());
+    let status = kv.put(request).await.unwrap_err();
+    assert!(status.message().contains("n3 leads the group, but hasn't answered in time"), "{status}");
 }
 
 #[test]

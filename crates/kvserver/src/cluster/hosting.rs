@@ -114,6 +114,7 @@ impl GroupHosting {
         if let Answer::Routing(routing) = answer {
             let table = table_of(routing);
             self.handle.set_peers(peers(&table));
+            self.handle.set_group_count(table.groups.len());
             let gone = table.nodes.iter().filter(|(_, entry)| entry.is_gone());
             for (node, _) in gone {
                 self.handle.remove_peer(*node);

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use daemon::lifecycle::Phase;
 use daemon::refusal::{Rejected, refusal, refusal_of};
 use kvstore::entry::{GroupCommand, GroupRequest};
+use kvstore::limits::{TXN_BYTES_MAX, TXN_KEYS_MAX};
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
 use kvstore::txn::TxnCommand;
@@ -70,18 +71,15 @@ impl Responder {
             is_here.clone()?;
             let decoded = GroupRequest::decode(&request);
             let decoded = decoded.map_err(|_| Rejected::Invalid("not a request between groups"))?;
-            let mut prepares = None;
-            let commands = match &decoded.command {
-                GroupCommand::Txn(command) => std::slice::from_ref(command),
-                GroupCommand::Txns(commands) => commands,
-                _ => &[],
-            };
-            for command in commands {
+            let mut prepares = Vec::new();
+            for command in txn_commands(&decoded) {
                 self.crash.reached(Point::received(command));
                 logged.push(Point::logged(command));
                 if let TxnCommand::Prepare { attempt, shard, .. } = command {
                     self.stats.loads.count(*shard, true);
-                    prepares = Some(*attempt);
+                    prepares.push(Some((*attempt, *shard)));
+                } else {
+                    prepares.push(None);
                 }
             }
             attempts.push(prepares);
@@ -96,7 +94,7 @@ impl Responder {
         }
         let mut granted = Granted::default();
         let mut replies =
-            attempts.into_iter().zip(replies).map(|(attempt, reply)| granted.weigh(attempt, reply));
+            attempts.into_iter().zip(replies).map(|(prepares, reply)| granted.weigh(&prepares, reply));
         let answer = |result| match result {
             Ok(()) => answered_by(context, replies.next()),
             Err(rejected) => Answered::Refusal(refusal_of(&rejected)),
@@ -105,9 +103,21 @@ impl Responder {
     }
 }
 
+fn txn_commands(request: &GroupRequest) -> &[TxnCommand] {
+    match &request.command {
+        GroupCommand::Txn(command) => std::slice::from_ref(command),
+        GroupCommand::Txns(commands) => commands,
+        _ => &[],
+    }
+}
+
 /// The flags of a request about transactions.
 pub(super) fn flags_of(request: &GroupRequest) -> WriteFlags {
+    let may_write = |command: &TxnCommand| matches!(command, TxnCommand::Prepare { keys, .. } if keys.iter().any(|(_, access)| access.writes));
     WriteFlags {
+        // The vote must contain the room, unless that is enough for any decision.
+        growth_max: if txn_commands(request).iter().any(may_write) { TXN_BYTES_MAX } else { 0 },
+        is_slow: txn_commands(request).iter().map(TxnCommand::keys).sum::<u64>() > TXN_KEYS_MAX,
         formats: request.formats(),
         formats_in_use: request.follows_switch(),
         ..WriteFlags::default()
@@ -134,12 +144,11 @@ fn admit(context: &NodeContext, call: v1::GroupCall) -> Result<(GroupId, Call<Ma
         Some(Kind::Write(request)) => {
             let about = machine::about_request(group, &request);
             let (id, formats) = about.ok_or(Rejected::Invalid("not a request"))?;
-            let grows = formats >= Formats::SNAPSHOTS && group != SHARDMASTER && may_grow(&request);
+            let may_bring_data = formats >= Formats::SNAPSHOTS && group != SHARDMASTER;
             let flags = WriteFlags {
                 formats,
-                grows,
                 replaces: replaced_by(group, formats, &request),
-                ..WriteFlags::default()
+                ..if may_bring_data { flags_of_data(&request) } else { WriteFlags::default() }
             };
             Call::Write { id, request, sent_at: 0, flags }
         }
@@ -157,12 +166,15 @@ fn admit(context: &NodeContext, call: v1::GroupCall) -> Result<(GroupId, Call<Ma
     Ok((group, call))
 }
 
-fn may_grow(request: &[u8]) -> bool {
-    GroupRequest::decode(request).is_ok_and(|request| match request.command {
-        GroupCommand::Restore(_) => true,
-        GroupCommand::Mirror(command) => command.may_grow(),
-        _ => false,
-    })
+/// The flags of a request that may bring the data of a backup or a mirror.
+fn flags_of_data(request: &[u8]) -> WriteFlags {
+    match GroupRequest::decode(request).map(|request| request.command) {
+        Ok(GroupCommand::Restore(_)) => WriteFlags { grows: true, ..WriteFlags::default() },
+        Ok(GroupCommand::Mirror(command)) => {
+            WriteFlags { grows: command.may_grow(), is_staged: true, ..WriteFlags::default() }
+        }
+        Ok(_) | Err(_) => WriteFlags::default(),
+    }
 }
 
 /// The node that a request to the shardmaster replaces, if it does.

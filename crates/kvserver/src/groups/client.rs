@@ -365,7 +365,7 @@ impl GroupClient {
                 Some(refusal.clone())
             }
             // This node has encoded the call, so only an older release can't read it.
-            v1::Code::Invalid => self.context.too_old_for(Formats::NEWEST, None).map(old_release),
+            v1::Code::Invalid => self.context.too_old_for(Formats::BUNDLES, None).map(old_release),
             _ => None,
         }
     }

@@ -19,9 +19,10 @@ use daemon::config::Serving;
 use daemon::lifecycle::Phase;
 use kvstore::command::Reply;
 use kvstore::entry::GroupCommand;
+use kvstore::limits::TXN_KEYS_MAX;
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
-use kvstore::txn::{Conflict, TxnAnswer, TxnCommand, TxnDuty};
+use kvstore::txn::{Attempt, Conflict, TxnAnswer, TxnCommand, TxnDuty};
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
 use paxos::rsm::formats::Formats;
@@ -52,6 +53,10 @@ const ACK_DELAY: Duration = Duration::from_millis(5);
 /// Delay before a duty that isn't urgent is performed, and before a group that got the answer `Waiting` sends its
 /// message again.
 const LATER: Duration = Duration::from_millis(500);
+/// The time that a large transaction gets for each key, beyond the usual limits.
+const TIME_PER_KEY: Duration = Duration::from_micros(100);
+/// The duties of a large transaction are read at most this many times in its overtime, because each read copies all keys.
+const READS_PER_OVERTIME: u32 = 5;
 
 /// A duty of a group that this node leads.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -84,6 +89,8 @@ struct RetryState {
     failed: u32,
     /// When the attempt of the transaction was last aborted.
     expired: Option<Instant>,
+    /// The time that its transaction gets beyond the usual limits, because it is large.
+    overtime: Duration,
 }
 
 /// Performs the duties of the groups that this node leads.
@@ -234,11 +241,19 @@ impl Duties {
 
     /// Sends the messages that are due.
     fn send_due(self: &Arc<Duties>, pending: Vec<(GroupId, TxnDuty)>, now: Instant) {
+        let overtimes = overtimes(&pending);
         let mut tasks = self.tasks.lock();
         let mut messages = Vec::new();
         for (by, duty) in pending {
             let first = if duty.urgent { now } else { now + LATER };
-            if start_if_due(&mut tasks, task_of(by, &duty), first, now) {
+            let task = task_of(by, &duty);
+            let is_due = start_if_due(&mut tasks, task, first, now);
+            if let Some(overtime) = overtimes.get(&duty.command.attempt())
+                && let Some(state) = tasks.get_mut(&task)
+            {
+                state.overtime = state.overtime.max(*overtime);
+            }
+            if is_due {
                 messages.push(OutboundMessage { by, duty });
             }
         }
@@ -358,8 +373,9 @@ impl Duties {
         for (by, duty) in pending {
             let Some(state) = tasks.get_mut(&task_of(*by, duty)) else { continue };
             let lately = state.expired.is_some_and(|last| now - last < LOGGED);
-            let has_time = now - state.since < self.prepare_timeout;
-            if lately || (has_time && !is_down(duty)) {
+            let has_time = now - state.since < self.prepare_timeout + state.overtime;
+            // A group that applies a large transaction may seem to be down.
+            if lately || (has_time && (!is_down(duty) || !state.overtime.is_zero())) {
                 continue;
             }
             if has_time && let Some(refusal) = duty.take(TxnAnswer::Refused(Conflict::TimedOut)) {
@@ -391,6 +407,7 @@ impl Duties {
     ) {
         let (soon, late) = (began + POLL_INTERVAL, began + LOGGED);
         let mut due: HashMap<GroupId, Instant> = HashMap::new();
+        let mut pauses: HashMap<GroupId, Duration> = HashMap::new();
         self.tasks.lock().retain(|task, state| {
             let is_pending = state.seen >= began;
             let (by, was_read) = match task {
@@ -401,16 +418,41 @@ impl Duties {
             if is_pending && read.contains(&by) && matches!(task, Task::Message { .. }) {
                 let due = due.entry(by).or_insert(late);
                 *due = (*due).min(state.due.unwrap_or(late));
+                // A participant that stays down must not delay the other transactions for good.
+                if began.duration_since(state.since) < state.overtime {
+                    let pause = pauses.entry(by).or_default();
+                    *pause = (*pause).max(state.overtime / READS_PER_OVERTIME);
+                }
             }
             state.due.is_none() || (led.contains(&by) && (is_pending || !was_read))
         });
-        next.extend(read.iter().map(|group| (*group, due.get(group).map_or(soon, |due| (*due).max(soon)))));
+        for group in read {
+            let earliest = soon.max(began + pauses.get(group).copied().unwrap_or_default());
+            next.insert(*group, due.get(group).map_or(soon, |due| earliest.max(*due)));
+        }
     }
+}
+
+/// The overtimes of the large transactions among these duties.
+fn overtimes(duties: &[(GroupId, TxnDuty)]) -> BTreeMap<Attempt, Duration> {
+    let mut keys = BTreeMap::<Attempt, u64>::new();
+    for (_, TxnDuty { command, .. }) in duties {
+        *keys.entry(command.attempt()).or_default() += command.keys();
+    }
+    let large = keys.into_iter().filter(|(_, keys)| *keys > TXN_KEYS_MAX);
+    large.map(|(attempt, keys)| (attempt, TIME_PER_KEY * u32::try_from(keys).unwrap_or(u32::MAX))).collect()
 }
 
 /// Marks a task as in progress if it is due. Returns whether it is. A new task is due at `first`.
 fn start_if_due(tasks: &mut HashMap<Task, RetryState>, task: Task, first: Instant, now: Instant) -> bool {
-    let new = RetryState { since: now, seen: now, due: Some(first), failed: 0, expired: None };
+    let new = RetryState {
+        since: now,
+        seen: now,
+        due: Some(first),
+        failed: 0,
+        expired: None,
+        overtime: Duration::ZERO,
+    };
     let state = tasks.entry(task).or_insert(new);
     state.seen = now;
     let is_due = state.due.is_some_and(|due| due <= now);

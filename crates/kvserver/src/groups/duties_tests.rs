@@ -190,6 +190,21 @@ async fn an_attempt_without_votes_is_given_up_in_the_own_log() {
 }
 
 #[tokio::test]
+async fn a_large_transaction_has_more_time_for_its_votes() {
+    let rig = rig(|_, _| None);
+    let keys = (0..10_000_u32).map(|key| (key.to_be_bytes().to_vec(), kvstore::txn::Access::WRITE)).collect();
+    *rig.pending.lock() = vec![(HOME, duty(TxnCommand::Prepare { attempt: attempt(1), shard: THERE, keys }))];
+    let has_expired = || rig.take_logged().contains(&(HOME, TxnCommand::Expire { attempt: attempt(1) }));
+    rig.poll().await;
+    rig.pass(Duration::from_millis(2900));
+    rig.poll().await;
+    assert!(!has_expired());
+    rig.pass(Duration::from_millis(100));
+    rig.poll().await;
+    assert!(has_expired());
+}
+
+#[tokio::test]
 async fn an_abort_that_cannot_be_delivered_is_forgotten() {
     let rig = rig(|_, _| None);
     let abort = TxnCommand::Decide { attempt: attempt(1), shard: THERE, decision: Decision::Abort };

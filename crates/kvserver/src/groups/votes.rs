@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use kvstore::command::{Reply, ShardId};
-use kvstore::limits::TXN_BYTES_MAX;
+use kvstore::limits::{LARGE_TXN_KEYS_FACTOR, TXN_BYTES_MAX, TXN_KEYS_MAX};
 use kvstore::machine::{self, Machine};
 use kvstore::query::LARGE_BYTES;
 use kvstore::txn::{Attempt, Conflict, TxnAnswer, TxnCommand};
@@ -17,6 +17,9 @@ use crate::node::context::NodeContext;
 /// Maximum size of the values in the answers to one call, in bytes. Further votes are left out, and
 /// requested again. The limit is well below the maximum size of a message.
 const CALL_BYTES_MAX: u64 = 32 << 20;
+/// Maximum size of the votes of an attempt, in bytes. Four bytes stand for each value that a large transaction skips. The
+/// coordinator checks the exact limit.
+const VOTE_BYTES_MAX: u64 = TXN_BYTES_MAX + 4 * TXN_KEYS_MAX * LARGE_TXN_KEYS_FACTOR;
 
 /// Home shard and number of an attempt.
 type Name = (ShardId, u64);
@@ -25,21 +28,25 @@ fn name_of(attempt: &Attempt) -> Name {
     (attempt.home, attempt.number)
 }
 
+/// The sizes of an attempt's votes, in bytes. A Prepare is repeated on a slow link, but its vote counts once.
+type Sizes = BTreeMap<ShardId, u64>;
+
 /// Sizes of the votes in the answers to one call.
 #[derive(Default)]
 pub(crate) struct Granted {
-    by_attempt: BTreeMap<Name, u64>,
+    /// The sizes of each attempt, and their sum.
+    by_attempt: BTreeMap<Name, (Sizes, u64)>,
     bytes: u64,
 }
 
 impl Granted {
-    /// Checks the answers to Prepares of this attempt. Replaces those whose values are too large.
+    /// Checks the answers to the commands of one request, and replaces those whose values are too large. `prepares` has the
+    /// attempt and the shard of each command that is a Prepare.
     pub(crate) fn weigh(
         &mut self,
-        attempt: Option<Attempt>,
+        prepares: &[Option<(Attempt, ShardId)>],
         mut result: CallResult<Machine>,
     ) -> CallResult<Machine> {
-        let Some(attempt) = attempt else { return result };
         let answers = match &mut result {
             CallResult::Reply(machine::Reply::Store(Reply::Between(answer))) => {
                 std::slice::from_mut(&mut **answer)
@@ -47,12 +54,12 @@ impl Granted {
             CallResult::Reply(machine::Reply::Store(Reply::BetweenEach(answers))) => answers,
             _ => return result,
         };
-        let of_attempt = self.by_attempt.entry(name_of(&attempt)).or_default();
-        for answer in answers {
-            let TxnAnswer::Granted(grant) = answer else { continue };
+        for (prepare, answer) in prepares.iter().zip(answers) {
+            let (Some((attempt, shard)), TxnAnswer::Granted(grant)) = (prepare, &answer) else { continue };
             let bytes = grant.bytes();
-            *of_attempt += bytes;
-            if *of_attempt > TXN_BYTES_MAX {
+            let (sizes, sum) = self.by_attempt.entry(name_of(attempt)).or_default();
+            *sum = *sum + bytes - sizes.insert(*shard, bytes).unwrap_or_default();
+            if *sum > VOTE_BYTES_MAX {
                 *answer = TxnAnswer::Refused(Conflict::TooLarge);
             } else if self.bytes > 0 && self.bytes + bytes > CALL_BYTES_MAX {
                 *answer = TxnAnswer::Later;
@@ -101,12 +108,22 @@ impl LargeVotes {
     /// Returns the commands for the log of the attempt's group: the votes, or refusals if the attempt reads
     /// too much.
     pub(crate) async fn checked(self, context: &NodeContext) -> Vec<(GroupId, TxnCommand)> {
-        let LargeVotes { by, attempt, bytes, mut votes } = self;
-        let before = match context.read(by, machine::Query::ReadSoFar(attempt)).await {
-            Some(machine::Answer::ReadSoFar(bytes)) => bytes,
-            _ => 0,
+        let received = match context.read(self.by, machine::Query::ReadSoFar(self.attempt)).await {
+            Some(machine::Answer::ReadSoFar(sizes)) => sizes,
+            _ => Sizes::new(),
         };
-        if before + bytes > TXN_BYTES_MAX {
+        self.checked_with(received)
+    }
+
+    /// Like [`LargeVotes::checked`]. `sizes` are those of the votes that the coordinator has received before.
+    fn checked_with(self, mut sizes: Sizes) -> Vec<(GroupId, TxnCommand)> {
+        let LargeVotes { by, attempt, mut votes, .. } = self;
+        for vote in &votes {
+            if let TxnCommand::Vote { shard, grant, .. } = vote {
+                sizes.entry(*shard).or_insert(grant.bytes());
+            }
+        }
+        if sizes.values().sum::<u64>() > VOTE_BYTES_MAX {
             for vote in &mut votes {
                 if let TxnCommand::Vote { shard, .. } = *vote {
                     *vote = TxnCommand::Refuse { attempt, shard, conflict: Conflict::TooLarge };
@@ -135,10 +152,10 @@ mod tests {
 
     /// Returns `Some(true)` if the values may be sent, `Some(false)` if they must be requested again, and
     /// `None` if the attempt is refused permanently.
-    fn weighed(granted: &mut Granted, number: u64, bytes: usize) -> Option<bool> {
+    fn weighed(granted: &mut Granted, number: u64, shard: u16, bytes: usize) -> Option<bool> {
         let answer = TxnAnswer::Granted(grant(bytes));
         let result = CallResult::Reply(machine::Reply::Store(Reply::Between(Box::new(answer))));
-        match granted.weigh(Some(attempt(number)), result) {
+        match granted.weigh(&[Some((attempt(number), ShardId(shard)))], result) {
             CallResult::Reply(machine::Reply::Store(Reply::Between(answer))) => {
                 (*answer != TxnAnswer::Refused(Conflict::TooLarge)).then_some(*answer != TxnAnswer::Later)
             }
@@ -149,11 +166,32 @@ mod tests {
     #[test]
     fn an_attempt_that_reads_too_much_is_refused_and_many_attempts_come_in_turn() {
         let mut granted = Granted::default();
-        assert_eq!(weighed(&mut granted, 1, 5 << 20), Some(true));
-        assert_eq!(weighed(&mut granted, 1, 5 << 20), None);
-        let others: Vec<_> = (2..7).map(|number| weighed(&mut granted, number, 8 << 20)).collect();
+        assert_eq!(weighed(&mut granted, 1, 0, 5 << 20), Some(true));
+        assert_eq!(weighed(&mut granted, 1, 1, 5 << 20), None);
+        let others: Vec<_> = (2..7).map(|number| weighed(&mut granted, number, 0, 8 << 20)).collect();
         assert_eq!(others, [Some(true), Some(true), Some(true), Some(false), Some(false)]);
-        assert_eq!(weighed(&mut granted, 9, 100), Some(true));
+        assert_eq!(weighed(&mut granted, 9, 0, 100), Some(true));
+    }
+
+    #[test]
+    fn a_repeated_vote_counts_once() {
+        let mut granted = Granted::default();
+        assert_eq!(weighed(&mut granted, 1, 0, 5 << 20), Some(true));
+        assert_eq!(weighed(&mut granted, 1, 0, 5 << 20), Some(true));
+
+        let is_refused = |shards: &[u16], received: u16| {
+            let vote = |shard: &u16| TxnCommand::Vote {
+                attempt: attempt(1),
+                shard: ShardId(*shard),
+                grant: grant(5 << 20),
+            };
+            let mut commands = shards.iter().map(|shard| (GroupId(1), vote(shard))).collect();
+            let checked =
+                take_large(&mut commands).remove(0).checked_with([(ShardId(received), 5 << 20)].into());
+            checked.iter().any(|(_, command)| matches!(command, TxnCommand::Refuse { .. }))
+        };
+        assert!(!is_refused(&[7, 7], 7));
+        assert!(is_refused(&[7], 8));
     }
 
     #[test]

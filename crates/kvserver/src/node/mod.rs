@@ -18,8 +18,9 @@ use runtime::api::{
     Call, CallResult, Counters, Grace, Handle, LinkFaults, LogView, NodeStatus, Sink, TraceReader,
 };
 use runtime::hosting::{MembersError, MembersReport, TransferError};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tonic::async_trait;
+use wire::ordered_watch;
 
 use crate::stats::spans::CallSpan;
 
@@ -52,7 +53,7 @@ pub(crate) trait Node: Send + Sync {
     }
 
     /// Changes when a state or a leader changes.
-    fn updates(&self) -> watch::Receiver<()> {
+    fn updates(&self) -> ordered_watch::Receiver<()> {
         self.handle().updates()
     }
 

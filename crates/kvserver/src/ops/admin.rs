@@ -414,8 +414,8 @@ impl Admin for Administration {
             let found = self.context.read(group, machine::Query::Store(Query::Txns)).await;
             let Some(machine::Answer::Store(Answer::Txns(txns))) = found else { continue };
             let attempts = txns.iter().map(|txn| txn.attempt).collect();
-            let found = self.context.read(group, machine::Query::Members(attempts)).await;
-            let Some(machine::Answer::Members(members)) = found else { continue };
+            let found = self.context.read(group, machine::Query::BundleSizes(attempts)).await;
+            let Some(machine::Answer::BundleSizes(members)) = found else { continue };
             response.groups.push(group.0);
             // The group measures time by its log, which doesn't advance while the group is idle.
             let age = |txn: TxnStatus| TxnStatus { since_ms: txn.since_ms + replica.idle_ms, ..txn };
@@ -541,8 +541,8 @@ mod tests {
             keys: vec![b"k".to_vec()],
         };
         *node.respond.lock() = Some(Box::new(move |(group, call, _)| {
-            if let runtime::api::Call::Read { query: machine::Query::Members(attempts), .. } = call {
-                return CallResult::Found(machine::Answer::Members(vec![3; attempts.len()]));
+            if let runtime::api::Call::Read { query: machine::Query::BundleSizes(attempts), .. } = call {
+                return CallResult::Found(machine::Answer::BundleSizes(vec![3; attempts.len()]));
             }
             let record = TxnStatus { state: TxnState::Undecided, ..status.clone() };
             let txns = if *group == GroupId(2) { vec![status.clone(), record] } else { Vec::new() };

@@ -2,6 +2,7 @@
 
 mod activity;
 pub(crate) mod admin;
+pub(crate) mod admin_v2;
 mod last_write;
 pub(crate) mod metrics;
 pub(crate) mod pages;

@@ -17,6 +17,7 @@ use runtime::api::{NodeStatus, ReplicaStatus};
 use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
+use wire::v1;
 
 use crate::node::context::NodeContext;
 use crate::ops::metrics::Metrics;
@@ -140,7 +141,24 @@ fn replica_of(replica: &ReplicaStatus) -> Value {
         "keys": replica.counts.keys,
         "sessions": replica.counts.sessions,
         "state_hash": format!("{:032x}", replica.state_hash),
+        "catch_up": replica.catch_up.as_ref().map(catch_up_of),
+        "not_gaining": replica.not_gaining,
+        "slowdown": replica.slowdown.map(|it| json!({ "node": it.node, "bytes_per_s": it.bytes_per_s, "for_memory": it.for_memory })),
+        "queued_requests": replica.queued_requests,
+        "queue_wait_ms": replica.queue_wait_ms,
+        "busy_writes": replica.refusals.recent,
     })
+}
+
+fn catch_up_of(catch_up: &v1::CatchUp) -> Value {
+    let phase = match catch_up.phase() {
+        v1::CatchUpPhase::Waiting => "waiting",
+        v1::CatchUpPhase::Receiving => "receiving",
+        v1::CatchUpPhase::Loading => "loading",
+        v1::CatchUpPhase::Replaying | v1::CatchUpPhase::Done => "replaying",
+    };
+    let total_bytes = (catch_up.total_bytes > 0).then_some(catch_up.total_bytes);
+    json!({ "phase": phase, "done_bytes": catch_up.done_bytes, "total_bytes": total_bytes })
 }
 
 /// Sends trace lines as they happen. An event `lost` tells how many lines are missing before the next one.
@@ -229,6 +247,20 @@ mod tests {
             assert_eq!((&json["v"], &json["replicas"][1]["group"]), (&json!(1), &json!(2)));
             assert!(fetch(address, "/").await.contains("a node of Synod"));
             assert!(fetch(address, "/nowhere").await.starts_with("HTTP/1.1 404"));
+        });
+    }
+
+    #[test]
+    fn the_state_shows_the_progress_of_a_catch_up() {
+        let node = Arc::new(FakeNode::default());
+        let phase = v1::CatchUpPhase::Receiving.into();
+        *node.catch_up.lock() =
+            Some(v1::CatchUp { phase, done_bytes: 3, total_bytes: 8, ..Default::default() });
+        with_port(node, async |address| {
+            let state = fetch(address, "/api/v1/state").await;
+            let json: Value = serde_json::from_str(state.split_once("\r\n\r\n").unwrap().1).unwrap();
+            let expected = json!({ "phase": "receiving", "done_bytes": 3, "total_bytes": 8 });
+            assert_eq!(json["replicas"][0]["catch_up"], expected);
         });
     }
 

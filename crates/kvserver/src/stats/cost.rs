@@ -33,7 +33,11 @@ impl Cost {
     }
 
     pub(crate) fn of_read(shard: Option<ShardId>, query: &Query) -> Cost {
-        let units = if let Query::Keys(keys) = query { keys.len() as u32 } else { 1 };
+        let units = if let Query::Keys(keys) | Query::KeysWithoutValues(keys) = query {
+            keys.len() as u32
+        } else {
+            1
+        };
         Cost { writes: false, shard, units, lock: None }
     }
 
@@ -53,7 +57,7 @@ pub(crate) fn visit_keys(call: &Call<Machine>, mut visit: impl FnMut(&[u8], u32)
             match query {
                 Query::Get { key, .. } | Query::Ttl { key, .. } => visit(key, 1),
                 Query::Scan { prefix, .. } | Query::ScanTtls { prefix, .. } => visit(prefix, 1),
-                Query::Keys(keys) => {
+                Query::Keys(keys) | Query::KeysWithoutValues(keys) => {
                     for (_, key) in keys {
                         visit(key, 1);
                     }
@@ -84,7 +88,7 @@ fn visit_op(op: &Op<&[u8]>, mut visit: impl FnMut(&[u8], u32)) {
 }
 
 /// A transaction pays for the operations of both branches. Its compares pay only for large values, unless they are all that
-/// it does.
+/// it does, or it is large.
 fn visit_txn(txn: &Txn, mut visit: impl FnMut(&[u8], u32)) {
     for op in txn.then.iter().chain(&txn.otherwise) {
         let bytes = match op {
@@ -95,8 +99,9 @@ fn visit_txn(txn: &Txn, mut visit: impl FnMut(&[u8], u32)) {
         visit(op.key(), units(op.key().len() + bytes));
     }
     let only_compares = txn.then.is_empty() && txn.otherwise.is_empty() && txn.is_read_only();
+    let free_units = u32::from(!only_compares && !txn.is_large());
     for compare in &txn.compares {
-        visit(&compare.key, units(compare.condition.value_bytes()) - u32::from(!only_compares));
+        visit(&compare.key, units(compare.condition.value_bytes()) - free_units);
     }
 }
 

@@ -78,7 +78,7 @@ fn every_other_variable_has_an_entry() {
         .flat_map(|file| source::arguments(file, "program.variable", 0))
         .filter_map(source::literal);
     let names = names.filter(|name| !name.is_empty()).map(|name| format!("KVSERVER_{name}"));
-    CONFIGURATION.check_rows("variables", names);
+    CONFIGURATION.check_rows("variables", std::collections::BTreeSet::from_iter(names));
 }
 
 #[test]

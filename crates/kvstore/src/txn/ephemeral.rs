@@ -1,13 +1,16 @@
 //! Hints about the last batches that aren't part of the replicated state. Equality ignores them, a clone has
-//! none, and losing them does no harm.
+//! none, and losing them between two batches does no harm.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+
+use paxos::rsm::room::Room;
 
 use crate::txn::TxnDuty;
 use shardmaster::ids::ShardId;
 
-/// Maximum number of messages kept. The leader finds the others at its next poll.
+/// Maximum number of due messages that are kept. The node takes them after it has applied entries, so the limit only
+/// bounds the memory of a burst. The exact value is harmless: the leader finds the other messages at its next poll.
 const DUE_MAX: usize = 4096;
 
 /// A value that isn't part of the state.
@@ -30,12 +33,18 @@ impl Due {
     }
 }
 
-/// Changes that the last batch made to locks, for reads that have been waiting since before it.
-pub(crate) type LastBatch = Ephemeral<Locking>;
+/// The room of the last batch, and its changes to locks, for reads that have been waiting since before it. `apply` uses
+/// only what the same batch has set, so all replicas agree.
+pub(crate) type LastBatch = Ephemeral<Batch>;
 
 #[derive(Default)]
-pub(crate) struct Locking {
+pub(crate) struct Batch {
+    room: Option<Room>,
+    /// The growth so far, in bytes, by [`Room::voters`].
+    spent: BTreeMap<u64, u64>,
+    /// The locks that the batch has granted, by shard and number.
     granted: BTreeSet<(ShardId, u64)>,
+    /// Whether the batch is known to have unlocked nothing.
     unlocked_none: bool,
     /// Whether a batch was applied before this one. A state restored from a snapshot may have fewer locks
     /// than the state in which a read began to wait.
@@ -43,12 +52,33 @@ pub(crate) struct Locking {
 }
 
 impl LastBatch {
-    pub(crate) fn begin(&mut self) {
+    pub(crate) fn begin(&mut self, room: Option<Room>) {
+        self.0.room = room;
+        self.0.spent.clear();
         self.0.granted.clear();
-        self.0.unlocked_none = std::mem::replace(&mut self.0.follows, true);
+        self.0.unlocked_none = self.0.follows;
+        self.0.follows = true;
     }
 
-    pub(crate) fn grant(&mut self, shard: ShardId, lock: u64) {
+    pub(crate) fn room(&self) -> Option<Room> {
+        self.0.room
+    }
+
+    /// The growth on the voters of this room, in bytes.
+    pub(crate) fn spent(&self, room: &Room) -> u64 {
+        self.0.spent.get(&room.voters).copied().unwrap_or_default()
+    }
+
+    /// Whether the share has this many bytes left. The first request may overdraw it, or a large one would starve.
+    pub(crate) fn has_share(&self, room: &Room, bytes: u64) -> bool {
+        self.spent(room) == 0 || self.spent(room) + bytes <= room.share_bytes
+    }
+
+    pub(crate) fn spend(&mut self, room: &Room, bytes: u64) {
+        *self.0.spent.entry(room.voters).or_default() += bytes;
+    }
+
+    pub(crate) fn note_grant(&mut self, shard: ShardId, lock: u64) {
         self.0.granted.insert((shard, lock));
     }
 

@@ -3,6 +3,11 @@
 //!
 //! Operations run on an overlay with the writes of earlier operations. A key that is only written is never
 //! looked up, because its shard doesn't report its value.
+//!
+//! For example, `ann` is 100, and the transaction is `if ann > 59 then incr ann -60, incr ann -1`. The compare sees 100,
+//! so the branch `then` runs. The first `incr` puts 40 into the overlay. The second finds it there, and replaces it with
+//! 39. The reply has the results 40 and 39, and the only write is `ann=39`. If an operation fails, the overlay is
+//! dropped, so the transaction writes nothing.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -11,12 +16,16 @@ use paxos::mutants::{self, Mutant};
 
 use crate::btree::HAS_DEADLINE;
 use crate::command::number;
-use crate::limits::{BASE_TXN_KEYS_MAX, BASE_TXN_OPS_MAX, KEY_BYTES_MAX};
+use crate::limits::{
+    BASE_TXN_KEYS_MAX, BASE_TXN_OPS_MAX, KEY_BYTES_MAX, LARGE_TXN_BYTES_FACTOR, LARGE_TXN_ITEM_BYTES,
+};
 use crate::txn::language::{Compare, Condition, Relation, Txn, TxnError, TxnOp, TxnReply, TxnResult};
 use crate::txn::messages::Expiry;
+use crate::txn::seeded;
 
-/// Maximum size by which the changed keys may take the changes above `txn_bytes_max`, in bytes. So a decision always
-/// fits into a log entry. No transaction within the limits of the first release exceeds it (P5).
+/// Maximum size by which the changed keys may take the changes above `txn_bytes_max`, in bytes. The limit keeps a
+/// decision within a log entry. Its value allows a write and an expiry for `BASE_TXN_KEYS_MAX` of the longest keys, so it
+/// never fails a transaction that every release accepts (P5).
 const CHANGED_KEY_BYTES_MAX: u64 = 2 * BASE_TXN_KEYS_MAX * KEY_BYTES_MAX as u64;
 
 /// Size limits of a transaction.
@@ -67,30 +76,45 @@ pub(crate) fn evaluate<'a, 't>(
     lookup: impl Fn(&[u8]) -> Option<(&'a [u8], u64)>,
     deadline: impl Fn(&[u8]) -> Option<u64>,
 ) -> Result<Evaluated<'t>, (u32, TxnError)> {
-    let (mut read, mut expiring) = (0, Vec::new());
-    for (key, _) in txn.sorted_accesses().into_iter().filter(|(_, access)| access.reads) {
+    let mut read_bytes = 0;
+    let mut expiring = Vec::new();
+    for (key, access) in txn.sorted_accesses().into_iter().filter(|(_, access)| access.reads) {
         let Some((value, version)) = lookup(key) else { continue };
-        read += size(value);
+        if access.needs_value() {
+            read_bytes += size(value);
+        }
         if version & HAS_DEADLINE != 0 {
             expiring.push(key);
         }
     }
-    if read > bounds.txn_bytes_max {
+    if read_bytes > bounds.txn_bytes_max {
         return Err((0, TxnError::TooLarge));
     }
+
+    // Compares and results use the version without the bit for the deadline.
     let lookup = |key: &[u8]| lookup(key).map(|(value, version)| (value, version & !HAS_DEADLINE));
     let held = txn.compares.iter().all(|compare| holds(compare, lookup(&compare.key), &deadline));
-    let held = held || (mutants::is_on(Mutant::UnlockWithoutToken) && is_release(txn));
+    let held = held || (mutants::is_on(Mutant::UnlockWithoutToken) && seeded::is_release(txn));
     let branch = if held { &txn.then } else { &txn.otherwise };
-    let mut run =
-        Run { lookup, bounds: *bounds, overlay: BTreeMap::new(), written: 0, returned: 0, copied: 0 };
-    let results = branch.iter().zip(0_u32..).map(|(op, index)| run.step(op).map_err(|error| (index, error)));
+
+    let written_max = bounds.txn_bytes_max * if txn.is_large() { LARGE_TXN_BYTES_FACTOR } else { 1 };
+    let overlay = BTreeMap::new();
+    let mut run = Run { lookup, bounds: *bounds, overlay, written: 0, written_max, returned: 0, copied: 0 };
+    let results = branch.iter().zip(0_u32..).map(|(op, index)| run.apply(op).map_err(|error| (index, error)));
     let results = results.collect::<Result<Vec<TxnResult>, _>>()?;
+    debug_assert_eq!(
+        run.written,
+        run.overlay.values().flatten().map(|value| size(value)).sum::<u64>(),
+        "`written` is the size of the values in the overlay"
+    );
+
     let expiries = expiries_after(txn, held, &expiring, &run.overlay, &|key| run.present(key).is_some());
     let changed_keys = run.overlay.keys().copied().chain(expiries.keys().map(Vec::as_slice));
-    if run.written + changed_keys.map(size).sum::<u64>()
-        > bounds.txn_bytes_max.saturating_add(CHANGED_KEY_BYTES_MAX)
-    {
+    let item_bytes = if txn.is_large() { LARGE_TXN_ITEM_BYTES } else { 0 };
+    let changed_bytes = run.written + changed_keys.map(|key| size(key) + item_bytes).sum::<u64>();
+    let changed_max =
+        if txn.is_large() { written_max } else { written_max.saturating_add(CHANGED_KEY_BYTES_MAX) };
+    if changed_bytes > changed_max {
         return Err((0, TxnError::TooLarge));
     }
     Ok(Evaluated { reply: TxnReply { held, results }, writes: run.overlay, expiries })
@@ -123,6 +147,7 @@ fn expiries_after(
             _ => continue,
         };
         let had_deadline = expiring.binary_search(&key).is_ok();
+        // Without an entry, a written key never expires, and any other key keeps its deadline.
         let needs_entry = match expiry {
             Expiry::In(_) => true,
             Expiry::Never => had_deadline && !writes.contains_key(key),
@@ -135,12 +160,6 @@ fn expiries_after(
         }
     }
     expiries
-}
-
-/// Whether a transaction is the release of a lock: it compares the version of a key, and deletes the key.
-fn is_release(txn: &Txn) -> bool {
-    let ([compare], [TxnOp::Delete { key }]) = (&txn.compares[..], &txn.then[..]) else { return false };
-    compare.key == *key && matches!(compare.condition, Condition::Version(..))
 }
 
 /// Whether an operation sets a value without regard to the one before.
@@ -167,7 +186,7 @@ fn holds(compare: &Compare, found: Option<(&[u8], u64)>, deadline: &dyn Fn(&[u8]
             present.is_some_and(|present| relates(*relation, present.cmp(given)))
         }
         Condition::Deadline(given) => deadline(&compare.key) == *given,
-        Condition::ThenExpires { .. } | Condition::ThenKeepsDeadline { .. } => true,
+        Condition::ThenExpires { .. } | Condition::ThenKeepsDeadline { .. } | Condition::Large => true,
     }
 }
 
@@ -192,6 +211,8 @@ struct Run<'t, F> {
     overlay: Writes<'t>,
     /// Size of the values in the overlay, in bytes.
     written: u64,
+    /// Maximum of `written`.
+    written_max: u64,
     /// Size of the values in the results, in bytes.
     returned: u64,
     /// Size of all copied values, including those that were overwritten since, in bytes.
@@ -199,7 +220,7 @@ struct Run<'t, F> {
 }
 
 impl<'t, 'a, F: Fn(&[u8]) -> Option<(&'a [u8], u64)>> Run<'t, F> {
-    fn step(&mut self, op: &'t TxnOp) -> Result<TxnResult, TxnError> {
+    fn apply(&mut self, op: &'t TxnOp) -> Result<TxnResult, TxnError> {
         match op {
             TxnOp::Get { key } => self.get(key),
             TxnOp::Put { key, value } => self.write(key, value),
@@ -258,7 +279,7 @@ impl<'t, 'a, F: Fn(&[u8]) -> Option<(&'a [u8], u64)>> Run<'t, F> {
     }
 
     fn write(&mut self, key: &'t [u8], value: &[u8]) -> Result<TxnResult, TxnError> {
-        self.fits(size(value))?;
+        self.check_length(size(value))?;
         self.set(key, Some(value.to_vec()))?;
         Ok(TxnResult::Written { length: size(value) })
     }
@@ -266,7 +287,7 @@ impl<'t, 'a, F: Fn(&[u8]) -> Option<(&'a [u8], u64)>> Run<'t, F> {
     fn append(&mut self, key: &'t [u8], tail: &[u8]) -> Result<TxnResult, TxnError> {
         let head = self.present(key).map_or(0, |(value, _)| size(value));
         let length = head.saturating_add(size(tail));
-        self.fits(length)?;
+        self.check_length(length)?;
         let mut value = match self.overlay.get_mut(key) {
             // The value is moved, not copied, because a transaction may append to a long value many times.
             Some(written) => {
@@ -281,7 +302,7 @@ impl<'t, 'a, F: Fn(&[u8]) -> Option<(&'a [u8], u64)>> Run<'t, F> {
         Ok(TxnResult::Written { length })
     }
 
-    fn fits(&self, length: u64) -> Result<(), TxnError> {
+    fn check_length(&self, length: u64) -> Result<(), TxnError> {
         if length <= self.bounds.value_bytes_max { Ok(()) } else { Err(TxnError::TooLarge) }
     }
 
@@ -291,7 +312,7 @@ impl<'t, 'a, F: Fn(&[u8]) -> Option<(&'a [u8], u64)>> Run<'t, F> {
         if let Some(Some(replaced)) = self.overlay.insert(key, value) {
             self.written -= size(&replaced);
         }
-        if self.written <= self.bounds.txn_bytes_max { Ok(()) } else { Err(TxnError::TooLarge) }
+        if self.written <= self.written_max { Ok(()) } else { Err(TxnError::TooLarge) }
     }
 }
 

@@ -133,7 +133,8 @@ fn an_absent_key_has_no_value_and_version_0() {
         let below = matches!(relation, Relation::NotEqual | Relation::Less);
         assert_eq!(holds(Condition::Version(relation, 1)), below);
     }
-    assert!(holds(Condition::Present(false)) && !holds(Condition::Present(true)));
+    assert!(holds(Condition::Present(false)));
+    assert!(!holds(Condition::Present(true)));
 }
 
 #[test]
@@ -221,7 +222,7 @@ fn naive(txn: &Txn, bounds: &Bounds, before: &State) -> Result<(TxnReply, State)
         let found = before.get(key);
         held &= match (condition, found) {
             (Condition::Deadline(given), _) => given.is_none(),
-            (Condition::ThenKeepsDeadline { .. }, _) => true,
+            (Condition::ThenKeepsDeadline { .. } | Condition::Large, _) => true,
             (Condition::Present(wanted), _) => *wanted == found.is_some(),
             (Condition::ThenExpires { .. }, _) => true,
             (Condition::Value(Relation::NotEqual, given), _) => found.map(|(value, _)| value) != Some(given),

@@ -11,7 +11,7 @@ use crate::store::Store;
 use crate::txn::TxnError;
 
 /// The variant numbers of `Op::Txn` and `Op::TxnSince` in an encoded request.
-const TXNS: [u32; 2] = [6, 7];
+const TXN_VARIANTS: [u32; 2] = [6, 7];
 
 /// The fields of a request before its operation, and the operation's variant number.
 type Head = (ClientId, Sequence, Sequence, LogTime, ShardId, u32);
@@ -21,7 +21,7 @@ type Head = (ClientId, Sequence, Sequence, LogTime, ShardId, u32);
 pub(crate) fn foresee(store: &Store, bytes: &[u8]) -> Option<Reply> {
     let limit = store.limits.txn_bytes;
     let (.., kind): Head = codec::decode_prefix(bytes).ok()?;
-    if !TXNS.contains(&kind) || store.digest_bytes() <= limit || store.is_closed() {
+    if !TXN_VARIANTS.contains(&kind) || store.digest_bytes() <= limit || store.is_closed() {
         return None;
     }
     let request = Request::read(bytes).ok()?;
@@ -40,7 +40,8 @@ pub(crate) fn foresee(store: &Store, bytes: &[u8]) -> Option<Reply> {
         if !tables.txns().locks().allows(&keys) {
             return None;
         }
-        let values = keys.iter().filter_map(|(key, _)| tables.data().pairs.get(key));
+        let read_keys = keys.iter().filter(|(_, access)| access.needs_value());
+        let values = read_keys.filter_map(|(key, _)| tables.data().pairs.get(key));
         read += values.map(|value| value.as_bytes().len() as u64).sum::<u64>();
     }
     (read > limit).then_some(Reply::TxnFailed { op: 0, error: TxnError::TooLarge })
@@ -65,9 +66,11 @@ mod tests {
             Op::Txn(txn) => txn.first_key().unwrap().to_vec(),
             op => op.key().unwrap().to_vec(),
         };
-        let (client, sequence) = (ClientId(1), Sequence(sequence));
+        let client = ClientId(1);
+        let sequence = Sequence(sequence);
         let shard = shard_of(&key, SHARDS_DEFAULT);
-        let (ack_through, sent_at) = (Sequence(0), LogTime(0));
+        let ack_through = Sequence(0);
+        let sent_at = LogTime(0);
         codec::encode(&Request { client, sequence, ack_through, sent_at, shard, op })
     }
 

@@ -9,7 +9,8 @@ use paxos::codec;
 use crate::digest::{StateDigest, Table, hash_bytes};
 use shardmaster::ids::ShardId;
 
-/// Memory of a record in addition to its bytes: its entries in the maps, and allocation headers.
+/// Number of bytes that a record is charged beside its encoding. It is an estimate for its entries in the maps and the
+/// headers of its allocations.
 const OVERHEAD_BYTES: usize = 256;
 
 /// A record with its hash and size. Clones share it. Two are equal if their records are.

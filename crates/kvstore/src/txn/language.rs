@@ -5,6 +5,17 @@
 //! serializability). The form is that of etcd's `Txn` and of Sinfonia's minitransactions (M. Aguilera et al.,
 //! SOSP 2007, §3). All keys are known beforehand, so a transaction never holds locks while it waits for a
 //! client.
+//!
+//! For example, this transaction moves 60 from Ann to Bob if Ann can afford it:
+//!
+//! ```text
+//! compares:   ann is a number greater than 59
+//! then:       incr ann -60, incr bob 60
+//! otherwise:  get ann
+//! ```
+//!
+//! A compare that doesn't hold is no error. It selects the branch `otherwise`, and the reply says which branch ran. An
+//! operation can fail, such as an `incr` of a value that isn't a number. Then the whole transaction has no effect.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +27,14 @@ use paxos::rsm::formats::Formats;
 use shardmaster::ids::ShardId;
 
 use crate::key::shard_of;
-use crate::limits::{BASE_TXN_KEYS_MAX, BASE_TXN_OPS_MAX, KEY_BYTES_MAX, TXN_COMPARES_MAX, TXN_OPS_MAX};
+use crate::limits::{
+    BASE_TXN_KEYS_MAX, BASE_TXN_OPS_MAX, KEY_BYTES_MAX, LARGE_TXN_BYTES_FACTOR, LARGE_TXN_ITEM_BYTES,
+    LARGE_TXN_KEYS_FACTOR, TXN_COMPARES_MAX, TXN_OPS_MAX,
+};
 
-/// Maximum length of a list that is decoded at all. It is above [`TXN_COMPARES_MAX`], so that a transaction
-/// slightly above that limit gets a specific error. When a transaction is applied, both are refused in the
-/// same way.
-const DECODED_OPS_MAX: u64 = 16_384;
+/// Maximum length of a list that is decoded at all. It is the number of compares of a large transaction, the longest
+/// valid list. So the limit changes no reply: a longer transaction would be refused in the same way after decoding.
+const DECODED_OPS_MAX: u64 = TXN_COMPARES_MAX as u64 * LARGE_TXN_KEYS_FACTOR;
 
 /// Reads and writes any keys in one atomic step.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode)]
@@ -36,7 +49,11 @@ pub struct Txn<C = Condition> {
 
 impl<X, C: Decode<X>> Decode<X> for Txn<C> {
     fn decode<D: Decoder<Context = X>>(decoder: &mut D) -> Result<Txn<C>, DecodeError> {
-        Ok(Txn { compares: few(decoder)?, then: few(decoder)?, otherwise: few(decoder)? })
+        Ok(Txn {
+            compares: decode_list(decoder)?,
+            then: decode_list(decoder)?,
+            otherwise: decode_list(decoder)?,
+        })
     }
 }
 
@@ -46,15 +63,15 @@ impl<'de, X, C: Decode<X>> BorrowDecode<'de, X> for Txn<C> {
     }
 }
 
-/// Decodes a list like `Vec`, but refuses a far too long one at once, before that costs much.
-fn few<C, D: Decoder<Context = C>, T: Decode<C>>(decoder: &mut D) -> Result<Vec<T>, DecodeError> {
+/// Decodes a list like `Vec`, but rejects one above [`DECODED_OPS_MAX`] before it decodes any item.
+fn decode_list<C, D: Decoder<Context = C>, T: Decode<C>>(decoder: &mut D) -> Result<Vec<T>, DecodeError> {
     let count = u64::decode(decoder)?;
     if count > DECODED_OPS_MAX {
         return Err(DecodeError::Other("more compares or operations than any transaction may have"));
     }
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     decoder.claim_container_read::<T>(count)?;
-    let mut all = Vec::with_capacity(count);
+    let mut all = Vec::with_capacity(count.min(TXN_COMPARES_MAX));
     for _ in 0..count {
         decoder.unclaim_bytes_read(size_of::<T>());
         all.push(T::decode(decoder)?);
@@ -100,9 +117,17 @@ pub enum Condition {
         /// The branch: `then` if set, `otherwise` if not.
         held: bool,
     },
+    /// Always holds. As the last compare, it makes the transaction *large*:
+    ///
+    /// - It may have 131,072 keys, and carry and write 16 MiB. A node pauses while it applies that many.
+    /// - It doesn't read a value that it only deletes, or whose presence, version or deadline it compares.
+    ///
+    /// The second rule changes which transactions fail. So it can't apply to other transactions, or a replayed log would
+    /// have different results (P5).
+    Large,
 }
 
-/// The conditions of the first release, unchanged for programs that match them exhaustively.
+/// The three basic conditions. The enum never gets new variants, because programs match it exhaustively.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum FirstCondition {
     /// Whether the key exists.
@@ -127,13 +152,23 @@ pub trait AnyCondition {
     fn reads_deadline(&self) -> bool {
         false
     }
+
+    /// Whether it depends on the bytes of the value.
+    fn needs_value(&self) -> bool {
+        true
+    }
+
+    /// Whether it is [`Condition::Large`].
+    fn is_large(&self) -> bool {
+        false
+    }
 }
 
 impl AnyCondition for Condition {
     fn value_bytes(&self) -> usize {
         match self {
             Condition::Value(_, value) => value.len(),
-            Condition::Present(_) | Condition::Version(..) | Condition::Number(..) => 0,
+            Condition::Present(_) | Condition::Version(..) | Condition::Number(..) | Condition::Large => 0,
             Condition::ThenExpires { .. } | Condition::Deadline(_) | Condition::ThenKeepsDeadline { .. } => 0,
         }
     }
@@ -144,6 +179,14 @@ impl AnyCondition for Condition {
 
     fn reads_deadline(&self) -> bool {
         matches!(self, Condition::Deadline(_))
+    }
+
+    fn needs_value(&self) -> bool {
+        matches!(self, Condition::Value(..) | Condition::Number(..))
+    }
+
+    fn is_large(&self) -> bool {
+        matches!(self, Condition::Large)
     }
 }
 
@@ -290,11 +333,9 @@ pub enum InvalidTxn {
     /// The transaction names no key.
     #[error("the transaction names no key")]
     NoKey,
-    /// There are more than [`TXN_COMPARES_MAX`] compares, or [`TXN_OPS_MAX`] operations in a branch.
-    #[error(
-        "the transaction has more than {TXN_COMPARES_MAX} compares, or {TXN_OPS_MAX} operations in a branch"
-    )]
-    Operations,
+    /// There are too many compares, or operations in a branch. Contains the maximum of each.
+    #[error("the transaction has more than {0} compares, or {1} operations in a branch")]
+    Operations(u64, u64),
     /// A key is larger than [`KEY_BYTES_MAX`].
     #[error("a key of the transaction is larger than {KEY_BYTES_MAX} bytes")]
     Key,
@@ -316,38 +357,54 @@ pub struct Access {
     pub writes: bool,
     /// Whether the transaction also depends on the key's deadline. Implies `reads`.
     pub reads_deadline: bool,
+    /// Whether it reads everything but the bytes of the value. Implies `reads`.
+    pub skips_value: bool,
 }
 
 impl Access {
     /// Only reads the key.
-    pub const READ: Access = Access { reads: true, writes: false, reads_deadline: false };
+    pub const READ: Access = Access { reads: true, writes: false, reads_deadline: false, skips_value: false };
     /// Only overwrites the key.
-    pub const WRITE: Access = Access { reads: false, writes: true, reads_deadline: false };
+    pub const WRITE: Access = Access { reads: false, writes: true, ..Access::READ };
     /// Reads and changes the key.
-    pub const READ_WRITE: Access = Access { reads: true, writes: true, reads_deadline: false };
+    pub const READ_WRITE: Access = Access { writes: true, ..Access::READ };
+
+    /// Whether the transaction depends on the bytes of the value.
+    pub(crate) fn needs_value(self) -> bool {
+        self.reads && !self.skips_value
+    }
 
     /// Adds another use of the same key.
     pub(crate) fn merge(&mut self, other: Access) {
+        let needs_value = self.needs_value() || other.needs_value();
         self.reads |= other.reads;
+        self.skips_value = self.reads && !needs_value;
         self.writes |= other.writes;
         self.reads_deadline |= other.reads_deadline;
     }
 }
 
-/// Every release reads two booleans. A 2 in place of the first one stands for `reads_deadline`.
+/// The encoding has two bytes. The second is `writes`. The first is 1 for `reads`, plus 1 for `reads_deadline`, plus 2
+/// for `skips_value`. Without the last two, the bytes are two booleans, which every release can read.
 impl Encode for Access {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        (u8::from(self.reads) + u8::from(self.reads_deadline), self.writes).encode(encoder)
+        let reads = u8::from(self.reads) + u8::from(self.reads_deadline) + 2 * u8::from(self.skips_value);
+        (reads, self.writes).encode(encoder)
     }
 }
 
 impl<X> Decode<X> for Access {
     fn decode<D: Decoder<Context = X>>(decoder: &mut D) -> Result<Access, DecodeError> {
         let (reads, writes): (u8, bool) = Decode::decode(decoder)?;
-        if reads > 2 {
+        if reads > 4 {
             return Err(DecodeError::Other("unknown use of a key"));
         }
-        Ok(Access { reads: reads > 0, writes, reads_deadline: reads == 2 })
+        Ok(Access {
+            reads: reads > 0,
+            writes,
+            reads_deadline: matches!(reads, 2 | 4),
+            skips_value: reads > 2,
+        })
     }
 }
 
@@ -370,17 +427,17 @@ impl From<Txn<FirstCondition>> for Txn {
 impl Txn {
     /// The formats that a release must support to read the transaction.
     pub(crate) fn formats(&self) -> Formats {
-        let longest = self.compares.len().max(self.then.len()).max(self.otherwise.len());
-        if longest > BASE_TXN_OPS_MAX || self.has_more_keys_than(BASE_TXN_KEYS_MAX) {
-            return Formats::LARGE_TXNS;
-        }
         let formats = |compare: &Compare| match compare.condition {
             Condition::Present(_) | Condition::Value(..) | Condition::Version(..) => Formats::BASE,
             Condition::Number(..) => Formats::NUMBERS,
             Condition::ThenExpires { .. } => Formats::EXPIRY,
             Condition::Deadline(_) | Condition::ThenKeepsDeadline { .. } => Formats::DEADLINES,
+            Condition::Large => Formats::SLOW_BATCHES,
         };
-        self.compares.iter().map(formats).max().unwrap_or_default()
+        let longest = self.compares.len().max(self.then.len()).max(self.otherwise.len());
+        let is_long = longest > BASE_TXN_OPS_MAX || self.has_more_keys_than(BASE_TXN_KEYS_MAX);
+        let of_size = if is_long { Formats::LARGE_TXNS } else { Formats::BASE };
+        self.compares.iter().map(formats).fold(of_size, Formats::max)
     }
 
     /// All times until keys expire, in ms.
@@ -415,14 +472,16 @@ impl<C: AnyCondition> Txn<C> {
 
     /// Each use of a key by a compare or an operation. A key may come several times.
     pub fn uses(&self) -> impl Iterator<Item = (&[u8], Access)> {
+        let is_large = self.is_large();
         let compares = self.compares.iter();
-        let compared = compares.map(|Compare { key, condition }| {
+        let compared = compares.map(move |Compare { key, condition }| {
             (
                 &key[..],
                 Access {
                     reads: true,
                     writes: condition.writes(),
                     reads_deadline: condition.reads_deadline(),
+                    skips_value: is_large && !condition.needs_value(),
                 },
             )
         });
@@ -431,19 +490,38 @@ impl<C: AnyCondition> Txn<C> {
             TxnOp::Copy { from, .. } => Some((&from[..], Access::READ)),
             _ => None,
         });
-        compared.chain(ops.map(|op| (op.key(), op.access()))).chain(copied)
+        compared.chain(ops.map(move |op| (op.key(), op.access(is_large)))).chain(copied)
+    }
+
+    /// Whether its last compare is [`Condition::Large`].
+    pub fn is_large(&self) -> bool {
+        self.compares.last().is_some_and(|compare| compare.condition.is_large())
+    }
+
+    /// Number of compares and operations.
+    pub fn items(&self) -> u64 {
+        (self.compares.len() + self.then.len() + self.otherwise.len()) as u64
     }
 
     /// Checks the limits that don't depend on the state. The client checks them, and so does the group that
     /// runs the transaction. `keys_max` and `bytes_max` are the cluster's limits, by default `TXN_KEYS_MAX`
-    /// and `TXN_BYTES_MAX`.
+    /// and `TXN_BYTES_MAX`. A large transaction gets a multiple of them.
     ///
     /// # Errors
     /// The limit that the transaction breaks.
     pub fn check(&self, keys_max: u64, bytes_max: u64) -> Result<(), InvalidTxn> {
+        let is_large = self.is_large();
+        let factor = if is_large { LARGE_TXN_KEYS_FACTOR } else { 1 };
+        let keys_max = keys_max * factor;
+        let compares_max = TXN_COMPARES_MAX as u64 * factor;
+        let ops_max = TXN_OPS_MAX as u64 * factor;
+        let bytes_max = if is_large { bytes_max * LARGE_TXN_BYTES_FACTOR } else { bytes_max };
+        let item_bytes = if is_large { LARGE_TXN_ITEM_BYTES } else { 0 };
+
         // This check comes first, so that the others take a bounded time.
-        if self.compares.len() > TXN_COMPARES_MAX || self.then.len().max(self.otherwise.len()) > TXN_OPS_MAX {
-            return Err(InvalidTxn::Operations);
+        let ops = self.then.len().max(self.otherwise.len());
+        if self.compares.len() as u64 > compares_max || ops as u64 > ops_max {
+            return Err(InvalidTxn::Operations(compares_max, ops_max));
         }
         if self.first_key().is_none() {
             return Err(InvalidTxn::NoKey);
@@ -454,10 +532,12 @@ impl<C: AnyCondition> Txn<C> {
         if self.has_more_keys_than(keys_max) {
             return Err(InvalidTxn::Keys(keys_max));
         }
-        if self.bytes() > bytes_max { Err(InvalidTxn::Bytes(bytes_max)) } else { Ok(()) }
+        let bytes = self.bytes() + self.items() * item_bytes;
+        if bytes > bytes_max { Err(InvalidTxn::Bytes(bytes_max)) } else { Ok(()) }
     }
 
     fn has_more_keys_than(&self, count: u64) -> bool {
+        // The first comparison usually saves the sorting.
         self.uses().count() as u64 > count && self.sorted_accesses().len() as u64 > count
     }
 
@@ -496,6 +576,17 @@ impl<C: AnyCondition> Txn<C> {
         !self.then.iter().chain(&self.otherwise).all(shrinks)
     }
 
+    /// Whether it may store values that it doesn't carry: a copy, or a read whose result is stored with the reply.
+    pub fn stores_other_values(&self) -> bool {
+        let reads = |op: &TxnOp| matches!(op, TxnOp::Get { .. } | TxnOp::Copy { .. });
+        self.then.iter().chain(&self.otherwise).any(reads) && !self.is_read_only()
+    }
+
+    /// Whether one of the two branches copies a value.
+    pub fn copies(&self) -> bool {
+        self.then.iter().chain(&self.otherwise).any(|op| matches!(op, TxnOp::Copy { .. }))
+    }
+
     /// The shards of the transaction in ascending order, each with its keys.
     pub fn parts(&self, shards: u16) -> BTreeMap<ShardId, Vec<(Vec<u8>, Access)>> {
         let mut parts: BTreeMap<ShardId, Vec<(Vec<u8>, Access)>> = BTreeMap::new();
@@ -508,13 +599,12 @@ impl<C: AnyCondition> Txn<C> {
 
 impl TxnOp {
     /// The way in which the operation uses its key.
-    fn access(&self) -> Access {
+    fn access(&self, is_large: bool) -> Access {
         match self {
+            TxnOp::Delete { .. } => Access { skips_value: is_large, ..Access::READ_WRITE },
             TxnOp::Get { .. } => Access::READ,
             TxnOp::Put { .. } | TxnOp::Copy { .. } => Access::WRITE,
-            TxnOp::Append { .. } | TxnOp::Delete { .. } | TxnOp::Incr { .. } | TxnOp::Cas { .. } => {
-                Access::READ_WRITE
-            }
+            TxnOp::Append { .. } | TxnOp::Incr { .. } | TxnOp::Cas { .. } => Access::READ_WRITE,
         }
     }
 
@@ -552,8 +642,11 @@ mod tests {
             |count| vec![Compare { key: b"other".to_vec(), condition: Condition::Deadline(None) }; count];
         assert_eq!(check(&Txn { compares: compares(1), ..gets(4096) }), Err(InvalidTxn::Keys(TXN_KEYS_MAX)));
         assert_eq!(check(&Txn { compares: compares(3 * 4096), ..gets(1) }), Ok(()));
-        assert_eq!(check(&Txn { compares: compares(3 * 4096 + 1), ..gets(1) }), Err(InvalidTxn::Operations));
-        assert_eq!(check(&gets(TXN_OPS_MAX + 1)), Err(InvalidTxn::Operations));
+        assert_eq!(
+            check(&Txn { compares: compares(3 * 4096 + 1), ..gets(1) }),
+            Err(InvalidTxn::Operations(12_288, 4096))
+        );
+        assert_eq!(check(&gets(TXN_OPS_MAX + 1)), Err(InvalidTxn::Operations(12_288, 4096)));
         let long = |bytes| Txn { then: vec![TxnOp::Get { key: vec![0; bytes] }], ..Txn::default() };
         assert_eq!(check(&long(KEY_BYTES_MAX)), Ok(()));
         assert_eq!(check(&long(KEY_BYTES_MAX + 1)), Err(InvalidTxn::Key));
@@ -563,7 +656,7 @@ mod tests {
     fn a_list_that_is_far_too_long_isnt_decoded() {
         let decoded = |count| paxos::codec::decode::<Txn>(&paxos::codec::encode(&gets(count)));
         assert_eq!(decoded(TXN_OPS_MAX + 1), Ok(gets(TXN_OPS_MAX + 1)));
-        assert!(decoded(20_000).is_err());
+        assert!(decoded(400_000).is_err());
     }
 
     #[test]

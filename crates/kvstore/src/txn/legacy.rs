@@ -1,14 +1,14 @@
 //! The rules of a group without bundles. You can skip this file at first.
 //!
 //! A group follows them until its log has `StartBundles`, which a leader proposes during the group's first transaction
-//! with another group, once all nodes can read it. They must never change: nodes of release 0.3.0 apply the same
-//! entries, and old logs are replayed (P5).
+//! with another group, once all nodes can read it. A request or a `Prepare` in the formats of bundles starts them, too.
+//! These rules must never change, because nodes without bundles apply the same entries, and old logs are replayed (P5).
 
 use shardmaster::ids::ShardId;
 
 use crate::command::{Refusal, Reply};
 use crate::store::Store;
-use crate::txn::member::Member;
+use crate::txn::bundled::Bundled;
 use crate::txn::plan::{Admission, Plan};
 use crate::txn::{Conflict, Step};
 
@@ -26,9 +26,9 @@ pub(super) fn admission(plan: Plan) -> Admission {
 }
 
 /// A retry can't run while its original is undecided. So the decision only checks whether the client has given up.
-pub(super) fn check_again(store: &Store, member: &Member) -> Option<Reply> {
-    let home = store.shard(member.home(store.shard_count())).ok()?;
-    let is_over = home.sessions().is_over(&member.head);
+pub(super) fn check_again(store: &Store, bundled: &Bundled) -> Option<Reply> {
+    let home = store.shard(bundled.home(store.shard_count())).ok()?;
+    let is_over = home.sessions().is_over(&bundled.head);
     is_over.then_some(Reply::Refused(Refusal::Conflict(Conflict::GivenUp)))
 }
 

@@ -1,11 +1,26 @@
-//! The locks of a shard. A transaction locks its keys so that no other one changes them, or also reads those
-//! that it writes, until it is decided.
+//! The locks of a shard. An attempt holds its locks until their shard has applied its decision. Meanwhile nobody else
+//! can change a key that it reads, or read or change a key that it writes. A shard locks either all keys of an attempt
+//! or none.
 //!
-//! Wait-die prevents deadlocks (D. Rosenkrantz, R. Stearns, P. Lewis, TODS 1978): a transaction that meets
-//! only younger ones waits, and one that meets an older one is aborted. So only older transactions wait for
-//! younger ones, and there can't be a cycle. A shard locks either all keys of a transaction or none. Waiting
-//! transactions are replicated state, like locks. They are granted their locks in the step that unlocks the
-//! keys.
+//! Wait-die prevents deadlocks (D. Rosenkrantz, R. Stearns, P. Lewis, TODS 1978): an attempt that meets only younger
+//! ones waits, and one that meets an older one is refused. So only older attempts wait for younger ones, and there can't
+//! be a cycle. A retry keeps its age, so every transaction becomes the oldest one in the end.
+//!
+//! # Example
+//!
+//! Four attempts want to write the same key. Each has the log time with which the client stamped its transaction, so a
+//! lower number is older:
+//!
+//! ```text
+//! prepare 5     Granted    the key is free
+//! prepare 9     Refused    5 is older, and holds the key
+//! prepare 3     Waiting    5 is younger
+//! prepare 2     Waiting    5 is younger; 3 would now wait for the older 2, so it is dropped and refused
+//! remove 5                 its decision has arrived
+//! grant_next               2 holds the key
+//! ```
+//!
+//! Waiting attempts are replicated state, like locks. They get their locks in the step that unlocks the keys.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -29,7 +44,7 @@ pub(crate) struct Lock {
     /// In ascending order.
     pub(crate) keys: Vec<(Vec<u8>, Access)>,
     pub(crate) granted: bool,
-    /// The lock was granted after a wait, so only the participant knows about it.
+    /// Whether the lock was granted after a wait. No answer to a Prepare has reported it, so the participant sends a Vote.
     pub(crate) late: bool,
     /// Log time of the Prepare.
     pub(crate) since: LogTime,
@@ -139,9 +154,12 @@ impl Locks {
         since: LogTime,
         digest: &mut StateDigest,
     ) -> (Prepared, Vec<Attempt>) {
+        debug_assert!(keys.is_sorted_by(|a, b| a.0 < b.0), "`overlap` uses a binary search");
         if let Some(found) = self.of_attempt(&attempt) {
+            // The Prepare is repeated.
             let granted = self.get(found).is_some_and(|lock| lock.granted);
-            return (if granted { Prepared::Granted(found) } else { Prepared::Waiting }, Vec::new());
+            let prepared = if granted { Prepared::Granted(found) } else { Prepared::Waiting };
+            return (prepared, Vec::new());
         }
         if self.refuses(&attempt, &keys) {
             return (Prepared::Refused(Conflict::Older), Vec::new());
@@ -156,8 +174,9 @@ impl Locks {
 
     /// Whether an older attempt holds these keys or waits for them.
     pub(crate) fn refuses(&self, attempt: &Attempt, keys: &[(impl AsRef<[u8]>, Access)]) -> bool {
-        let older = |number: &u64| self.get(*number).is_some_and(|lock| rank(&lock.attempt) < rank(attempt));
-        self.holders(keys).any(older) || self.waiters(keys).iter().any(older)
+        let is_older =
+            |number: &u64| self.get(*number).is_some_and(|lock| rank(&lock.attempt) < rank(attempt));
+        self.holders(keys).any(is_older) || self.waiters(keys).iter().any(is_older)
     }
 
     /// The granted locks that conflict with these keys.
@@ -180,8 +199,8 @@ impl Locks {
 
     /// Grants the oldest waiter whose keys are free. Returns its number.
     pub(crate) fn grant_next(&mut self, shard: ShardId, digest: &mut StateDigest) -> Option<u64> {
-        let free = |number: &&u64| self.get(**number).is_some_and(|lock| self.allows(&lock.keys));
-        let number = self.waiting.values().find(free).copied()?;
+        let is_free = |number: &&u64| self.get(**number).is_some_and(|lock| self.allows(&lock.keys));
+        let number = self.waiting.values().find(is_free).copied()?;
         let waited = self.all.get(&number)?.clone();
         self.remove(number, digest);
         let lock = Lock { granted: true, late: true, ..Lock::clone(&waited) };
@@ -194,22 +213,29 @@ impl Locks {
         let lock = self.all.remove(&number)?;
         lock.remove_from(digest);
         self.by_attempt.remove(&(lock.attempt.home, lock.attempt.number));
-        if !lock.granted {
-            self.waiting.remove(&rank(&lock.attempt));
-        }
-        for (key, _) in lock.keys.iter().filter(|_| lock.granted) {
-            if let Some((key, Holders::Readers(mut locks))) = self.by_key.remove_entry(&key[..])
-                && locks.len() > 1
-            {
-                locks.retain(|lock| *lock != number);
-                self.by_key.insert(key, Holders::Readers(locks));
+        if lock.granted {
+            for (key, _) in &lock.keys {
+                self.release_key(key, number);
             }
+        } else {
+            self.waiting.remove(&rank(&lock.attempt));
         }
         Some(lock.attempt)
     }
 
+    /// Removes a lock from the holders of a key. Other readers keep the key.
+    fn release_key(&mut self, key: &[u8], number: u64) {
+        let Some((key, Holders::Readers(mut readers))) = self.by_key.remove_entry(key) else { return };
+        if readers.len() > 1 {
+            readers.retain(|reader| *reader != number);
+            self.by_key.insert(key, Holders::Readers(readers));
+        }
+    }
+
     /// Adds a lock, and updates all fields derived from it.
     fn insert(&mut self, number: u64, lock: Hashed<Lock>, digest: &mut StateDigest) {
+        debug_assert!(self.of_attempt(&lock.attempt).is_none(), "an attempt has at most one lock in a shard");
+        debug_assert!(!lock.granted || self.allows(&lock.keys), "granted locks never conflict");
         lock.add_to(digest);
         self.by_attempt.insert((lock.attempt.home, lock.attempt.number), number);
         if lock.granted {
@@ -322,9 +348,11 @@ mod tests {
         assert_eq!(table.grant(), None);
         table.remove(1);
         assert_eq!(table.grant(), Some(3));
-        assert!(table.locks.writer(b"b") == Some(3) && table.locks.get(3).unwrap().late);
+        assert_eq!(table.locks.writer(b"b"), Some(3));
+        assert!(table.locks.get(3).unwrap().late);
         table.remove(3);
-        assert!(table.locks.is_empty() && table.digest == StateDigest::default());
+        assert!(table.locks.is_empty());
+        assert_eq!(table.digest, StateDigest::default());
     }
 
     #[test]
@@ -341,7 +369,8 @@ mod tests {
         let mut table = Table::new();
         assert_eq!(table.prepare(5, &[("a", READ)]).0, Prepared::Granted(1));
         assert_eq!(table.prepare(7, &[("a", READ)]).0, Prepared::Granted(2));
-        assert!(table.locks.blocks_write(b"a") && table.locks.writer(b"a").is_none());
+        assert!(table.locks.blocks_write(b"a"));
+        assert_eq!(table.locks.writer(b"a"), None);
         assert_eq!(table.prepare(6, &[("a", WRITE)]).0, Prepared::Refused(Conflict::Older));
         assert_eq!(table.prepare(3, &[("a", WRITE)]).0, Prepared::Waiting);
         table.remove(1);
@@ -389,6 +418,7 @@ mod tests {
         let written = |prefix: &'static [u8], after| table.locks.written(prefix, after).collect::<Vec<_>>();
         assert_eq!(written(b"", None), [(&b"a/5"[..], 1)]);
         assert_eq!(written(b"a/", Some(b"a/4")), written(b"", None));
-        assert!(written(b"a/", Some(b"a/5")).is_empty() && written(b"b", None).is_empty());
+        assert!(written(b"a/", Some(b"a/5")).is_empty());
+        assert!(written(b"b", None).is_empty());
     }
 }

@@ -2,13 +2,15 @@
 //!
 //! Each message is addressed to a *shard*. Only the group that serves the shard votes, acknowledges or
 //! answers. Any other group names the shard's new owner, or replies that the shard is being moved to it.
+//! The example in `commit` shows the order of the messages.
 
 use bincode::{Decode, Encode};
 use paxos::ids::{ClientId, LogTime, Sequence};
 use paxos::rsm::formats::Formats;
+use paxos::rsm::room::Room;
 use shardmaster::ids::Owner;
 
-use crate::limits::BASE_TXN_KEYS_MAX;
+use crate::limits::{BASE_TXN_KEYS_MAX, TXN_KEYS_MAX};
 use crate::txn::language::Access;
 use shardmaster::ids::ShardId;
 
@@ -20,14 +22,14 @@ pub struct Attempt {
     pub home: ShardId,
     /// Number of the attempt in the home shard.
     pub number: u64,
-    /// Age of the transaction, the same in all its attempts. A bundle has the age of its oldest member.
+    /// Age of the transaction, the same in all its attempts. A bundle has the age of its oldest transaction.
     pub age: Age,
 }
 
-/// Order of transactions by age. Of two that conflict, the younger one gives way, which is the greater one.
+/// Order of transactions by age. The greater one is younger, and gives way if two conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Age {
-    /// Log time at which the client first sent the transaction.
+    /// The latest log time that the client knew when it stamped the transaction. Retries keep it.
     pub sent_at: LogTime,
     /// The client.
     pub client: ClientId,
@@ -103,9 +105,12 @@ pub struct PreparedVote {
     /// are only written. The list is empty if the vote only asks for the decision. If the key expires, the
     /// version has its highest bit set.
     ///
-    /// If a tenant with a storage limit only overwrites a key, it has no value here, and its length instead of its version.
+    /// A key that is only overwritten has no value here, and its length instead of its version, if its tenant has a storage
+    /// limit or the vote has a room. A key with [`Access::skips_value`] has its length instead of its value, as a
+    /// little-endian u32.
     ///
-    /// One more entry follows for each key with [`Access::reads_deadline`]: no value and the deadline, if it has one.
+    /// One more entry follows for each key with [`Access::reads_deadline`]: no value and the deadline, if it has one. The
+    /// encoded [`Room`] of the group may come last, with the number `u64::MAX`.
     pub found: Vec<Option<(Vec<u8>, u64)>>,
 }
 
@@ -132,11 +137,11 @@ pub enum Decision {
         /// aren't in the list never expire.
         expiries: Vec<(Vec<u8>, Expiry)>,
     },
-    /// Install the changes of several members of a bundle in one step, and unlock.
+    /// Install the changes of several transactions of a bundle in one step, and unlock.
     Series {
         /// Number of the lock that the participant granted.
         lock: u64,
-        /// The changes of each member, in the order in which the members ran. Watchers see all of them (P11).
+        /// The changes of each transaction, in the order in which they ran. Watchers see all of them (P11).
         steps: Vec<Changes>,
     },
 }
@@ -171,11 +176,13 @@ pub enum Expiry {
 /// The value of a key in a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum VotedValue<'a> {
-    /// The key is absent, or it is only written and no storage limit needs its length.
+    /// The key is absent, or it is only written and no limit needs its length.
     None,
     /// The key is read. The version has its highest bit set if the key expires.
     Read { value: &'a [u8], version: u64 },
-    /// The key is only written, and its tenant has a storage limit.
+    /// The key is read without its value.
+    Skipped { length: u32, version: u64 },
+    /// The key is only written, and its tenant has a storage limit or the vote has a room.
     Length(u64),
 }
 
@@ -187,7 +194,35 @@ pub(crate) struct VotedKey<'a> {
     pub(crate) deadline: Option<u64>,
 }
 
+/// The number of the entry with the room of a vote. No version, length or deadline is that high.
+const ROOM_MARK: u64 = u64::MAX;
+
 impl PreparedVote {
+    /// The bytes that stand for the value of a key that is read.
+    pub(crate) fn value_of(value: &[u8], access: Access) -> Vec<u8> {
+        let length = u32::try_from(value.len()).unwrap_or(u32::MAX);
+        if access.skips_value { length.to_le_bytes().to_vec() } else { value.to_vec() }
+    }
+
+    /// Adds the room of the participant's group, as the last entry of [`PreparedVote::found`].
+    pub(crate) fn with_room(mut self, room: Option<Room>) -> PreparedVote {
+        if room.is_some() {
+            self.found.push(Some((Room::encode(room), ROOM_MARK)));
+        }
+        self
+    }
+
+    /// The room of the participant's group, if the vote has one.
+    pub(crate) fn room(&self) -> Option<Room> {
+        let (room, ROOM_MARK) = self.found.last()?.as_ref()? else { return None };
+        Room::decode(room)
+    }
+
+    /// The entries of [`PreparedVote::found`] that belong to keys.
+    pub(crate) fn entries(&self) -> &[Option<(Vec<u8>, u64)>] {
+        if self.room().is_some() { &self.found[..self.found.len() - 1] } else { &self.found }
+    }
+
     /// Decodes [`PreparedVote::found`] for the keys of the Prepare, which have these accesses.
     pub(crate) fn keys(
         &self,
@@ -197,6 +232,10 @@ impl PreparedVote {
         accesses.zip(&self.found).map(move |(access, found)| {
             let value = match found {
                 None => VotedValue::None,
+                Some((length, version)) if access.skips_value => {
+                    let length = length.first_chunk().copied().map_or(0, u32::from_le_bytes);
+                    VotedValue::Skipped { length, version: *version }
+                }
                 Some((value, version)) if access.reads => VotedValue::Read { value, version: *version },
                 Some((_, length)) => VotedValue::Length(*length),
             };
@@ -207,7 +246,7 @@ impl PreparedVote {
 
     /// Size of the values, in bytes.
     pub fn bytes(&self) -> u64 {
-        self.found.iter().flatten().map(|(value, _)| value.len() as u64).sum()
+        self.entries().iter().flatten().map(|(value, _)| value.len() as u64).sum()
     }
 }
 
@@ -243,6 +282,7 @@ impl Decision {
 
     /// The changes of each transaction, in order.
     pub(crate) fn changes(&self) -> impl Iterator<Item = ChangesView<'_>> {
+        // A decision has either one set of changes or a list of them. Chaining both gives one type of iterator.
         let (single, steps) = match self {
             Decision::Commit { writes, .. } => (Some(ChangesView { writes, expiries: &[] }), &[][..]),
             Decision::Install { writes, expiries, .. } => (Some(ChangesView { writes, expiries }), &[][..]),
@@ -358,6 +398,12 @@ impl TxnCommand {
     pub(crate) fn formats(&self) -> Formats {
         match self {
             TxnCommand::Decide { decision, .. } => decision.formats(),
+            TxnCommand::Vote { grant, .. } if grant.room().is_some() => Formats::ROOM,
+            TxnCommand::Prepare { keys, .. }
+                if keys.len() as u64 > TXN_KEYS_MAX || keys.iter().any(|(_, access)| access.skips_value) =>
+            {
+                Formats::SLOW_BATCHES
+            }
             TxnCommand::Prepare { keys, .. } if keys.len() as u64 > BASE_TXN_KEYS_MAX => Formats::LARGE_TXNS,
             TxnCommand::Prepare { keys, .. } if keys.iter().any(|(_, access)| access.reads_deadline) => {
                 Formats::DEADLINES
@@ -367,6 +413,15 @@ impl TxnCommand {
             | TxnCommand::Refuse { .. }
             | TxnCommand::Expire { .. }
             | TxnCommand::Acked { .. } => Formats::BASE,
+        }
+    }
+
+    /// Number of keys that a participant locks or writes for the command.
+    pub fn keys(&self) -> u64 {
+        match self {
+            TxnCommand::Prepare { keys, .. } => keys.len() as u64,
+            TxnCommand::Decide { decision, .. } => decision.changes().map(|it| it.writes.len() as u64).sum(),
+            _ => 0,
         }
     }
 

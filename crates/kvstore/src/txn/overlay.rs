@@ -1,4 +1,10 @@
-//! The keys of an attempt while its members run: the values in the votes, with the changes of earlier members on top.
+//! The values of an attempt's keys while its transactions run: those in the votes, with the changes of the earlier
+//! transactions on top. No shard changes until all of them have run.
+//!
+//! For example, a vote says that `bob` is 0 at version 7, and the first transaction writes 60. The second one then sees
+//! the value 60, but no version, because the shard assigns it only when it installs the decision. So the second
+//! transaction can add to `bob` or compare its value. If it compares the version (`lacks_compared`) or returns it
+//! (`accepts`), it must wait for the next bundle.
 
 use std::borrow::Cow;
 
@@ -7,13 +13,13 @@ use shardmaster::ids::ShardId;
 
 use crate::btree::HAS_DEADLINE;
 use crate::key::shard_of;
-use crate::txn::evaluate::Evaluated;
-use crate::txn::member::{KeyUse, by_shard, keys_of};
+use crate::txn::bundled::{KeyUse, by_shard, keys_of};
+use crate::txn::evaluate::{Bounds, Evaluated, evaluate};
 use crate::txn::messages::VotedValue;
 use crate::txn::record::Undecided;
-use crate::txn::{Compare, Condition, Expiry, Txn, TxnResult};
+use crate::txn::{Compare, Condition, Expiry, Txn, TxnError, TxnResult, seeded};
 
-/// Stands for the version of a value that an earlier member wrote. The shard assigns the real one when it installs
+/// Stands for the version of a value that an earlier transaction wrote. The shard assigns the real one when it installs
 /// the value. No shard counts this far.
 const UNKNOWN_VERSION: u64 = !HAS_DEADLINE;
 
@@ -24,16 +30,19 @@ pub(super) struct Overlay<'a> {
     shards: u16,
 }
 
+/// One locked key.
 struct Cell<'a> {
     shard: ShardId,
     key: &'a [u8],
-    /// Value and version, if a member reads the key or has written it.
+    /// Value and version, if a transaction reads the key or has written it.
     found: Option<(Cow<'a, [u8]>, u64)>,
-    /// Length of the value in the shard, if the vote says it.
+    /// Length of the value in the shard, if the vote contains it.
     voted_length: Option<usize>,
-    /// Deadline of the key in the shard, if a member compares it.
+    /// Deadline of the key in the shard, if a transaction compares it.
     voted_deadline: Option<u64>,
+    /// Whether an earlier transaction has written or deleted the key.
     is_written: bool,
+    /// Whether an earlier transaction has set or removed the deadline.
     has_new_deadline: bool,
 }
 
@@ -45,17 +54,22 @@ impl Cell<'_> {
 
 impl<'a> Overlay<'a> {
     pub(super) fn new(undecided: &'a Undecided, shards: u16) -> Overlay<'a> {
-        let keys = keys_of(&undecided.members, shards);
+        let keys = keys_of(&undecided.txns, shards);
         let mut cells = Vec::with_capacity(keys.len());
         for (shard, keys) in by_shard(&keys) {
-            let Some(grant) = undecided.votes.get(&shard).and_then(|asked| asked.grant.as_ref()) else {
+            let Some(grant) = undecided.votes.get(&shard).and_then(|vote| vote.grant.as_ref()) else {
                 continue;
             };
-            for (&KeyUse { key, .. }, voted) in keys.iter().zip(grant.keys(keys.iter().map(|it| it.access))) {
+            let voted_keys = grant.keys(keys.iter().map(|used| used.access));
+            for (&KeyUse { key, .. }, voted) in keys.iter().zip(voted_keys) {
                 let (found, voted_length) = match voted.value {
                     VotedValue::None => (None, None),
                     VotedValue::Read { value, version } => {
                         (Some((Cow::from(value), version)), Some(value.len()))
+                    }
+                    // No transaction needs the bytes of this value, so an empty one can stand for it.
+                    VotedValue::Skipped { length, version } => {
+                        (Some((Cow::default(), version)), usize::try_from(length).ok())
                     }
                     VotedValue::Length(length) => (None, usize::try_from(length).ok()),
                 };
@@ -70,20 +84,33 @@ impl<'a> Overlay<'a> {
                 });
             }
         }
+        debug_assert!(
+            cells.is_sorted_by_key(|cell| (cell.shard, cell.key)),
+            "`position` uses a binary search"
+        );
         Overlay { cells, shards }
     }
 
-    /// The value and version that the next member sees.
-    pub(super) fn get(&self, key: &[u8]) -> Option<(&[u8], u64)> {
+    /// Evaluates a transaction on the overlay, without changing it.
+    pub(super) fn evaluate<'t>(
+        &self,
+        txn: &'t Txn,
+        bounds: &Bounds,
+    ) -> Result<Evaluated<'t>, (u32, TxnError)> {
+        evaluate(txn, bounds, |key| self.get(key), |key| self.deadline(key))
+    }
+
+    /// The value and version that the next transaction sees.
+    fn get(&self, key: &[u8]) -> Option<(&[u8], u64)> {
         self.cell(key)?.found.as_ref().map(|(value, version)| (&value[..], *version))
     }
 
-    /// The deadline that the next member sees, unless it [lacks](Overlay::lacks_compared) it.
-    pub(super) fn deadline(&self, key: &[u8]) -> Option<u64> {
+    /// The deadline that the next transaction sees, unless it [lacks](Overlay::lacks_compared) it.
+    fn deadline(&self, key: &[u8]) -> Option<u64> {
         self.cell(key).filter(|cell| cell.expires())?.voted_deadline
     }
 
-    /// The length of the value that the next member replaces. `stored` is its length in a shard of this group.
+    /// The length of the value that the next transaction replaces. `stored` is its length in a shard of this group.
     pub(super) fn length(&self, key: &[u8], stored: Option<usize>) -> Option<usize> {
         let cell = self.cell(key)?;
         if cell.is_written && !mutants::is_on(Mutant::QuotaVotedLength) {
@@ -105,28 +132,31 @@ impl<'a> Overlay<'a> {
         })
     }
 
-    /// Whether a result can follow those of the earlier members. It must not return an unknown version. And a cluster
-    /// snapshot keeps only the last change of a key, which therefore must not depend on an earlier one (P14).
+    /// Whether the result of a transaction can follow those of the earlier ones. Its reply must not contain an unknown
+    /// version. Its change of a key must also be complete without an earlier change, because a cluster snapshot keeps
+    /// only the last pending change of each key (P14).
     pub(super) fn accepts(&self, Evaluated { reply, writes, expiries }: &Evaluated<'_>) -> bool {
-        let needs_earlier = |(key, expiry): (&Vec<u8>, &Expiry)| {
+        let has_unknown_version =
+            |result: &TxnResult| matches!(result, TxnResult::Value(Some((_, UNKNOWN_VERSION))));
+        if reply.results.iter().any(has_unknown_version) {
+            return false;
+        }
+        let needs_earlier_change = |(key, expiry): (&Vec<u8>, &Expiry)| {
             self.cell(key).is_some_and(|cell| match expiry {
+                // It keeps a deadline that an earlier transaction has set.
                 Expiry::Unchanged => cell.has_new_deadline,
+                // It sets the deadline of a value that an earlier transaction has written.
                 Expiry::Never | Expiry::In(_) => cell.is_written && !writes.contains_key(&key[..]),
             })
         };
-        !reply.results.iter().any(|result| matches!(result, TxnResult::Value(Some((_, UNKNOWN_VERSION)))))
-            && (!expiries.iter().any(needs_earlier) || mutants::is_on(Mutant::ExpiryNotDeferred))
+        !expiries.iter().any(needs_earlier_change) || mutants::is_on(Mutant::ExpiryNotDeferred)
     }
 
-    /// Makes the changes of a member visible to the later ones.
+    /// Makes the changes of a transaction visible to the later ones.
     pub(super) fn apply(&mut self, Evaluated { writes, expiries, .. }: &Evaluated<'_>) {
         for (key, value) in writes {
             let Some(cell) = self.cell_mut(key) else { continue };
-            let version = if mutants::is_on(Mutant::VotedVersion) {
-                cell.found.as_ref().map_or(0, |(_, version)| version & !HAS_DEADLINE)
-            } else {
-                UNKNOWN_VERSION
-            };
+            let version = seeded::keep_version(UNKNOWN_VERSION, cell.found.as_ref().map(|found| found.1));
             cell.found = value.clone().map(|value| (Cow::from(value), version));
             cell.is_written = true;
         }

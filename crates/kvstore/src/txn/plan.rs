@@ -5,12 +5,14 @@ use shardmaster::ids::ShardId;
 use crate::command::BusyReason;
 use crate::store::Store;
 use crate::txn::Attempt;
+use crate::txn::bundled::KeyUse;
 use crate::txn::locks::Locks;
-use crate::txn::member::KeyUse;
 
 /// The next step of a transaction that holds no lock.
 pub(super) enum Plan {
+    /// All keys are served here and unlocked, so the transaction needs no locks.
     RunHere,
+    /// Lock the keys with two-phase commit.
     Begin,
     /// Wait until something is unlocked in this shard.
     Wait(ShardId),
@@ -29,14 +31,14 @@ pub(super) enum Admission {
     BeginAlone,
 }
 
-/// The next step of a transaction with these keys, which would lock them as a member of `attempt`.
+/// The next step of a transaction with these keys, which would lock them as part of `attempt`.
 pub(super) fn plan(store: &Store, keys: &[KeyUse<'_>], attempt: &Attempt) -> Plan {
-    let is_draining = || keys.iter().any(|it| store.is_draining(it.shard));
-    if keys.iter().all(|it| store.shard(it.shard).is_ok()) {
-        match find_shard(store, keys, |locks, it| !locks.allows(&[(it.key, it.access)])) {
+    let is_draining = || keys.iter().any(|used| store.is_draining(used.shard));
+    if keys.iter().all(|used| store.shard(used.shard).is_ok()) {
+        match find_shard(store, keys, |locks, used| !locks.allows(&[(used.key, used.access)])) {
             None => return Plan::RunHere,
-            // In a shard that is about to move, no more keys are locked. A transaction that one entry can execute
-            // still waits. If it waits in the queue, the shard may freeze first, and its client tries the next owner.
+            // A shard that is about to move grants no new locks. This transaction needs none once its keys are free, so
+            // it waits. If it waits in the queue, the shard may freeze first, and its client then tries the next owner.
             Some(shard) if is_draining() => return Plan::Wait(shard),
             Some(_) => {}
         }
@@ -46,10 +48,10 @@ pub(super) fn plan(store: &Store, keys: &[KeyUse<'_>], attempt: &Attempt) -> Pla
     if !store.shard(attempt.home).is_ok_and(|home| home.txns().has_room(&store.limits)) {
         return Plan::Refuse(BusyReason::Transactions);
     }
-    // The transaction holds no lock yet, so it may wait for older ones. For younger ones it waits in the lock table
-    // instead, where it comes before later transactions. Otherwise, with many keys, it might never find all of them
-    // free at once.
-    find_shard(store, keys, |locks, it| locks.refuses(attempt, &[(it.key, it.access)]))
+    // An older attempt would make the shard refuse this one. The transaction holds no lock yet, so it can wait for that
+    // attempt without a deadlock. If only younger attempts are in its way, it begins, and waits in the lock table. There
+    // it comes before later transactions. Otherwise a transaction with many keys might never find all of them free.
+    find_shard(store, keys, |locks, used| locks.refuses(attempt, &[(used.key, used.access)]))
         .map_or(Plan::Begin, Plan::Wait)
 }
 
@@ -60,6 +62,6 @@ fn find_shard(
     blocks: impl Fn(&Locks, &KeyUse<'_>) -> bool,
 ) -> Option<ShardId> {
     let is_blocked =
-        |it: &&KeyUse<'_>| store.shard(it.shard).is_ok_and(|tables| blocks(tables.txns().locks(), it));
-    keys.iter().find(is_blocked).map(|it| it.shard)
+        |used: &&KeyUse<'_>| store.shard(used.shard).is_ok_and(|tables| blocks(tables.txns().locks(), used));
+    keys.iter().find(is_blocked).map(|used| used.shard)
 }

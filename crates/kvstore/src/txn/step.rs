@@ -1,4 +1,4 @@
-//! Side effects of applying one log entry: replies to requests that were waiting, and shards in which
+//! Side effects of applying one batch: replies to requests that were waiting, and shards in which
 //! something was unlocked, so that others can continue in the same step.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +7,7 @@ use paxos::ids::LogTime;
 use paxos::rsm::state_machine::RequestId;
 
 use crate::command::Reply;
-use crate::txn::member::Member;
+use crate::txn::bundled::Bundled;
 use crate::txn::{Attempt, Conflict, PreparedVote};
 use shardmaster::ids::ShardId;
 
@@ -22,7 +22,8 @@ pub(crate) enum Response {
 /// Collects the side effects of one log entry.
 pub(crate) struct Step<'a> {
     reply: &'a mut dyn FnMut(RequestId, Reply),
-    agenda: BTreeSet<ShardId>,
+    /// The shards whose waiters may be able to continue.
+    unlocked: BTreeSet<ShardId>,
     /// Log time since which the current request has been waiting, if it has waited before.
     pub(crate) waited_since: Option<LogTime>,
     /// Led time of the previous batch, in ms.
@@ -37,7 +38,7 @@ impl<'a> Step<'a> {
     pub(crate) fn new(reply: &'a mut dyn FnMut(RequestId, Reply), led_ms_before: u64) -> Step<'a> {
         Step {
             reply,
-            agenda: BTreeSet::new(),
+            unlocked: BTreeSet::new(),
             waited_since: None,
             led_ms_before,
             joins_responses: false,
@@ -50,19 +51,19 @@ impl<'a> Step<'a> {
     }
 
     /// Replies to all log entries with the request of a transaction.
-    pub(crate) fn reply_to(&mut self, member: &Member, reply: Reply) {
-        for reply in std::iter::repeat_n(reply, member.attached as usize) {
-            self.reply(member.head.id(), reply);
+    pub(crate) fn reply_to(&mut self, bundled: &Bundled, reply: Reply) {
+        for reply in std::iter::repeat_n(reply, bundled.attached as usize) {
+            self.reply(bundled.head.id(), reply);
         }
     }
 
-    /// Marks a shard in which something ended that others may have waited for.
+    /// Marks a shard in which a lock or an attempt has ended. Its waiters continue before the entry ends.
     pub(crate) fn mark_unlocked(&mut self, shard: ShardId) {
-        self.agenda.insert(shard);
+        self.unlocked.insert(shard);
     }
 
-    /// Takes the next marked shard.
-    pub(crate) fn next(&mut self) -> Option<ShardId> {
-        self.agenda.pop_first()
+    /// Removes and returns the lowest marked shard.
+    pub(crate) fn take_unlocked(&mut self) -> Option<ShardId> {
+        self.unlocked.pop_first()
     }
 }

@@ -15,7 +15,8 @@ use crate::txn::record::Record;
 use crate::txn::{Access, Attempt, Conflict};
 use shardmaster::ids::ShardId;
 
-/// Memory of a parked request in addition to its bytes.
+/// Number of bytes that a parked request is charged beside its own. It is an estimate for its entry in the map and the
+/// header of its allocation.
 const PARKED_BYTES: usize = 80;
 
 /// The transaction table. Clones share its records, locks and requests.
@@ -93,7 +94,9 @@ impl Txns {
 
     /// Number of the undecided attempt for this request.
     pub(crate) fn undecided(&self, client: ClientId, sequence: Sequence) -> Option<u64> {
-        self.undecided.get(&(client, sequence)).copied()
+        let number = *self.undecided.get(&(client, sequence))?;
+        debug_assert!(self.record(number).is_some_and(Record::is_undecided), "the index follows the records");
+        Some(number)
     }
 
     /// Log time at which the last undecided attempt began.
@@ -104,8 +107,8 @@ impl Txns {
         self.records.values().rev().find(|record| record.is_undecided()).map(|record| record.since)
     }
 
-    /// A number that was never used in this shard.
-    fn next_ticket(&mut self) -> u64 {
+    /// Takes a number that was never used in this shard.
+    fn take_ticket(&mut self) -> u64 {
         self.tickets += 1;
         self.tickets
     }
@@ -153,11 +156,12 @@ impl Txns {
             return (Prepared::Refused(Conflict::Full), Vec::new());
         }
         let number = self.tickets + 1;
-        let prepared = self.locks.prepare(shard, number, attempt, keys, now, digest);
-        if is_new && !matches!(prepared.0, Prepared::Refused(_)) {
+        let (prepared, dropped) = self.locks.prepare(shard, number, attempt, keys, now, digest);
+        // Only a new lock uses up its number, so a refused or repeated Prepare changes nothing.
+        if is_new && !matches!(prepared, Prepared::Refused(_)) {
             self.tickets = number;
         }
-        prepared
+        (prepared, dropped)
     }
 
     /// Calls [`Locks::grant_next`].
@@ -183,7 +187,7 @@ impl Txns {
         let fits = (self.parked.len() as u64) < limits.parked_per_shard
             && (self.parked.is_empty() || bytes <= limits.parked_bytes_per_shard);
         if fits {
-            let number = self.next_ticket();
+            let number = self.take_ticket();
             self.put_parked(shard, number, Parked { since, request: Arc::from(request) }, digest);
         }
         fits
@@ -197,7 +201,9 @@ impl Txns {
 
     /// Removes and returns all parked requests, in order.
     pub(crate) fn unpark(&mut self, shard: ShardId, digest: &mut StateDigest) -> Vec<Parked> {
-        std::iter::from_fn(|| self.unpark_first(shard, digest)).collect()
+        let all = std::iter::from_fn(|| self.unpark_first(shard, digest)).collect();
+        debug_assert_eq!(self.parked_bytes, 0, "`parked_bytes` is the size of the parked requests");
+        all
     }
 
     /// Removes and returns the first parked request.

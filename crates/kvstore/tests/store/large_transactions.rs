@@ -27,7 +27,8 @@ fn batches_of_earlier_releases_keep_their_limits_and_conditions() {
         between_groups(TxnCommand::Prepare { attempt: stranger(1, 1), shard: ShardId(0), keys });
     // Whether the entry is valid, and whether it has turned bundles on.
     let apply = |entry: &[u8], formats| {
-        let (mut store, mut batch) = (first_store(), BatchBuilder::default());
+        let mut store = first_store();
+        let mut batch = BatchBuilder::default();
         batch.need(formats);
         batch.push(entry);
         let (_, reply) = apply_bytes(&mut store, &batch.finish(LogTime(0))).remove(0);

@@ -18,6 +18,7 @@ mod mirror;
 mod operations;
 mod quotas;
 mod read_keys;
+mod room;
 mod salvage;
 mod scan;
 mod snapshots;

@@ -154,6 +154,16 @@ fn a_group_answers_only_for_the_shards_that_it_serves() {
 }
 
 #[test]
+fn a_leader_doesnt_foresee_the_growth_of_a_locked_key() {
+    let mut store = half(&Limits::default());
+    let overwrite = codec::encode(&request(1, 1, Op::Put { key: key(0, 0), value: vec![7; 100] }));
+    let full = paxos::rsm::room::Room::default();
+    assert!(store.exceeds_room(&overwrite, &full));
+    between(&mut store, prepare(stranger(1, 1), 0, 1));
+    assert!(!store.exceeds_room(&overwrite, &full));
+}
+
+#[test]
 fn every_bound_is_kept() {
     let limits = Limits {
         txn_keys: 2,

@@ -19,6 +19,8 @@ use crate::codec;
 use crate::ids::{LogTime, Slot};
 use crate::quorum::{Membership, MembershipChange};
 use crate::rsm::batch::{HEADER_BYTES, Name, Piece, split_number};
+use crate::rsm::formats::Formats;
+use crate::rsm::room::{Room, Shortage};
 use crate::rsm::state_machine::{Counts, Page, RequestId, RequestSummary, RestoreError, StateMachine};
 
 /// Maximum size of a reassembled request, in bytes. Larger than every limit on requests, and small enough for
@@ -169,6 +171,22 @@ impl<S: StateMachine> StateMachine for BatchedStateMachine<S> {
         self.machine.foresee(request)
     }
 
+    fn checks_room(&self) -> bool {
+        self.machine.checks_room()
+    }
+
+    fn is_standby(&self) -> bool {
+        self.machine.is_standby()
+    }
+
+    fn exceeds_room(&self, request: &[u8], room: &Room) -> bool {
+        self.machine.exceeds_room(request, room)
+    }
+
+    fn shortage(reply: &S::Reply) -> Option<Shortage> {
+        S::shortage(reply)
+    }
+
     fn describe(&self, batch: &[u8]) -> Option<String> {
         self.machine.describe(batch)
     }
@@ -191,6 +209,10 @@ impl<S: StateMachine> StateMachine for BatchedStateMachine<S> {
 
     fn counts_time(&self) -> bool {
         self.machine.counts_time()
+    }
+
+    fn age(answer: &mut S::Answer, idle_ms: u64) {
+        S::age(answer, idle_ms);
     }
 
     fn is_long(query: &S::Query) -> bool {
@@ -234,6 +256,10 @@ impl<S: StateMachine> StateMachine for BatchedStateMachine<S> {
         S::allocated_in_process()
     }
 
+    fn keeps_needed_clone(&self) -> bool {
+        self.machine.keeps_needed_clone()
+    }
+
     fn take_clones(&mut self) -> Option<Box<dyn Send>> {
         self.machine.take_clones()
     }
@@ -244,6 +270,10 @@ impl<S: StateMachine> StateMachine for BatchedStateMachine<S> {
 
     fn discarded(&mut self) -> Option<Box<dyn Send>> {
         self.machine.discarded()
+    }
+
+    fn snapshot_formats(&self) -> Formats {
+        self.machine.snapshot_formats()
     }
 
     fn check_pages(&self) -> Result<(), String> {

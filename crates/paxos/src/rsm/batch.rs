@@ -9,13 +9,14 @@
 //! bytes that are no valid request in version 1 remain invalid.
 //!
 //! From [`Formats::EXPIRY`] on, a batch ends with a [`Tick`]: `round: u64 | node: u32 | step: u16`. The step of
-//! a ballot's first tick is 65,535.
+//! a ballot's first tick is 65,535. From [`Formats::ROOM`] on, `is slow: u8` and an encoded [`Room`] precede the tick.
 
 use std::ops::Range;
 
 use crate::ids::{Ballot, LogTime, NodeId, Slot};
 use crate::rsm::formats::Formats;
 use crate::rsm::led_time::Tick;
+use crate::rsm::room::{ROOM_BYTES, Room};
 
 pub(crate) const HEADER_BYTES: usize = 9;
 /// Size of the tick at the end of a batch.
@@ -47,12 +48,14 @@ pub struct BatchBuilder {
     has_piece: bool,
     formats: Formats,
     tick: Option<Tick>,
+    room: Option<Room>,
+    is_slow: bool,
 }
 
 impl Default for BatchBuilder {
     fn default() -> Self {
         let (bytes, formats) = (vec![0; HEADER_BYTES], Formats::BASE);
-        BatchBuilder { bytes, requests: 0, has_piece: false, formats, tick: None }
+        BatchBuilder { bytes, requests: 0, has_piece: false, formats, tick: None, room: None, is_slow: false }
     }
 }
 
@@ -78,7 +81,15 @@ impl BatchBuilder {
         }
         bytes.extend_from_slice(&request[range]);
         let requests = usize::from(is_last);
-        BatchBuilder { bytes, requests, has_piece: true, formats: Formats::BASE, tick: None }
+        BatchBuilder {
+            bytes,
+            requests,
+            has_piece: true,
+            formats: Formats::BASE,
+            tick: None,
+            room: None,
+            is_slow: false,
+        }
     }
 
     /// Raises the formats of the batch: one of its requests, or its piece, can only be read by releases with
@@ -91,6 +102,19 @@ impl BatchBuilder {
     pub fn tick(&mut self, tick: Tick) {
         self.need(Formats::EXPIRY);
         self.tick = Some(tick);
+    }
+
+    /// Adds the room that the leader has measured. Only releases that read [`Formats::ROOM`] can read the batch.
+    pub fn limit(&mut self, room: Room) {
+        self.need(Formats::ROOM);
+        self.room = Some(room);
+    }
+
+    /// Warns the nodes that they may pause while they apply the batch. Only releases that read [`Formats::SLOW_BATCHES`] can
+    /// read it.
+    pub fn mark_slow(&mut self) {
+        self.need(Formats::SLOW_BATCHES);
+        self.is_slow = true;
     }
 
     /// Adds an encoded request.
@@ -122,6 +146,10 @@ impl BatchBuilder {
     pub fn finish(mut self, time: LogTime) -> Vec<u8> {
         self.bytes[0] = self.formats.batch_version(self.has_piece);
         self.bytes[1..HEADER_BYTES].copy_from_slice(&time.0.to_le_bytes());
+        if self.formats >= Formats::ROOM {
+            self.bytes.push(u8::from(self.is_slow));
+            self.bytes.extend_from_slice(&Room::encode(self.room));
+        }
         if self.formats >= Formats::EXPIRY {
             // Without a clock, the batch has a step of ballot zero, which never counts.
             let tick = self.tick.unwrap_or(Tick { ballot: Ballot::ZERO, step_ms: Some(0) });
@@ -163,8 +191,8 @@ impl<'a> Piece<'a> {
         let (length, rest) = split_number(rest)?;
         let (bytes, others) = rest.split_at_checked(length)?;
         let fits = !bytes.is_empty() && offset.checked_add(length)? <= request_bytes;
-        let has_tick = formats < Formats::EXPIRY || others.len() >= TICK_BYTES;
-        (fits && has_tick).then_some(Piece { name: *name, request_bytes, offset, bytes, header, others })
+        let has_end = others.len() >= end_bytes(formats);
+        (fits && has_end).then_some(Piece { name: *name, request_bytes, offset, bytes, header, others })
     }
 
     /// The batch without the piece.
@@ -176,6 +204,20 @@ impl<'a> Piece<'a> {
 pub(crate) fn split_number(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let (number, rest) = bytes.split_first_chunk()?;
     Some((usize::try_from(u32::from_le_bytes(*number)).ok()?, rest))
+}
+
+/// Whether an encoded batch is [marked as slow](BatchBuilder::mark_slow).
+pub fn is_slow(batch: &[u8]) -> bool {
+    let formats = Formats::needed_by(batch);
+    let mark = || batch.get(batch.len().checked_sub(end_bytes(formats))?);
+    formats >= Formats::SLOW_BATCHES && mark() == Some(&1)
+}
+
+/// Size of the mark, the room and the tick at the end of a batch with these formats.
+fn end_bytes(formats: Formats) -> usize {
+    let room = if formats >= Formats::ROOM { 1 + ROOM_BYTES } else { 0 };
+    let tick = if formats >= Formats::EXPIRY { TICK_BYTES } else { 0 };
+    room + tick
 }
 
 /// Splits the tick from the end of a batch.
@@ -198,6 +240,8 @@ pub struct BatchView<'a> {
     pub formats: Formats,
     /// The leader's tick, from [`Formats::EXPIRY`] on.
     pub tick: Option<Tick>,
+    /// The room for more data, if the leader has added it.
+    pub room: Option<Room>,
     rest: &'a [u8],
 }
 
@@ -218,7 +262,14 @@ impl<'a> BatchView<'a> {
         } else {
             (rest, None)
         };
-        Ok(BatchView { time: LogTime(time), formats, tick, rest })
+        let (rest, room) = if formats >= Formats::ROOM {
+            let (rest, room) = rest.split_last_chunk::<ROOM_BYTES>().ok_or(BatchError::Short)?;
+            let (_is_slow, rest) = rest.split_last().ok_or(BatchError::Short)?;
+            (rest, Room::decode(room))
+        } else {
+            (rest, None)
+        };
+        Ok(BatchView { time: LogTime(time), formats, tick, room, rest })
     }
 }
 

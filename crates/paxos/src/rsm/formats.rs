@@ -50,8 +50,19 @@ impl Formats {
     pub const DEADLINES: Formats = Formats(10);
     /// Adds transactions with more than 128 keys or 256 operations.
     pub const LARGE_TXNS: Formats = Formats(10);
+    /// Adds the [`Room`](crate::rsm::room::Room) of a batch, and of a vote in two-phase commit.
+    pub const ROOM: Formats = Formats(11);
+    /// Adds large transactions, and the mark of a batch that takes long to apply.
+    pub const SLOW_BATCHES: Formats = Formats(11);
+    /// The newest formats that the previous release can read.
+    pub const PREVIOUS: Formats = Formats::BUNDLES;
     /// The newest formats that this release can read.
-    pub const NEWEST: Formats = Formats::BUNDLES;
+    pub const NEWEST: Formats = Formats::ROOM;
+
+    /// The formats that an encoded batch needs. They may be newer than [`Formats::NEWEST`].
+    pub fn needed_by(batch: &[u8]) -> Formats {
+        Formats(batch.first().map_or(0, |version| version.saturating_sub(1) / 2))
+    }
 
     /// Returns the formats of a batch version, and whether the batch begins with a piece of a long request.
     /// Returns `None` for a version that this release can't read.

@@ -4,4 +4,5 @@ pub mod assembled;
 pub mod batch;
 pub mod formats;
 pub mod led_time;
+pub mod room;
 pub mod state_machine;

@@ -5,6 +5,8 @@
 use std::ops::ControlFlow;
 
 use crate::ids::{ClientId, LogTime, Sequence, Slot};
+use crate::rsm::formats::Formats;
+use crate::rsm::room::{Room, Shortage};
 
 /// Identifies a request across all retries. Replies are matched by this id, never by slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -69,6 +71,9 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
     /// Answers a query from the current state.
     fn query(&self, query: &Self::Query) -> Self::Answer;
 
+    /// Adjusts an answer to the time that has passed on the leader's clock since its last batch, in ms.
+    fn age(_answer: &mut Self::Answer, _idle_ms: u64) {}
+
     /// Whether this query must wait for a later batch, because its data is locked. If `waits_already` is set,
     /// the query was already waiting before the latest batch, and locks taken by that batch are ignored. This
     /// prevents starvation of reads whose key is locked again and again.
@@ -85,6 +90,27 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
     /// change the state. The leader calls this while it holds a lease, and sends the reply. Meant for
     /// requests that are expensive to replicate and would be rejected anyway, or were executed before.
     fn foresee(&self, _request: &[u8]) -> Option<Self::Reply> {
+        None
+    }
+
+    /// Whether `apply` checks the growth of the state against the [`Room`] of a batch.
+    fn checks_room(&self) -> bool {
+        false
+    }
+
+    /// Whether the state follows that of another cluster, which decides about its size.
+    fn is_standby(&self) -> bool {
+        false
+    }
+
+    /// Whether `apply` would refuse this request now, because it exceeds the room. The leader then needn't replicate
+    /// it. False if that isn't known.
+    fn exceeds_room(&self, _request: &[u8], _room: &Room) -> bool {
+        false
+    }
+
+    /// The shortage, if this is the reply to a request that had no room. The caller then gets a refusal instead.
+    fn shortage(_reply: &Self::Reply) -> Option<Shortage> {
         None
     }
 
@@ -175,6 +201,12 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
         0
     }
 
+    /// Whether the state keeps a clone whose reader fails without it, such as a backup. When memory runs out, writes
+    /// then wait for the reader.
+    fn keeps_needed_clone(&self) -> bool {
+        false
+    }
+
     /// Removes and returns earlier clones that the state keeps for readers. Called when memory is scarce. It must not
     /// change the replicated state.
     fn take_clones(&mut self) -> Option<Box<dyn Send>> {
@@ -194,6 +226,12 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
     /// The reason why it wouldn't. The node then keeps its log and its previous checkpoint, and sends no snapshot.
     fn check_pages(&self) -> Result<(), String> {
         Ok(())
+    }
+
+    /// Formats that a release needs to restore this state. When they rise, the node writes a checkpoint. An older release
+    /// refuses that checkpoint, instead of skipping the entries that it can't read.
+    fn snapshot_formats(&self) -> Formats {
+        Formats::BASE
     }
 
     /// The state as pages in ascending key order. Called for a clone, on another thread.

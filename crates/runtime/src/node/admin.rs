@@ -1,98 +1,22 @@
-//! Answers administrative requests, and stops the node.
+//! Carries out administrative requests, and stops the node.
 
 use paxos::ids::{GroupId, NodeId, Slot};
 use paxos::io::{Input, MembersProgress};
-use paxos::quorum::{DesiredMembers, NodeSet};
+use paxos::quorum::DesiredMembers;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 use tokio::sync::oneshot;
-use wire::v1::CatchUpPhase;
 
 use crate::hosting::{MembersError, MembersReport, TransferError};
-use crate::node::api::{FIRST_START, Health, LogView, NodeStatus, RefusedReason, ReplicaStatus};
-use crate::node::capacity::reclaimable_bytes;
+use crate::node::api::RefusedReason;
 use crate::node::group_replica::GroupReplica;
 use crate::node::{Node, Shutdown};
 use crate::peers::outbound::Link;
 
-/// How long a stopping node waits for a new leader to take over, in µs.
+/// How long a stopping node waits for a new leader to take over, in µs. That is twice the default time limit of a transfer.
 const STOP_US: u64 = 1_000_000;
 
 impl<S: StateMachine> Node<S> {
-    pub(crate) fn status(&self) -> NodeStatus {
-        let stopped = self.stop_reason.is_some();
-        let (health, condition) = self.health();
-        let reachable: Vec<NodeSet> =
-            self.hosted.iter().map(|hosted| hosted.replica.reachable_members()).collect();
-        NodeStatus {
-            node: self.options.node,
-            incarnation: self.identity.incarnation(),
-            cluster: self.genesis.as_ref().map(|g| g.cluster),
-            boot: self.identity.boot(),
-            uptime_ms: self.env().now().0.saturating_sub(self.started.0) / 1000,
-            replicas: self
-                .hosted
-                .iter()
-                .map(|hosted| ReplicaStatus {
-                    room_bytes: self.capacity.room_bytes(hosted.replica.voters()),
-                    reclaimable_bytes: reclaimable_bytes(&hosted.machine, &self.links),
-                    ..hosted.status(stopped)
-                })
-                .collect(),
-            log_disk_bytes: self.log.disk_bytes(),
-            disk: self.capacity.space(),
-            peers: self.links.all.iter().map(|link| (link.peer, link.is_connected())).collect(),
-            saturated_links: self.links.saturated(),
-            state_bytes_max: self.options.bounds.state_bytes_max(),
-            room_bytes: self.capacity.room_for_replicas(&self.log),
-            reclaimable_room_bytes: self.capacity.room_for_reclaimable(&self.log),
-            reachable: reachable.iter().flat_map(NodeSet::iter).collect(),
-            health,
-            condition,
-        }
-    }
-
-    /// A replica that should have a state but has none. A standby begins without one, and nothing depends on it yet.
-    fn lost_replica(&self) -> Option<&GroupReplica<S>> {
-        // An unloaded state counts as lost only after its snapshot has failed.
-        let is_loading =
-            |h: &GroupReplica<S>| h.catch_up_report().is_some_and(|it| it.phase() == CatchUpPhase::Loading);
-        let is_lost = |h: &GroupReplica<S>| !h.has_state() && !is_loading(h);
-        self.hosted.iter().find(|h| is_lost(h) && h.replica.voters().contains(self.options.node))
-    }
-
-    /// Returns the most serious problem, and its description.
-    fn health(&self) -> (Health, String) {
-        if let Some(reason) = &self.stop_reason {
-            return (Health::NotVoting, reason.clone());
-        }
-        if self.genesis.is_none() {
-            return (Health::FirstStart, FIRST_START.to_string());
-        }
-        if let Some(lost) = self.lost_replica() {
-            return (
-                Health::StateLost,
-                format!("{} lost its state and waits for a snapshot", lost.instance.0),
-            );
-        }
-        self.capacity.lack_of_room(&self.log).unwrap_or_else(|| (Health::Ok, "ok".to_string()))
-    }
-
-    pub(crate) fn log_view(
-        &self,
-        group: GroupId,
-        from: Slot,
-        to: Slot,
-        with_batches: bool,
-    ) -> Option<LogView> {
-        let index = self.index_of(group)?;
-        let events = match to.0.saturating_sub(from.0) {
-            1 => self.events.describe(self.options.node, group, from),
-            _ => Vec::new(),
-        };
-        Some(self.hosted[index].view(from, to, with_batches, events))
-    }
-
     pub(crate) fn transfer(&mut self, group: GroupId, to: Option<NodeId>) -> Result<(), TransferError> {
         let index = self.index_of(group).ok_or(TransferError::UnknownGroup(group))?;
         let replica = &self.hosted[index].replica;
@@ -145,7 +69,8 @@ impl<S: StateMachine> Node<S> {
             return Err(MembersError::NotLeader(leader));
         }
         let replica = &self.hosted[index].replica;
-        let (membership, dismisses_at) = (replica.membership().clone(), replica.dismisses_at());
+        let membership = replica.membership().clone();
+        let dismisses_at = replica.dismisses_at();
         Ok(MembersReport { membership, progress, dismisses_at })
     }
 
@@ -153,7 +78,8 @@ impl<S: StateMachine> Node<S> {
     /// connected doesn't count, so that a node that is gone can be replaced. After the first change, all members are
     /// known to read them, also those that have never connected to this node.
     fn member_below(&self, index: usize, desired: &DesiredMembers) -> Option<NodeId> {
-        let (membership, wanted) = (self.hosted[index].replica.membership(), desired.nodes());
+        let membership = self.hosted[index].replica.membership();
+        let wanted = desired.nodes();
         let is_up = |node: NodeId| self.links.get(node).is_some_and(Link::is_connected);
         let is_old = |node: NodeId| {
             let is_checked = membership.since > Slot(0) && membership.contains(node);
@@ -168,7 +94,7 @@ impl<S: StateMachine> Node<S> {
         let Some(hosted) = self.index_of(group).map(|index| &self.hosted[index]) else { return };
         let since = hosted.replica.membership().since;
         let is_applied = !hosted.replica.state_lost() && hosted.replica.applied_end() > since;
-        if is_applied && hosted.checkpoint_end <= since && !self.checkpoints.is_writing {
+        if is_applied && hosted.positions.checkpoint_end <= since && !self.checkpoints.is_writing {
             self.begin_checkpoint();
         }
     }

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use paxos::ids::{GroupId, MonotonicTime, NodeId, Slot};
 use paxos::io::Write;
 use paxos::rsm::assembled::BatchedStateMachine;
+use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 
 use crate::checkpoint::{CheckpointError, GroupState};
@@ -19,7 +20,8 @@ use crate::node::api::Counters;
 use crate::options::Bounds;
 use crate::record::{GroupInstance, LogRecord};
 
-/// Number of log segments that an idle group may keep alive before its live records are rewritten.
+/// Number of log segments that an idle group may keep alive before its live records are rewritten. With a small state,
+/// checkpoints are only a few segments apart, so this is rarely needed.
 const PINNED_SEGMENTS: usize = 8;
 /// The log's size on disk, divided by this number, also counts as its length. Each frame occupies whole
 /// physical sectors, so short frames need much more space on disk than they contain.
@@ -39,6 +41,8 @@ pub(crate) struct Checkpoints {
     covered_segment: SegmentNo,
     /// The time at which the node had loaded its states.
     pub(crate) loaded_at: MonotonicTime,
+    /// The newest formats of any state that the node has loaded or has begun to save.
+    pub(crate) formats: Formats,
 }
 
 impl Checkpoints {
@@ -52,6 +56,7 @@ impl Checkpoints {
             covered_bytes: 0,
             covered_segment: oldest,
             loaded_at: MonotonicTime(0),
+            formats: Formats::BASE,
         }
     }
 
@@ -70,8 +75,18 @@ fn due_at(bounds: &Bounds, state_bytes: u64, node: NodeId) -> u64 {
 }
 
 impl<S: StateMachine> Node<S> {
-    /// Starts a checkpoint if the live log has become too large for the size of the state.
+    /// The newest formats that the states need.
+    pub(crate) fn snapshot_formats(&self) -> Formats {
+        self.hosted.iter().map(|hosted| hosted.machine.snapshot_formats()).max().unwrap_or_default()
+    }
+
+    /// Starts a checkpoint if the live log has become too large for the size of the state, or if the state needs newer
+    /// formats than the last checkpoint.
     pub(crate) fn trim_log(&mut self) {
+        if self.snapshot_formats() > self.checkpoints.formats && self.capacity.fits_checkpoint() {
+            self.checkpoints.formats = self.snapshot_formats();
+            return self.begin_checkpoint();
+        }
         let live = self.checkpoints.live_bytes();
         let bounds = &self.options.bounds;
         let segments = self.log.newest_segment().0.saturating_sub(self.checkpoints.covered_segment.0);
@@ -101,6 +116,10 @@ impl<S: StateMachine> Node<S> {
         if self.checkpoints.again {
             return;
         }
+        debug_assert!(
+            self.hosted.iter().all(|it| it.catch_up.own.unloaded.is_none()),
+            "P6: all states are whole"
+        );
         self.checkpoints.is_writing = true;
         self.fetches.unsaved = 0;
         self.capacity.expect_checkpoint();
@@ -125,7 +144,9 @@ impl<S: StateMachine> Node<S> {
             states.iter().map(|s| ((s.group, s.generation), s.applied_end)).collect();
         let dir = self.options.data_dir.clone();
         let pace = self.options.bounds.checkpoint_bytes_per_s;
-        let (inbox, lock, env) = (self.inbox.clone(), self.identity.lock(), self.env().clone());
+        let inbox = self.inbox.clone();
+        let lock = self.identity.lock();
+        let env = self.env().clone();
         let work = move || {
             // Keeps the directory locked even if the node ends in the meantime and another one is about to
             // start there.
@@ -174,7 +195,7 @@ impl<S: StateMachine> Node<S> {
                 // The replica may have left its group and joined again while the checkpoint was written. Then the
                 // state in it is older than the log.
                 let hosted = &mut self.hosted[index];
-                hosted.checkpoint_end = hosted.checkpoint_end.max(*end);
+                hosted.positions.checkpoint_end = hosted.positions.checkpoint_end.max(*end);
                 self.observe(|observer, me| observer.checkpointed(me, *instance, *end));
                 self.release_records(index, *end);
             }
@@ -190,8 +211,8 @@ impl<S: StateMachine> Node<S> {
     fn release_records(&mut self, index: usize, end: Slot) {
         let hosted = &mut self.hosted[index];
         let instance = hosted.instance;
-        if end > hosted.durable_end {
-            hosted.durable_end = end;
+        if end > hosted.positions.durable_end {
+            hosted.positions.durable_end = end;
             let state = hosted.state_record();
             self.append(instance, None, &state, true);
         }
@@ -205,13 +226,17 @@ impl<S: StateMachine> Node<S> {
         for instance in pinned.groups {
             let Some(index) = self.index_of_instance(instance) else { continue };
             let hosted = &self.hosted[index];
-            if hosted.replica.log().compacted_end() > hosted.durable_end {
+            if hosted.replica.log().compacted_end() > hosted.positions.durable_end {
                 // The log in memory no longer contains all of these records. The old segments are needed
                 // until the next checkpoint.
                 return;
             }
-            let live: Vec<_> =
-                hosted.replica.log().from(hosted.durable_end).map(|(s, h)| (s, h.clone())).collect();
+            let live: Vec<_> = hosted
+                .replica
+                .log()
+                .from(hosted.positions.durable_end)
+                .map(|(s, h)| (s, h.clone()))
+                .collect();
             for (slot, held) in live {
                 if let Some((ballot, entry)) = held.vote {
                     let write = LogRecord::Write(Write::Accepted { slot, ballot, entry });

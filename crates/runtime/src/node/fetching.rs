@@ -19,12 +19,13 @@ use tokio::sync::oneshot;
 
 use crate::node::Node;
 use crate::node::api::Counters;
-use crate::node::catch_up::{Stage, Wanted};
+use crate::node::capacity::Remedy;
+use crate::node::catch_up::own::{Stage, Wanted};
 use crate::peers::snapshot::{Download, FetchError, Progress};
 use crate::record::GroupInstance;
 
 /// Time without progress after which a replay gives way to another snapshot, and the pause after an unloaded replica
-/// has failed to get one, in µs.
+/// has failed to get one, in µs. A follower has asked each peer several times by then.
 const RETRY_US: u64 = 1_000_000;
 
 /// The node's current fetch.
@@ -41,9 +42,19 @@ impl<S: StateMachine> Node<S> {
     /// Handles a replica's request for a snapshot. The replica repeats it until it has one.
     pub(crate) fn fetch_snapshot(&mut self, index: usize, wanted: Wanted) {
         let now = self.env().now();
+        // A node that can't save a snapshot would fall behind again at once.
+        let is_new =
+            !matches!(self.hosted[index].catch_up.own.stage, Stage::Fetching { .. } | Stage::Waiting(_));
+        if is_new
+            && !wanted.saves_space
+            && !self.capacity.fits_checkpoint()
+            && self.capacity.take_fetch() == Remedy::Wait
+        {
+            return;
+        }
         let hosted = &mut self.hosted[index];
         let is_from_leader = hosted.replica.leader_hint() == Some(wanted.from);
-        let catch_up = &mut hosted.catch_up;
+        let catch_up = &mut hosted.catch_up.own;
         match catch_up.stage {
             Stage::Fetching { .. } => return catch_up.on_repeated_request(wanted),
             // Another follower may lack entries that the leader has kept.
@@ -63,31 +74,33 @@ impl<S: StateMachine> Node<S> {
         }
         let now = self.env().now();
         let ready = self.hosted.iter().enumerate().filter_map(|(index, hosted)| {
-            let Stage::Waiting(wanted) = hosted.catch_up.stage else { return None };
+            let Stage::Waiting(wanted) = hosted.catch_up.own.stage else { return None };
             // A checkpoint that is being written would keep the old state in memory.
-            let waits = hosted.catch_up.since > now || self.checkpoints.is_writing && self.spools(index);
+            let waits = hosted.catch_up.own.since > now || self.checkpoints.is_writing && self.spools(index);
             (!waits).then_some((index, wanted))
         });
-        if let Some((index, wanted)) = ready.min_by_key(|(index, _)| self.hosted[*index].catch_up.since) {
+        if let Some((index, wanted)) = ready.min_by_key(|(index, _)| self.hosted[*index].catch_up.own.since) {
             self.begin_fetch(index, wanted, now);
         }
     }
 
     /// Whether checkpoints have to wait. The present one is the only copy of an unloaded state (P6).
     pub(crate) fn postpones_checkpoints(&self) -> bool {
-        self.fetches.is_spooling || self.hosted.iter().any(|hosted| hosted.catch_up.unloaded.is_some())
+        self.fetches.is_spooling || self.hosted.iter().any(|hosted| hosted.catch_up.own.unloaded.is_some())
     }
 
     /// Whether the snapshot for a replica goes to disk first.
     fn spools(&self, index: usize) -> bool {
         let hosted = &self.hosted[index];
         let is_large = hosted.has_state() && hosted.machine.state_bytes() >= self.options.bounds.spool_bytes;
-        is_large && !hosted.catch_up.spool_failed && self.capacity.fits_checkpoint()
+        is_large && !hosted.catch_up.own.spool_failed && self.capacity.fits_checkpoint()
     }
 
     fn begin_fetch(&mut self, index: usize, wanted: Wanted, now: MonotonicTime) {
         let Some(genesis) = &self.genesis else { return };
-        let (instance, Wanted { from, at_least, .. }) = (self.hosted[index].instance, wanted);
+        let instance = self.hosted[index].instance;
+        let Wanted { from, at_least, .. } = wanted;
+        debug_assert!(self.fetches.running.is_none(), "a node fetches one snapshot at a time");
         tracing::info!(group = %instance.0, %from, %at_least, "fetching a snapshot");
         let fresh = self.initial_state(genesis, instance);
         let (cancel, cancelled) = oneshot::channel();
@@ -100,8 +113,8 @@ impl<S: StateMachine> Node<S> {
             .then(|| (self.options.data_dir.clone(), self.capacity.expect_spool(), self.identity.lock()));
         self.fetches.is_spooling = spool.is_some();
         self.fetches.running = Some(progress.clone());
-        self.hosted[index].catch_up.stage = Stage::Fetching { wanted, progress, _cancel: cancel };
-        self.hosted[index].catch_up.since = now;
+        self.hosted[index].catch_up.own.stage = Stage::Fetching { wanted, progress, _cancel: cancel };
+        self.hosted[index].catch_up.own.since = now;
         // The peers must keep their entries from the snapshot's end on.
         self.report_catch_up(index);
         let inbox = self.inbox.clone();
@@ -127,33 +140,41 @@ impl<S: StateMachine> Node<S> {
     ) -> Option<BatchedStateMachine<S>> {
         let index = self.index_of_instance(instance).filter(|_| self.stop_reason.is_none())?;
         let hosted = &mut self.hosted[index];
-        let Stage::Fetching { wanted, .. } = &mut hosted.catch_up.stage else { return None };
-        let (replica, start) = (&hosted.replica, hosted.replica.chosen_end());
+        let Stage::Fetching { wanted, .. } = &mut hosted.catch_up.own.stage else { return None };
+        let replica = &hosted.replica;
+        let start = replica.chosen_end();
         let has_hole = (replica.log().range(start..end).count() as u64) < end.0.saturating_sub(start.0);
         if !has_hole || replica.leading().is_some() || replica.is_candidate() {
             return None;
         }
         wanted.at_least = end;
-        hosted.catch_up.unloaded = Some(hosted.machine.state_bytes() - hosted.machine.reclaimable_bytes());
+        hosted.catch_up.own.unloaded =
+            Some(hosted.machine.state_bytes() - hosted.machine.reclaimable_bytes());
         Some(std::mem::replace(&mut hosted.machine, empty))
     }
 
-    /// Whether an unloaded replica must do without this input. Postpones its election timer.
-    pub(crate) fn withholds(&mut self, index: usize, input: &Input<Payload>, now: MonotonicTime) -> bool {
+    /// Passes on the inputs that an unloaded replica can handle. Drops other messages, and postpones its election timer.
+    pub(crate) fn filter_for_unloaded(
+        &mut self,
+        index: usize,
+        input: Input<Payload>,
+        now: MonotonicTime,
+    ) -> Option<Input<Payload>> {
         if matches!(input, Input::Expired(Timer::Election)) {
             let later =
                 TimerUpdate::Set(Timer::Election, Delay::Exactly(self.options.limits.election_min_us));
             self.hosted[index].timers.apply(later, now, &mut self.rng);
-            return true;
+            return None;
         }
-        let Input::Receive(envelope) = input else { return false };
-        !matches!(
+        let Input::Receive(envelope) = &input else { return Some(input) };
+        let needs_no_state = matches!(
             envelope.message,
             Message::Heartbeat { .. }
                 | Message::PreVote { .. }
                 | Message::Prepare { .. }
                 | Message::CatchUp { .. }
-        )
+        );
+        needs_no_state.then_some(input)
     }
 
     fn on_fetched(
@@ -182,13 +203,14 @@ impl<S: StateMachine> Node<S> {
             self.env().drop_in_background(machine);
             return self.on_fetch_failed(index, &FetchError::Outdated);
         }
+        if let Err(error) = self.mark(self.network.upgrade().in_use) {
+            self.env().drop_in_background(machine);
+            return self.on_fetch_failed(index, &FetchError::Disk(std::io::Error::other(error)));
+        }
+        let hosted = &mut self.hosted[index];
         tracing::info!(group = %hosted.instance.0, %end, "installed a snapshot");
         let membership = machine.membership().cloned();
         let old = hosted.install(machine, now);
-        hosted.catch_up.stage = Stage::Replaying { applied_before: hosted.applied_bytes };
-        hosted.catch_up.advanced_at = now;
-        hosted.catch_up.unloaded = None;
-        hosted.catch_up.spool_failed = false;
         self.env().drop_in_background(old);
         Counters::add(&self.shared.counters.snapshots, 1);
         self.shared.updates.send_replace(());
@@ -206,15 +228,15 @@ impl<S: StateMachine> Node<S> {
     fn on_fetch_failed(&mut self, index: usize, reason: &FetchError) {
         let now = self.env().now();
         let hosted = &mut self.hosted[index];
-        let Stage::Fetching { wanted, .. } = hosted.catch_up.stage else { return };
+        let Stage::Fetching { wanted, .. } = hosted.catch_up.own.stage else { return };
         tracing::warn!(group = %hosted.instance.0, %reason, "failed to fetch a snapshot");
-        hosted.catch_up.spool_failed = matches!(reason, FetchError::Disk(_));
-        hosted.catch_up.stage = Stage::Done;
-        if hosted.catch_up.unloaded.is_some() {
+        hosted.catch_up.own.spool_failed = matches!(reason, FetchError::Disk(_));
+        hosted.catch_up.own.stage = Stage::Done;
+        if hosted.catch_up.own.unloaded.is_some() {
             // The replica itself can't repeat its request.
             let from = hosted.replica.leader_hint().unwrap_or(wanted.from);
-            hosted.catch_up.stage = Stage::Waiting(Wanted { from, ..wanted });
-            hosted.catch_up.since = now.plus(RETRY_US);
+            hosted.catch_up.own.stage = Stage::Waiting(Wanted { from, ..wanted });
+            hosted.catch_up.own.since = now.plus(RETRY_US);
         }
     }
 
@@ -223,21 +245,21 @@ impl<S: StateMachine> Node<S> {
         let fetched_bytes = self.fetches.running.as_ref().map_or(0, |progress| progress.lock().done_bytes);
         let hosted = &mut self.hosted[index];
         let applied_end = hosted.replica.applied_end();
-        hosted.catch_up.measure(now, applied_end, fetched_bytes);
-        if hosted.catch_up.has_got_entries(applied_end) && hosted.has_state() {
-            hosted.catch_up.stage = Stage::Replaying { applied_before: hosted.applied_bytes };
+        hosted.catch_up.own.measure(now, applied_end, fetched_bytes);
+        if hosted.catch_up.own.has_got_entries(applied_end) && hosted.has_state() {
+            hosted.catch_up.begin_replay();
         }
         if hosted.replica.leading().is_some() {
-            hosted.catch_up.end_replay();
+            hosted.catch_up.own.end_replay();
         }
         self.report_catch_up(index);
     }
 
     fn report_catch_up(&mut self, index: usize) {
         let hosted = &mut self.hosted[index];
-        let Some(report) = hosted.catch_up_report() else { return };
-        if matches!(hosted.catch_up.stage, Stage::Done) {
-            hosted.catch_up.stage = Stage::Idle;
+        let Some(report) = hosted.catch_up.report(hosted.instance) else { return };
+        if matches!(hosted.catch_up.own.stage, Stage::Done) {
+            hosted.catch_up.own.stage = Stage::Idle;
         }
         // Slower writes wouldn't help a node that has no room for them.
         if self.stop_reason.is_none() && !self.capacity.disk_is_full(&self.log) {

@@ -70,7 +70,7 @@ impl<S: StateMachine> Node<S> {
             let membership = hosted.newest(machine.membership().cloned());
             let recovered = Recovered { durable, state_end, trimmed_end, restarted, membership };
             let mut hosted = self.start_replica(instance, hosted.voters(), recovered, machine);
-            hosted.checkpoint_end = state_end;
+            hosted.positions.checkpoint_end = state_end;
             self.observe(|observer, me| observer.recovered(me, instance, &hosted.replica, restarted));
             self.hosted.push(hosted);
         }
@@ -97,7 +97,7 @@ impl<S: StateMachine> Node<S> {
         let durable_end = recovered.state_end.max(recovered.trimmed_end);
         let replica = Replica::recover(config, recovered);
         let mut hosted = GroupReplica::new(self.env().clone(), instance, replica, machine, durable_end);
-        hosted.grants.clone_from(&self.witness.grants);
+        hosted.lease.set_grants(&self.witness.grants);
         hosted
     }
 
@@ -154,7 +154,8 @@ impl<S: StateMachine> Node<S> {
 
     /// Whether this node may have a replica of `instance` at all. `named` is the data directory of the member.
     fn may_begin(&self, instance: GroupInstance, named: Incarnation) -> Result<(), HostError> {
-        let ((group, generation), own) = (instance, self.identity.incarnation());
+        let (group, generation) = instance;
+        let own = self.identity.incarnation();
         let dropped = self.instances.dropped(group);
         if self.stopping.is_some() {
             return Err(HostError::Stopping);
@@ -202,7 +203,8 @@ impl<S: StateMachine> Node<S> {
 
     fn may_join(&self, spec: &JoinSpec) -> Result<(), HostError> {
         let JoinSpec { group, generation, membership } = spec;
-        let (instance, me) = ((*group, *generation), self.options.node);
+        let instance = (*group, *generation);
+        let me = self.options.node;
         let named = membership.members.directories.get(&me).filter(|_| membership.contains(me));
         self.may_begin(instance, *named.ok_or(HostError::NoMember)?)?;
         match self.instances.departure(instance) {
@@ -345,7 +347,8 @@ impl<S: StateMachine> Node<S> {
         if std::mem::replace(&mut hosted.members_since, membership.since) == membership.since {
             return;
         }
-        let (group, since) = (hosted.instance.0, membership.since);
+        let group = hosted.instance.0;
+        let since = membership.since;
         tracing::info!(%group, members = %membership.members, %since, "the members have changed");
         for (node, incarnation) in &membership.members.directories {
             self.admit(*node, *incarnation);

@@ -11,8 +11,17 @@ use crate::peers::Network;
 use crate::peers::outbound::Link;
 use crate::peers::transit::MessageId;
 
+/// The two streams of a link. Each keeps its order.
+#[derive(Clone, Copy)]
+pub(super) enum Stream {
+    /// For short messages, such as heartbeats, which must not wait behind entries.
+    Control,
+    /// For messages with entries.
+    Bulk,
+}
+
 /// One link for each peer.
-pub(super) struct Links {
+pub(crate) struct Links {
     pub(super) network: Arc<Network>,
     pub(super) all: Vec<Link>,
     /// Whether network faults are injected.
@@ -28,13 +37,16 @@ impl Links {
     pub(super) fn push(
         &self,
         to: NodeId,
-        bulk: bool,
+        stream: Stream,
         envelope: v1::PeerEnvelope,
         id: Option<MessageId>,
         bytes_max: usize,
     ) -> Option<bool> {
         let link = self.get(to)?;
-        let outbox = if bulk { &link.bulk } else { &link.control };
+        let outbox = match stream {
+            Stream::Control => &link.control,
+            Stream::Bulk => &link.bulk,
+        };
         let queued = match self.delay_ms(to) {
             None => false,
             Some(0) => outbox.push(envelope, id, bytes_max),
@@ -80,11 +92,19 @@ impl Links {
         }
     }
 
-    /// A node that isn't known to read these formats. This includes nodes that aren't voters of the group,
+    /// A node that isn't known to read these formats, or that holds older ones. This includes nodes that aren't voters of the group,
     /// because one group's decisions may be passed to others. A node that is being replaced counts only while
     /// it is connected: nobody could upgrade one that is gone.
     pub(super) fn peer_below(&self, formats: Formats, replaces: Option<NodeId>) -> Option<NodeId> {
         if formats == Formats::BASE {
+            return None;
+        }
+        let upgrade = self.network.upgrade();
+        if formats > upgrade.allowed() {
+            return Some(self.network.myself.node);
+        }
+        // Peers that can't read the formats in use are refused.
+        if formats <= upgrade.in_use && !upgrade.can_go_back() {
             return None;
         }
         let is_replaced = |peer| replaces == Some(peer) || self.network.replaced.lock().contains(&peer);

@@ -3,34 +3,42 @@
 //! messages.
 //!
 //! Keeps P0: messages that must wait for the disk are queued with the number of the log frame that contains
-//! the writes of their step. They are sent when the log reports that this frame is durable.
+//! the writes of their step. They are sent when the log reports that this frame is durable. ARCHITECTURE.md lists all
+//! properties, from P0 on.
+//!
+//! Read `Node::turn` first, and then follow a call:
+//!
+//! | module | job |
+//! |---|---|
+//! | [`api`] | takes calls from other threads |
+//! | `write_path` | admits a write, and proposes it |
+//! | `calls` | holds reads and writes until they are answered |
+//! | `overload` | decides which writes wait or get `BUSY`, and lists all reasons |
+//! | `capacity` | measures memory and disk |
+//! | `catch_up`, `fetching`, `flow_control` | help a replica that lags |
+//! | `group_replica` | has one replica with its part of all this |
 
 mod admin;
 pub mod api;
+mod calls;
 mod capacity;
 mod catch_up;
 mod checkpointing;
+mod clock;
+mod digests;
 mod fetching;
 mod flow_control;
 mod group_lifecycle;
 mod group_replica;
-mod laggards;
-mod lanes;
-mod leader_changes;
-mod linger;
 mod links;
-mod queue;
-mod retries;
-mod shedding;
-mod slot_events;
+mod marking;
+mod overload;
+mod reporting;
 mod startup;
-mod step_trace;
-mod supply;
-mod throttle;
 mod timers;
 mod trace;
-mod waiters;
 mod witness;
+mod write_path;
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -42,7 +50,8 @@ use bytes::Bytes;
 use paxos::codec;
 use paxos::ids::{GroupId, LogTime, MonotonicTime, NodeId, Slot};
 use paxos::io::{Input, Output, Reply, Timer, Write};
-use paxos::message::{Envelope, Message, Payload};
+use paxos::message::{Entry, Envelope, Message, Payload};
+use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 use rand::rngs::StdRng;
 use tokio::sync::oneshot;
@@ -56,19 +65,23 @@ use crate::hosting::GroupInit;
 use crate::identity::Identity;
 use crate::log::{FrameNo, Log, RecordBuf};
 use crate::node::api::{
-    Call, CallResult, Counters, Dues, Inbox, InboxGuard, ReadConsistency, Refused, RefusedReason, Shared,
-    Submitted,
+    Call, Counters, Dues, Inbox, InboxGuard, ReadConsistency, Refused, RefusedReason, Shared, Submitted,
 };
-use crate::node::capacity::Capacity;
-use crate::node::catch_up::Wanted;
+use crate::node::calls::caller::Caller;
+use crate::node::calls::queue::Queued;
+use crate::node::calls::reads::PendingRead;
+use crate::node::capacity::{Capacity, Remedy};
+use crate::node::catch_up::StepKind;
+use crate::node::catch_up::own::Wanted;
 use crate::node::checkpointing::Checkpoints;
+use crate::node::digests::{Comparison, Digest, Digests};
 use crate::node::fetching::Fetches;
 use crate::node::group_lifecycle::PendingLifecycleChange;
-use crate::node::group_replica::{Caller, DIGEST_SLOTS, GroupReplica, PendingRead, Writer};
-use crate::node::links::Links;
-use crate::node::queue::{ProposalBudget, Queued};
-use crate::node::slot_events::{SlotEventKind, SlotEvents};
-use crate::node::step_trace::StepTracer;
+use crate::node::group_replica::GroupReplica;
+use crate::node::links::{Links, Stream};
+use crate::node::timers::pauses::Pauses;
+use crate::node::trace::slot_events::{SlotEventKind, SlotEvents};
+use crate::node::trace::steps::StepTracer;
 use crate::node::witness::Witness;
 use crate::observe::Observer;
 use crate::options::NodeOptions;
@@ -77,12 +90,17 @@ use crate::peers::memory::Vouched;
 use crate::peers::transit::MessageId;
 use crate::peers::{Network, vouched_for};
 use crate::record::{GroupInstance, GroupInstances, LogRecord, NODE, is_same, slot_of};
+use crate::upgrade::Hold;
 
 /// Creates the initial state of a group.
 type Factory<S> = Arc<dyn Fn(&GroupInit<'_>) -> S + Send + Sync>;
 
-/// How long a node waits before it tries again to propose an empty batch, in µs.
+/// How long a node waits before it tries again to propose an empty batch, in µs. Timers have no finer resolution.
 const WAKE_RETRY_US: u64 = 1_000;
+/// Maximum time between two turns, in µs. Even an idle node measures its disk once a second.
+const IDLE_US: u64 = 1_000_000;
+/// The same while the node stops, in µs. No message announces that a stop has reached its time limit.
+const STOPPING_IDLE_US: u64 = 5_000;
 /// Number of a frame that isn't known before the next commit.
 const NEXT_COMMIT: FrameNo = FrameNo(u64::MAX);
 
@@ -106,11 +124,14 @@ pub(crate) struct Node<S: StateMachine> {
     options: NodeOptions,
     factory: Factory<S>,
     identity: Identity,
+    /// The hold of the upgrade, as the data directory has it.
+    saved_hold: Hold,
     log: Log,
     genesis: Option<Genesis>,
     /// The replicas that belong to this node according to the log, including records that aren't durable yet.
     instances: GroupInstances,
-    /// The running replicas, ordered by group. Replicas are removed only by [`Node::unhost`], between steps.
+    /// The running replicas, ordered by group. Replicas are removed only by [`Node::unhost`] and [`Node::leave`],
+    /// between steps.
     hosted: Vec<GroupReplica<S>>,
     /// Requests to add and remove replicas whose log records aren't durable yet.
     pending_changes: VecDeque<PendingLifecycleChange>,
@@ -131,6 +152,7 @@ pub(crate) struct Node<S: StateMachine> {
     /// When catch-ups and memory were last reviewed.
     reviewed_at: MonotonicTime,
     events: SlotEvents,
+    pauses: Pauses,
     /// The reason why this node doesn't vote any more.
     stop_reason: Option<String>,
     stopping: Option<Shutdown>,
@@ -179,22 +201,26 @@ impl<S: StateMachine> Node<S> {
         &self.options.env
     }
 
+    /// The time until a turn is needed even if nothing arrives.
     fn next_due(&self) -> Duration {
         let now = self.env().now();
         let timers = self.hosted.iter().filter_map(|h| h.timers.next());
         // If a batch can't be proposed when it is due, the next turn tries again soon.
         let soon = now.plus(WAKE_RETRY_US);
         let wakes = self.hosted.iter().filter_map(|h| h.wakes_at()).map(|at| at.max(soon));
-        let lingers = self.hosted.iter().filter(|h| !h.queue.is_empty()).filter_map(|h| h.linger.until());
-        let pauses = self.hosted.iter().filter_map(|h| h.throttle.opens_at());
-        let due = timers.chain(lingers).chain(pauses).chain(wakes.filter(|_| self.may_wake())).min();
-        let idle = if self.stopping.is_some() { 5_000 } else { 1_000_000 };
+        let pauses = self.hosted.iter().filter_map(|h| h.overload.next_due(h.writes.queue.len()));
+        let due = timers.chain(pauses).chain(wakes.filter(|_| self.may_wake())).min();
+        let idle = if self.stopping.is_some() { STOPPING_IDLE_US } else { IDLE_US };
         self.env().until(due.map_or(idle, |due| due.0.saturating_sub(now.0).min(idle)))
     }
 
-    /// Runs one turn. Nothing in it blocks.
+    /// Runs one turn. It waits for the disk only to save Genesis or the state of an upgrade.
     fn turn(&mut self) {
         self.run_tasks();
+        if let Err(error) = self.save_upgrade() {
+            // The next turn tries again.
+            tracing::debug!(%error, "failed to save the state of the upgrade");
+        }
         self.check_for_copy();
         self.take_arrivals();
         self.take_durable();
@@ -240,12 +266,13 @@ impl<S: StateMachine> Node<S> {
                     self.step(index, Input::Receive(envelope));
                 }
                 Arrival::Digest { from, instance, applied_end, hash } => {
-                    self.compare_digest(from, instance, applied_end, hash);
+                    let Some(index) = self.index_of_instance(instance) else { continue };
+                    self.compare_digest(index, from, Digest { applied_end: Slot(applied_end), hash });
                 }
                 Arrival::Supply { from, group } => {
                     let Some(index) = self.index_of(group) else { continue };
                     let now = self.env().now();
-                    self.hosted[index].supplier.on_report(from, now, self.options.limits.resend_us);
+                    self.hosted[index].catch_up.supplier.on_report(from, now, self.options.limits.resend_us);
                 }
                 Arrival::Holds { from, instance, claim, votes } => {
                     if self.instances.is_hosted(instance) {
@@ -265,7 +292,7 @@ impl<S: StateMachine> Node<S> {
 
     fn drop_for_lack_of_room(&mut self, index: usize, from: NodeId) {
         Counters::add(&self.shared.counters.dropped, 1);
-        if self.capacity.needs_snapshot(&self.log, &mut self.hosted[index]) {
+        if self.capacity.on_dropped(&self.log, &mut self.hosted[index]) == Remedy::Snapshot {
             let at_least = self.hosted[index].replica.applied_end().next();
             self.fetch_snapshot(index, Wanted { from, at_least, saves_space: true });
         }
@@ -284,12 +311,18 @@ impl<S: StateMachine> Node<S> {
     /// Steps a replica and carries out its output.
     fn step(&mut self, index: usize, input: Input<Payload>) {
         let now = self.env().now();
-        let is_unloaded = self.hosted[index].catch_up.unloaded.is_some();
-        if self.stop_reason.is_some() || is_unloaded && self.withholds(index, &input, now) {
+        if self.stop_reason.is_some() {
             return;
         }
+        let is_unloaded = self.hosted[index].catch_up.own.unloaded.is_some();
+        let input = if is_unloaded { self.filter_for_unloaded(index, input, now) } else { Some(input) };
+        let Some(input) = input else { return };
+        if self.mark_for(&input).is_err() {
+            return;
+        }
+        self.pauses.on_input(&input, now);
         let traced_role = self.tracer.on_input(&self.hosted[index], &input);
-        let is_proposal = matches!(input, Input::Propose(_));
+        let kind = if matches!(input, Input::Propose(_)) { StepKind::Proposal } else { StepKind::Other };
         // A copy for the observer.
         let watched = self.env().observer().is_some().then(|| input.clone());
         let mut out = self.hosted[index].step(now, input);
@@ -299,7 +332,8 @@ impl<S: StateMachine> Node<S> {
             let made = AfterSync { frame: NEXT_COMMIT, replica: *instance, items: out.writes.clone() };
             self.watched.extend((!made.items.is_empty()).then_some(made));
         }
-        self.omit_useless(index, is_proposal, &mut out.sends);
+        let GroupReplica { replica, catch_up, .. } = &self.hosted[index];
+        catch_up.filter(&mut out.sends, kind, replica, &self.options.limits, now);
         if is_unloaded {
             // The snapshot contains these entries.
             out.chosen.clear();
@@ -323,40 +357,17 @@ impl<S: StateMachine> Node<S> {
         }
         self.send(index, sends);
         let instance = self.hosted[index].instance;
-        let group = instance.0;
         for write in writes {
             self.note_write(index, &write);
-            let (slot, lazy) = (slot_of(&write), write.is_lazy());
+            let slot = slot_of(&write);
+            let lazy = write.is_lazy();
             self.append(instance, slot, &LogRecord::Write(write), lazy);
         }
         if !after_sync.is_empty() {
             self.after_sync.push_back(AfterSync { frame: NEXT_COMMIT, replica: instance, items: after_sync });
         }
         if !chosen.is_empty() {
-            for (slot, _) in &chosen {
-                self.note(group, *slot, SlotEventKind::Applied);
-                if let Some(age) = self.hosted[index].age_of_proposal(*slot, now) {
-                    self.shared.counters.commit_times.observe(age);
-                }
-            }
-            Counters::add(&self.shared.counters.applied, chosen.len() as u64);
-            let reads = self.hosted[index].apply(&chosen, now);
-            self.shared.updates.send_replace(());
-            Counters::add(&self.shared.counters.quorum_reads, reads);
-            self.observe(|observer, me| {
-                let GroupReplica { instance, machine, .. } = &self.hosted[index];
-                observer.applied(me, *instance, chosen[0].0, &chosen, machine.state_hash());
-            });
-            if let Some(discarded) = self.hosted[index].machine.discarded() {
-                self.env().drop_in_background(discarded);
-            }
-            if let Some(trouble) = self.hosted[index].machine.trouble() {
-                self.stop_voting(format!("{group}: {trouble}"));
-            } else {
-                self.hand_on_due(index);
-                self.serve_confirmed(index);
-                self.send_digest(index, chosen.len() as u64);
-            }
+            self.apply(index, &chosen, now);
         }
         for reply in replies {
             self.on_reply(index, reply);
@@ -365,55 +376,61 @@ impl<S: StateMachine> Node<S> {
         self.on_role_change(index);
     }
 
-    /// Sends the leader's state hash to the followers at certain slots. A follower with a different hash has
-    /// diverged (P5).
-    fn send_digest(&mut self, index: usize, applied: u64) {
-        let hosted = &self.hosted[index];
-        let end = hosted.replica.applied_end().0;
-        let crossed = end / DIGEST_SLOTS != end.saturating_sub(applied) / DIGEST_SLOTS;
-        if !crossed {
-            return;
+    /// Applies chosen entries, and does the work that has waited for them.
+    fn apply(&mut self, index: usize, chosen: &[(Slot, Entry<Payload>)], now: MonotonicTime) {
+        let group = self.hosted[index].instance.0;
+        for (slot, _) in chosen {
+            self.note(group, *slot, SlotEventKind::Applied);
+            if let Some(age) = self.hosted[index].writes.age_of_proposal(*slot, now) {
+                self.shared.counters.commit_times.observe(age);
+            }
         }
-        if let Some((from, applied_end, hash)) = hosted.expected {
-            let instance = hosted.instance;
-            self.hosted[index].expected = None;
-            self.compare_digest(from, instance, applied_end, hash);
-            return;
+        Counters::add(&self.shared.counters.applied, chosen.len() as u64);
+        let reads = self.hosted[index].apply(chosen, now);
+        self.shared.updates.send_replace(());
+        Counters::add(&self.shared.counters.quorum_reads, reads);
+        self.observe(|observer, me| {
+            let GroupReplica { instance, machine, .. } = &self.hosted[index];
+            observer.applied(me, *instance, chosen[0].0, chosen, machine.state_hash());
+        });
+        if let Some(discarded) = self.hosted[index].machine.discarded() {
+            self.env().drop_in_background(discarded);
         }
-        if hosted.replica.leading().is_none() {
-            return;
+        if let Some(trouble) = self.hosted[index].machine.trouble() {
+            return self.stop_voting(format!("{group}: {trouble}"));
         }
-        let Some((applied_end, hash)) = hosted.digests.back().copied() else { return };
-        let digest = v1::StateDigest { applied_end, hash: hash.to_be_bytes().to_vec().into() };
-        let me = self.options.node;
-        let peers: Vec<NodeId> = hosted.replica.membership().nodes().filter(|node| *node != me).collect();
-        for peer in peers {
-            // Sent on the bulk stream, after the entries that it covers. Otherwise it could arrive before
-            // they are applied.
-            self.push(index, peer, true, Bytes::new(), None, Some(digest.clone()));
+        self.hand_on_due(index);
+        self.serve_confirmed(index);
+        if Digests::is_due(self.hosted[index].replica.applied_end(), chosen.len() as u64) {
+            match self.hosted[index].digests.take_expected() {
+                Some((from, digest)) => self.compare_digest(index, from, digest),
+                None => self.send_digest(index),
+            }
         }
     }
 
-    pub(crate) fn compare_digest(
-        &mut self,
-        from: NodeId,
-        instance: GroupInstance,
-        applied_end: u64,
-        hash: u128,
-    ) {
-        let Some(index) = self.index_of_instance(instance) else { return };
-        let group = instance.0;
-        let hosted = &mut self.hosted[index];
-        if hosted.replica.applied_end().0 < applied_end {
-            // This replica hasn't applied the slot yet. The comparison follows once it has.
-            hosted.expected = Some((from, applied_end, hash));
+    /// Sends the newest digest to the followers, if this replica leads.
+    fn send_digest(&self, index: usize) {
+        let GroupReplica { instance, replica, digests, .. } = &self.hosted[index];
+        let Some(Digest { applied_end, hash }) = digests.newest().filter(|_| replica.leading().is_some())
+        else {
             return;
+        };
+        let digest = v1::StateDigest { applied_end: applied_end.0, hash: hash.to_be_bytes().to_vec().into() };
+        for peer in replica.membership().nodes().filter(|node| *node != self.options.node) {
+            let envelope = v1::PeerEnvelope { digest: Some(digest.clone()), ..empty_envelope(*instance) };
+            // On the other stream, the digest could overtake the entries that it covers.
+            self.push(peer, Stream::Bulk, envelope, None);
         }
-        let own = hosted.digests.iter().find(|(end, _)| *end == applied_end);
-        if own.is_some_and(|(_, own)| *own != hash) {
-            self.stop_voting(format!(
-                "P5: the state of {group} at s{applied_end} differs from that of {from}"
-            ));
+    }
+
+    /// Stops voting if the state of a replica differs from that of its leader (P5).
+    fn compare_digest(&mut self, index: usize, from: NodeId, digest: Digest) {
+        let GroupReplica { instance: (group, _), replica, digests, .. } = &mut self.hosted[index];
+        if digests.compare(from, digest, replica.applied_end()) == Comparison::Different {
+            let end = digest.applied_end.0;
+            let reason = format!("P5: the state of {group} at s{end} differs from that of {from}");
+            self.stop_voting(reason);
         }
     }
 
@@ -429,20 +446,21 @@ impl<S: StateMachine> Node<S> {
 
     fn serve_confirmed(&mut self, index: usize) {
         let blocked_max = self.options.bounds.queue_requests;
-        self.hosted[index].serve_confirmed(blocked_max, &self.shared.counters.quorum_reads);
+        self.hosted[index].read_handler().serve_confirmed(blocked_max, &self.shared.counters.quorum_reads);
     }
 
     fn on_reply(&mut self, index: usize, reply: Reply<Payload>) {
         match reply {
             Reply::ReadAt { id, needs } => {
-                self.hosted[index].end_round(id, Some(needs), None);
+                self.hosted[index].read_handler().end_round(id, needs);
                 self.serve_confirmed(index);
             }
-            Reply::ReadRefused { id, leader } => self.hosted[index].end_round(id, None, leader),
+            Reply::ReadRefused { id, leader } => self.hosted[index].read_handler().refuse_round(id, leader),
             // The node proposes only if the replica can propose.
             Reply::NotProposed { .. } => unreachable!("proposed although it can't"),
             Reply::TransferRefused { leader } => {
-                let (group, leader) = (self.hosted[index].instance.0, leader.map(tracing::field::display));
+                let group = self.hosted[index].instance.0;
+                let leader = leader.map(tracing::field::display);
                 tracing::info!(%group, leader, "refused a leadership transfer");
             }
             Reply::FetchSnapshot { from, at_least } => {
@@ -473,6 +491,7 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
+    /// Sends the messages whose writes the log has synced (P0).
     fn take_durable(&mut self) {
         loop {
             let durable = self.log.durable();
@@ -507,10 +526,9 @@ impl<S: StateMachine> Node<S> {
             if self.capacity.postpones(&self.log, &envelope.message) {
                 continue;
             }
-            let GroupReplica { instance, replica, supplier, catch_up, .. } = &mut self.hosted[index];
-            let gets_accepts = matches!(catch_up.stage, catch_up::Stage::Idle);
-            supplier.redirect(&mut envelope, replica, gets_accepts, || self.options.env.now());
-            supply::trim_response(&mut envelope, *instance, replica.promised(), &self.links);
+            let instance = self.hosted[index].instance;
+            let GroupReplica { replica, catch_up, .. } = &mut self.hosted[index];
+            catch_up.on_send(&mut envelope, instance, replica, &self.links, &self.options.env);
             // Consecutive messages often have the same content for each peer, which is then encoded only
             // once.
             let bytes = match &encoded {
@@ -521,44 +539,40 @@ impl<S: StateMachine> Node<S> {
                     bytes
                 }
             };
-            let bulk = envelope.message.is_bulk();
-            let id = MessageId::of(self.hosted[index].instance, &envelope.message);
-            self.push(index, envelope.to, bulk, bytes, id, None);
+            let stream = if envelope.message.is_bulk() { Stream::Bulk } else { Stream::Control };
+            let id = MessageId::of(instance, &envelope.message);
+            self.push(
+                envelope.to,
+                stream,
+                v1::PeerEnvelope { message: bytes, ..empty_envelope(instance) },
+                id,
+            );
         }
     }
 
-    fn push(
-        &mut self,
-        index: usize,
-        to: NodeId,
-        bulk: bool,
-        message: Bytes,
-        id: Option<MessageId>,
-        digest: Option<v1::StateDigest>,
-    ) {
-        let (group, generation) = self.hosted[index].instance;
-        let envelope = v1::PeerEnvelope { group: group.0, generation: generation.0, message, digest };
+    /// Adds an envelope to the outbox of a peer, and counts it.
+    fn push(&self, to: NodeId, stream: Stream, envelope: v1::PeerEnvelope, id: Option<MessageId>) {
         let bytes_max = self.options.bounds.outbox_bytes;
-        let Some(queued) = self.links.push(to, bulk, envelope, id, bytes_max) else { return };
+        let Some(queued) = self.links.push(to, stream, envelope, id, bytes_max) else { return };
         let counters = &self.shared.counters;
         Counters::add(if queued { &counters.sent } else { &counters.dropped }, 1);
     }
 
-    /// Measures memory and disk, and rejects the queued writes that add data if the disk is full.
+    /// Measures memory and disk, and rejects the queued writes that add data if the disk is full, unless `apply` does that.
     fn check_room(&mut self) {
         // No checkpoint trims the log meanwhile, and a restart would have to read it all into memory.
         let reserved = if self.postpones_checkpoints() { self.checkpoints.live_bytes() } else { 0 };
         self.capacity.measure_states(&self.hosted, &self.links, reserved);
-        if self.genesis.is_some() && self.capacity.check_volume(&mut self.log) {
+        if self.genesis.is_some() && self.capacity.check_volume(&mut self.log) == Remedy::Checkpoint {
             self.begin_checkpoint();
         }
         let disk_full = self.capacity.disk_is_full(&self.log);
         self.capacity.publish(disk_full);
         if disk_full {
             for index in 0..self.hosted.len() {
-                for writer in self.hosted[index].queue.take_growing() {
-                    self.refuse_write(index, &writer, RefusedReason::DiskFull);
-                }
+                self.refuse_queued(index, RefusedReason::DiskFull, |flags| {
+                    flags.grows && flags.growth_max == 0
+                });
             }
         }
     }
@@ -584,9 +598,8 @@ impl<S: StateMachine> Node<S> {
         let Some(index) = self.index_of(group) else {
             let starting = self.genesis.is_none();
             let reason = if starting { RefusedReason::NotLeader } else { RefusedReason::UnknownGroup };
-            let refused = Refused { reason, leader: None, outcome_unknown: false };
             Counters::add(&self.shared.counters.refused, 1);
-            return caller.sink.answer(number, CallResult::Refused(refused), 0);
+            return caller.refuse(Refused::not_executed(reason, None), LogTime(0));
         };
         if self.stop_reason.is_some() || self.stopping.is_some() {
             return self.refuse(index, &caller, RefusedReason::Stopping);
@@ -596,13 +609,13 @@ impl<S: StateMachine> Node<S> {
         match call {
             Call::Read { query, consistency: ReadConsistency::Stale } => {
                 Counters::add(&self.shared.counters.stale_reads, 1);
-                self.hosted[index].serve_stale(query, caller);
+                self.hosted[index].serve_stale(PendingRead { query, caller });
             }
             Call::Write { .. } | Call::Read { .. } if !leads => {
                 self.refuse(index, &caller, RefusedReason::NotLeader);
             }
             Call::Read { query, consistency: ReadConsistency::Lease } => {
-                match self.hosted[index].serve_by_lease(query, caller) {
+                match self.hosted[index].read_handler().serve_by_lease(PendingRead { query, caller }) {
                     Ok(()) => Counters::add(&self.shared.counters.lease_reads, 1),
                     Err(read) => self.queue_read(index, read),
                 }
@@ -610,67 +623,21 @@ impl<S: StateMachine> Node<S> {
             Call::Read { query, consistency: ReadConsistency::Quorum } => {
                 self.queue_read(index, PendingRead { query, caller });
             }
-            Call::Write { id, request, sent_at, mut flags } => {
-                let queued = self.hosted[index].queue.len();
-                flags.lane = self.hosted[index].throttle.lane_of(flags, queued);
-                if let Some(caller) = self.hosted[index].begin_write(&request, caller, now) {
-                    self.hosted[index].linger.on_write(flags, now);
-                    self.queue_write(index, Queued { id, request, sent_at, flags, caller });
-                }
+            Call::Write { id, request, sent_at, flags } => {
+                self.take_write(index, Queued { id, request, sent_at, flags, caller }, now);
             }
         }
     }
 
     fn queue_read(&mut self, index: usize, read: PendingRead<S>) {
-        if self.hosted[index].reads.len() >= self.options.bounds.queue_requests {
-            return self.refuse(index, &read.caller, RefusedReason::Busy);
-        }
-        self.hosted[index].reads.push(read);
-    }
-
-    fn queue_write(&mut self, index: usize, queued: Queued<Writer<S>>) {
-        let voters = self.hosted[index].replica.voters();
-        if queued.request.len() > crate::options::REQUEST_BYTES_MAX {
-            self.refuse_write(index, &queued.caller, RefusedReason::TooLarge);
-        } else if queued.flags.grows && self.hosted[index].throttle.refuses(queued.request.len()) {
-            self.refuse_write(index, &queued.caller, RefusedReason::Busy);
-        } else if let Err(reason) =
-            self.capacity.take_room(&self.log, index, voters, queued.flags, queued.request.len())
-        {
-            self.refuse_write(index, &queued.caller, reason);
-        } else if !queued.flags.formats_in_use
-            && let Some(node) = self.links.peer_below(queued.flags.formats, queued.flags.replaces)
-        {
-            self.refuse_write(index, &queued.caller, RefusedReason::OldRelease(node));
-        } else {
-            while let Some(other) = self.hosted[index].queue.evict_for(&queued, &self.options.bounds) {
-                self.refuse_write(index, &other, RefusedReason::Busy);
-            }
-            if let Err(queued) = self.hosted[index].queue.push(queued, &self.options.bounds) {
-                self.refuse_write(index, &queued.caller, RefusedReason::Busy);
-            }
+        if let Err(read) = self.hosted[index].reads.push(read, self.options.bounds.queue_requests) {
+            self.refuse(index, &read.caller, RefusedReason::Busy);
         }
     }
 
-    fn shed(&mut self) {
-        let now = self.env().now();
-        for index in 0..self.hosted.len() {
-            for writer in self.hosted[index].shed(now) {
-                self.refuse_write(index, &writer, RefusedReason::Busy);
-            }
-        }
-    }
-
-    fn refuse_write(&mut self, index: usize, writer: &Writer<S>, reason: RefusedReason) {
+    fn refuse(&self, index: usize, caller: &Caller<S>, reason: RefusedReason) {
         Counters::add(&self.shared.counters.refused, 1);
-        let hosted = &mut self.hosted[index];
-        hosted.refuse_write(writer, reason, hosted.replica.leader_hint(), false);
-    }
-
-    fn refuse(&mut self, index: usize, caller: &Caller<S>, reason: RefusedReason) {
-        Counters::add(&self.shared.counters.refused, 1);
-        let hosted = &self.hosted[index];
-        hosted.refuse(caller, reason, hosted.replica.leader_hint(), false);
+        self.hosted[index].refuse(caller, reason);
     }
 
     fn fire_timers(&mut self) {
@@ -684,7 +651,7 @@ impl<S: StateMachine> Node<S> {
             }
         }
         for index in 0..self.hosted.len() {
-            self.hosted[index].linger.expire(now);
+            self.hosted[index].timers.patience_us = self.pauses.patience_us(now);
             while let Some(timer) = self.hosted[index].timers.expired(now) {
                 self.step(index, Input::Expired(timer));
                 if self.stop_reason.is_some() {
@@ -696,78 +663,16 @@ impl<S: StateMachine> Node<S> {
 
     fn begin_rounds(&mut self) {
         for index in 0..self.hosted.len() {
-            if let Some(id) = self.hosted[index].begin_round() {
+            if let Some(id) = self.hosted[index].reads.begin_round() {
                 self.step(index, Input::Read(id));
             }
         }
     }
 
-    /// Proposes a batch if few are in flight. Batches grow with the load, and usually no timer delays them. Each
-    /// group proposes at most one batch per turn, so that the log's thread can start writing the first batch
-    /// before the second one exists.
-    fn propose(&mut self) {
-        if self.log.unsynced_bytes() > self.options.bounds.unsynced_bytes || self.stop_reason.is_some() {
-            return;
-        }
-        let waiting = self.hosted.iter().map(|hosted| hosted.queue.bytes()).sum();
-        let in_flight = self.hosted.iter().map(|hosted| hosted.replica.in_flight()).sum();
-        let mut share = ProposalBudget::new(waiting, in_flight, &self.options.bounds);
-        let now = self.env().now();
-        for index in 0..self.hosted.len() {
-            let is_empty = self.hosted[index].queue.is_empty();
-            let wakes = || self.may_wake() && self.hosted[index].wakes_at().is_some_and(|at| at <= now);
-            if is_empty && !wakes() || !self.may_propose(index) {
-                continue;
-            }
-            let bytes_max = if is_empty { Some(0) } else { share.take(self.hosted[index].queue.bytes()) };
-            let Some(bytes_max) = bytes_max else { break };
-            self.propose_batch(index, bytes_max, now);
-        }
-        let more = |index: usize| !self.hosted[index].queue.is_empty() && self.may_propose(index);
-        if (0..self.hosted.len()).any(more) {
-            self.inbox.wake.notify_one();
-        }
-    }
-
-    fn propose_batch(&mut self, index: usize, bytes_max: usize, now: MonotonicTime) {
-        let time = self.log_time();
-        let bytes_max = bytes_max.min(self.hosted[index].throttle.batch_bytes());
-        let built = self.hosted[index].next_batch(bytes_max, &self.options.bounds, time, now);
-        let Some((batch, requests)) = built else { return };
-        Counters::add(&self.shared.counters.batches, 1);
-        Counters::add(&self.shared.counters.requests, requests as u64);
-        self.hosted[index].throttle.on_proposed(batch.0.len(), now);
-        self.step(index, Input::Propose(batch));
-    }
-
-    /// The timestamp of the next batch of any group. All groups use the highest log time, because clients
-    /// stamp their writes with the highest one they have received. After a restart it isn't known how long a
-    /// group was idle.
-    fn log_time(&self) -> LogTime {
-        let now = self.env().now();
-        self.hosted.iter().map(|hosted| hosted.time(now)).max().unwrap_or_default()
-    }
-
-    fn may_propose(&self, index: usize) -> bool {
-        let hosted = &self.hosted[index];
-        let (replica, pipeline) = (&hosted.replica, self.options.bounds.pipeline);
-        replica.can_propose()
-            && (replica.in_flight() as u64) < pipeline
-            && hosted.may_read_clock()
-            && hosted.linger.until().is_none()
-            && hosted.throttle.opens_at().is_none()
-    }
-
-    /// Whether this node proposes batches although no requests wait.
-    fn may_wake(&self) -> bool {
-        self.stop_reason.is_none() && self.stopping.is_none()
-    }
-
     /// Commits the appended records to the log, and queues the messages that wait for them. Returns the frame
     /// that contains the records.
     fn commit(&mut self) -> FrameNo {
-        let (genesis, instances, hosted) = (self.genesis.as_ref(), &self.instances, &self.hosted);
-        let frame = self.log.commit(|| state_records(genesis, instances, hosted));
+        let frame = self.log.commit(|| state_records(self.genesis.as_ref(), &self.instances, &self.hosted));
         let newest = self.log.newest();
         let new = self.watched.iter_mut().rev().take_while(|made| made.frame == NEXT_COMMIT);
         for made in new {
@@ -809,10 +714,19 @@ impl<S: StateMachine> Node<S> {
     /// Records a write before it is appended to the log.
     fn note_write(&mut self, index: usize, write: &Write<Payload>) {
         let group = self.hosted[index].instance.0;
+        if let Write::Accepted { entry: Entry::Batch(batch), .. }
+        | Write::Chosen { entry: Entry::Batch(batch), .. } = write
+        {
+            let formats = Formats::needed_by(&batch.0).min(self.options.formats);
+            assert!(
+                formats <= self.identity.formats(),
+                "P21: the directory is marked before it gets new formats"
+            );
+        }
         match write {
             Write::Accepted { slot, ballot, .. } => self.note(group, *slot, SlotEventKind::Accepted(*ballot)),
             Write::Chosen { slot, .. } => self.note(group, *slot, SlotEventKind::Learnt),
-            Write::ChosenEnd(end) => self.hosted[index].written_chosen_end = *end,
+            Write::ChosenEnd(end) => self.hosted[index].positions.written_chosen_end = *end,
             Write::Promised(_) | Write::Installed(_) => {}
         }
     }
@@ -855,6 +769,10 @@ impl<S: StateMachine> Node<S> {
     fn index_of_instance(&self, instance: GroupInstance) -> Option<usize> {
         self.hosted.iter().position(|hosted| is_same(instance, hosted.instance))
     }
+}
+
+fn empty_envelope((group, generation): GroupInstance) -> v1::PeerEnvelope {
+    v1::PeerEnvelope { group: group.0, generation: generation.0, message: Bytes::new(), digest: None }
 }
 
 /// The records at the beginning of every log segment.

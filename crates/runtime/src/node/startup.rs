@@ -21,6 +21,7 @@ use wire::v1;
 use wire::v1::peer_server::PeerServer;
 
 use crate::checkpoint::{self, CheckpointError};
+use crate::file_format::SealError;
 use crate::fs::{PHYSICAL_SECTOR_BYTES, Space};
 use crate::genesis::Genesis;
 use crate::hosting::{GroupInit, Peer};
@@ -31,8 +32,9 @@ use crate::node::capacity::{Capacity, Volume};
 use crate::node::checkpointing::Checkpoints;
 use crate::node::fetching::Fetches;
 use crate::node::links::Links;
-use crate::node::slot_events::SlotEvents;
-use crate::node::step_trace::StepTracer;
+use crate::node::timers::pauses::Pauses;
+use crate::node::trace::slot_events::SlotEvents;
+use crate::node::trace::steps::StepTracer;
 use crate::node::witness::Witness;
 use crate::node::{Factory, Node};
 use crate::options::NodeOptions;
@@ -43,10 +45,11 @@ use crate::peers::snapshot::{SnapshotSource, send_state};
 use crate::peers::spool::Spool;
 use crate::peers::{LocalNode, Network, granted_us, joined};
 use crate::record::{GroupInstance, GroupInstances, LogRecord, NODE, Replayed};
+use crate::upgrade::{Hold, Upgrade};
 
-/// Interval between attempts to find Genesis at the first start.
+/// Interval between attempts to find Genesis at the first start. It is short, because a demo or a test waits for it.
 const GENESIS_POLL: Duration = Duration::from_millis(20);
-/// Number of lines by which a reader of the trace may fall behind.
+/// Number of lines by which a reader of the trace may fall behind. That is seconds of a sample, in a few MiB.
 const TRACE_LINES: usize = 16_384;
 
 /// The reason why a node couldn't start.
@@ -64,6 +67,9 @@ pub enum StartError {
     /// The data directory is in use, belongs to another node, or is damaged.
     #[error(transparent)]
     Identity(#[from] IdentityError),
+    /// The file with the hold of the upgrade can't be read.
+    #[error("{0}; remove the file, and the node takes the hold of the upgrade from its peers")]
+    Hold(SealError),
     /// The log can't be used, so this node must not vote.
     #[error(transparent)]
     Log(#[from] LogError),
@@ -129,8 +135,12 @@ pub async fn start_with<S: StateMachine>(
     let oldest_segment = SegmentNo((log.newest_segment().0 + 1).saturating_sub(log.segments() as u64));
     let volume = Volume::new(checkpoint::disk_bytes(&*env.fs(), &options.data_dir), oldest_segment);
     let memory = Memory::open(&*env.fs(), &options.data_dir, granted_us(&options.limits));
+    let saved_hold = Hold::load(&*env.fs(), &options.data_dir).map_err(StartError::Hold)?;
+    let hold =
+        if options.holds_upgrade { saved_hold.max(Hold::at_start(options.formats)) } else { saved_hold };
+    let upgrade = Upgrade { readable: options.formats, in_use: identity.formats(), hold };
     let network =
-        Network::new(env.clone(), myself(&options, &identity), options.limits.clone(), memory, wake);
+        Network::new(env.clone(), myself(&options, &identity), options.limits.clone(), memory, upgrade, wake);
     let network = Arc::new(network);
     let peers = options.nodes.iter().filter(|node| node.id != options.node);
     for peer in peers.clone() {
@@ -165,6 +175,7 @@ pub async fn start_with<S: StateMachine>(
     let mut node = Node {
         factory,
         identity,
+        saved_hold,
         log,
         genesis: None,
         instances: GroupInstances::default(),
@@ -186,6 +197,7 @@ pub async fn start_with<S: StateMachine>(
         fetches: Fetches::default(),
         reviewed_at: started,
         events: SlotEvents::default(),
+        pauses: Pauses::default(),
         stop_reason: None,
         stopping: None,
         started,
@@ -217,7 +229,6 @@ fn myself(options: &NodeOptions, identity: &Identity) -> LocalNode {
         // 0 stands for releases without start numbers.
         start: Start { boot: identity.boot(), number: options.env.random_u64().max(1) },
         address: own.map_or(String::new(), |own| own.peer.clone()),
-        formats: options.formats,
     }
 }
 
@@ -294,6 +305,7 @@ impl<S: StateMachine> Node<S> {
             self.check_options(&genesis)?;
         }
         self.recover_replicas(&genesis, replayed, restarted)?;
+        self.checkpoints.formats = self.snapshot_formats();
         if founder.is_some() {
             self.check_addresses(&genesis, restarted)?;
         }
@@ -396,6 +408,7 @@ async fn seek(options: &NodeOptions, me: (NodeId, Incarnation)) -> Result<Genesi
             let Ok((_, hello)) = identify(&options.env, node.id, &node.peer, IDENTIFY_FIRST).await else {
                 continue;
             };
+            let hello = hello.into_inner();
             if hello.node != node.id.0 {
                 // The address may now belong to a node of another cluster.
                 continue;

@@ -1,5 +1,5 @@
 //! The knowledge that this node and its peers have of each other: the votes on this node's disk, and the duration of
-//! the leases that peers grant. Both survive a restart.
+//! the leases that peers grant. The votes and the duration of this node's own leases survive a restart.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,16 +12,19 @@ use wire::v1;
 
 use crate::hosting::Peer;
 use crate::identity::Identity;
-use crate::node::group_replica::{Grants, GroupReplica};
+use crate::node::calls::lease::Grants;
+use crate::node::group_replica::GroupReplica;
 use crate::node::links::Links;
 use crate::options::NodeOptions;
 use crate::peers::memory::Vouched;
 use crate::peers::{Network, encode_promise, granted_us, joined, vouched_for};
 use crate::record::{GroupInstance, GroupInstances};
 
-/// Minimum interval between writes of the file with data about peers, in µs.
+/// Minimum interval between writes of the file with data about peers, in µs. Each write needs syncs that compete with
+/// those of the log, and a file that lags only misses a very recent copy of a data directory.
 const WRITE_US: u64 = 5_000_000;
-/// Minimum interval between reports to peers about new votes on this node's disk, in µs.
+/// Minimum interval between reports to peers about new votes on this node's disk, in µs. Under load there are new votes in
+/// every turn, and a report for each would double the messages.
 const REPORT_US: u64 = 100_000;
 
 /// The reports that the node has received from its peers, and those that it has yet to send.
@@ -114,8 +117,7 @@ impl Witness {
         };
         self.grants.insert(from, (boot, held_us));
         for hosted in replicas {
-            hosted.grants.clone_from(&self.grants);
-            hosted.lease.set(None);
+            hosted.lease.set_grants(&self.grants);
         }
     }
 
@@ -144,7 +146,9 @@ impl Witness {
             return;
         }
         self.joined.clone_from(&joined);
-        let (network, dir, lock) = (self.network.clone(), options.data_dir.clone(), identity.lock());
+        let network = self.network.clone();
+        let dir = options.data_dir.clone();
+        let lock = identity.lock();
         let work = move || {
             // The lock prevents another process from using the directory in the meantime.
             let _held = lock;
@@ -168,7 +172,8 @@ pub(crate) fn proof_of_copy(
     from: NodeId,
     claim: Vouched,
 ) -> Option<String> {
-    let (group, ballot, slot) = (instance.0, claim.promised, claim.accepted);
+    let group = instance.0;
+    let Vouched { promised: ballot, accepted: slot } = claim;
     // This node has left the group, and perhaps joined it again. Its votes of before are gone, but not its
     // promise.
     let departure = instances.departure(instance);

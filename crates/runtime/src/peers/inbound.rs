@@ -126,11 +126,11 @@ impl Peer for PeerService {
         request: Request<Streaming<v1::PeerFrame>>,
     ) -> Result<Response<Self::ConnectStream>, Status> {
         let sender = Sender::of(&request);
-        let mut frames = request.into_inner();
+        let (metadata, _, mut frames) = request.into_parts();
         let mut first = frames.message().await?.unwrap_or_default();
         let hello = first.hello.take().ok_or_else(|| Status::invalid_argument("no hello"))?;
         sender.check(hello.node)?;
-        let admitted = self.network.admit(&hello);
+        let admitted = self.network.admit(&hello, &metadata);
         let peer = match &admitted {
             Ok(peer) => *peer,
             // The peer gets an answer with what this node remembers about it. Its messages aren't read.
@@ -177,18 +177,29 @@ impl Peer for PeerService {
         request: Request<v1::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let sender = Sender::of(&request);
-        let request = request.into_inner();
+        let (metadata, _, request) = request.into_parts();
         let hello = request.hello.ok_or_else(|| Status::invalid_argument("no hello"))?;
         sender.check(hello.node)?;
-        self.network.admit(&hello).map_err(|refused| Status::failed_precondition(refused.to_string()))?;
+        self.network
+            .admit(&hello, &metadata)
+            .map_err(|refused| Status::failed_precondition(refused.to_string()))?;
         let instance = (GroupId(request.group), Generation(request.generation));
         let chunks = self.snapshots.stream(instance, request.at_least).await?;
-        Ok(Response::new(Box::pin(tokio_stream::wrappers::ReceiverStream::new(chunks))))
+        // The receiver must mark its directory for the formats of this state.
+        Ok(self.with_upgrade(Box::pin(tokio_stream::wrappers::ReceiverStream::new(chunks))))
     }
 
     async fn identify(&self, _: Request<v1::IdentifyRequest>) -> Result<Response<v1::PeerHello>, Status> {
         let genesis = self.network.genesis.lock().as_ref().map(|g| g.encode()).unwrap_or_default();
-        Ok(Response::new(v1::PeerHello { genesis: genesis.into(), ..self.network.hello(None) }))
+        Ok(self.with_upgrade(v1::PeerHello { genesis: genesis.into(), ..self.network.hello(None) }))
+    }
+}
+
+impl PeerService {
+    fn with_upgrade<T>(&self, message: T) -> Response<T> {
+        let mut response = Response::new(message);
+        self.network.upgrade().write_to(response.metadata_mut());
+        response
     }
 }
 

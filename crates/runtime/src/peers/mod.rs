@@ -25,7 +25,9 @@ use paxos::limits::Limits;
 use paxos::message::{Message, Payload};
 use paxos::mutants::{self, Mutant};
 use paxos::rsm::formats::Formats;
-use tokio::sync::watch;
+use tokio::sync::Notify;
+use tonic::metadata::MetadataMap;
+use wire::ordered_watch;
 use wire::v1;
 
 use crate::env::Env;
@@ -35,6 +37,7 @@ use crate::peers::inbound::{Arrival, Arrivals};
 use crate::peers::memory::{Memory, Start, Vouched};
 use crate::peers::outbound::{AddressSource, PeerAddresses};
 use crate::record::GroupInstance;
+use crate::upgrade::Upgrade;
 
 /// Data shared by all connections of a node.
 pub(crate) struct Network {
@@ -56,14 +59,18 @@ pub(crate) struct Network {
     pub(crate) memory_file: Mutex<()>,
     /// The durable votes of this node, as reported to peers.
     pub(crate) held: Mutex<BTreeMap<GroupInstance, Vouched>>,
+    /// The state of the upgrade. The node saves it a little later.
+    upgrade: Mutex<Upgrade>,
+    /// Makes the streams to peers begin again.
+    pub(crate) upgrade_changed: Notify,
     /// The free space of this node and its peers.
     pub(crate) rooms: Arc<Rooms>,
     /// Set when a peer proves that this node's data directory is an older copy.
     pub(crate) forgot: Mutex<Option<String>>,
     /// Notified when a peer opens a stream to this node.
-    pub(crate) greetings: watch::Sender<()>,
+    pub(crate) greetings: ordered_watch::Sender<()>,
     /// Set once when the node stops. All streams then end.
-    pub(crate) stopping: watch::Sender<bool>,
+    pub(crate) stopping: ordered_watch::Sender<bool>,
 }
 
 /// The data with which this node identifies itself to its peers.
@@ -74,7 +81,6 @@ pub(crate) struct LocalNode {
     pub(crate) start: Start,
     /// `host:port` of its peer port according to its configuration; empty if unknown.
     pub(crate) address: String,
-    pub(crate) formats: Formats,
 }
 
 /// Network faults that a demo cluster injects.
@@ -97,7 +103,7 @@ pub struct LinkFaults {
 /// The reason why a hello was rejected.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refused {
-    /// The hello is for another node, or the sender doesn't belong to this cluster.
+    /// The hello is for another node, or the sender doesn't belong to this cluster, or its release is too old.
     #[error("{0}")]
     Stranger(String),
     /// The peer's data directory is an older copy of the one seen before, or the other way round.
@@ -117,6 +123,7 @@ impl Network {
         myself: LocalNode,
         limits: Limits,
         memory: Memory,
+        upgrade: Upgrade,
         wake: Arc<dyn Fn() + Send + Sync>,
     ) -> Network {
         Network {
@@ -132,10 +139,12 @@ impl Network {
             memory: Mutex::new(memory),
             memory_file: Mutex::default(),
             held: Mutex::default(),
+            upgrade: Mutex::new(upgrade),
+            upgrade_changed: Notify::new(),
             rooms: Arc::default(),
             forgot: Mutex::default(),
-            greetings: watch::Sender::default(),
-            stopping: watch::Sender::default(),
+            greetings: ordered_watch::Sender::default(),
+            stopping: ordered_watch::Sender::default(),
         }
     }
 
@@ -161,10 +170,42 @@ impl Network {
             heard_start: remembered.map(|h| h.start.number),
             lease_us: Some(granted_us(&self.limits)),
             drift_ppm: self.limits.drift_ppm,
-            formats: self.myself.formats.0.into(),
+            formats: self.upgrade().allowed().0.into(),
             others: memory.formats().iter().map(other).collect(),
             receipt: Some(0),
         }
+    }
+
+    pub(crate) fn upgrade(&self) -> Upgrade {
+        *self.upgrade.lock()
+    }
+
+    /// Adds to the state of the upgrade, and wakes the node if it has to save anything.
+    pub(crate) fn learn_upgrade(&self, other: &Upgrade) {
+        let has_changed = self.upgrade.lock().merge(other);
+        if has_changed {
+            self.upgrade_changed.notify_waiters();
+            self.arrivals.extend(Vec::new(), 0);
+        }
+    }
+
+    /// Learns the state of the upgrade from a peer of this cluster. Fails if the peer can't read the formats in use. It
+    /// would skip their entries, and so ruin its data directory.
+    pub(crate) fn check_release(&self, hello: &v1::PeerHello, metadata: &MetadataMap) -> Result<(), String> {
+        let upgrade = Upgrade::read_from(metadata);
+        if let Some(upgrade) = &upgrade {
+            self.learn_upgrade(upgrade);
+        }
+        let readable = upgrade.map_or(hello.formats, |upgrade| upgrade.readable.0.into());
+        let own = self.upgrade();
+        if own.can_go_back() || readable >= own.in_use.0.into() {
+            return Ok(());
+        }
+        Err(format!(
+            "{} runs a release that can't read the cluster's {}: upgrade it",
+            NodeId(hello.node),
+            own.in_use
+        ))
     }
 
     /// The log entry formats that a peer can read. Only the oldest ones if it hasn't sent its formats.
@@ -212,11 +253,12 @@ impl Network {
         later.into_iter().filter_map(peer).collect()
     }
 
-    /// Checks whether `hello` comes from a node of this cluster with a known data directory, and is addressed
-    /// to this node.
-    pub(crate) fn admit(&self, hello: &v1::PeerHello) -> Result<NodeId, Refused> {
+    /// Checks whether `hello` comes from a node of this cluster with a known data directory and a suitable release, and is
+    /// addressed to this node. `metadata` is that of its call.
+    pub(crate) fn admit(&self, hello: &v1::PeerHello, metadata: &MetadataMap) -> Result<NodeId, Refused> {
         let node = NodeId(hello.node);
         self.recognise(hello).map_err(Refused::Stranger)?;
+        self.check_release(hello, metadata).map_err(Refused::Stranger)?;
         self.record_formats(node, hello.formats);
         let claim = Start { boot: hello.boot, number: hello.start };
         let mut memory = self.memory.lock();
@@ -408,6 +450,8 @@ pub(crate) struct Rooms {
     disk_full: AtomicBool,
     /// The memory that this node may still allocate, in bytes. [`UNLIMITED`] unless it is scarce.
     headroom: AtomicU64,
+    /// Number of groups in the cluster, or 0 if it is unknown.
+    groups: AtomicU64,
     /// Contains only connected peers that have reported their free space.
     peers: Mutex<BTreeMap<NodeId, v1::PeerRoom>>,
 }
@@ -415,7 +459,8 @@ pub(crate) struct Rooms {
 impl Default for Rooms {
     fn default() -> Rooms {
         let (memory, disk_full) = (AtomicU64::new(UNLIMITED), AtomicBool::new(false));
-        Rooms { memory, disk_full, headroom: AtomicU64::new(UNLIMITED), peers: Mutex::default() }
+        let (headroom, groups) = (AtomicU64::new(UNLIMITED), AtomicU64::new(0));
+        Rooms { memory, disk_full, headroom, groups, peers: Mutex::default() }
     }
 }
 
@@ -437,6 +482,14 @@ impl Rooms {
 
     pub(crate) fn set_headroom(&self, bytes: Option<u64>) {
         self.headroom.store(bytes.unwrap_or(UNLIMITED), Ordering::Relaxed);
+    }
+
+    pub(crate) fn groups(&self) -> u64 {
+        self.groups.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_groups(&self, count: u64) {
+        self.groups.store(count, Ordering::Relaxed);
     }
 
     /// The nodes whose memory is scarce, with their headroom.
@@ -504,11 +557,14 @@ mod tests {
     fn a_hello_for_another_node_is_refused_and_not_believed() {
         let network = network();
         let for_node_3 = v1::PeerHello { to: 3, heard_boot: 99, ..hello(5, 55) };
-        assert_eq!(network.admit(&for_node_3).unwrap_err().to_string(), "this is n1, not n3");
+        assert_eq!(
+            network.admit(&for_node_3, &MetadataMap::new()).unwrap_err().to_string(),
+            "this is n1, not n3"
+        );
         // Older releases don't name the receiver. Their messages are accepted, but what they remember about
         // this node is ignored.
         let older = v1::PeerHello { to: 0, start: 0, heard_boot: 99, ..hello(5, 0) };
-        assert_eq!(network.admit(&older).unwrap(), NodeId(2));
+        assert_eq!(network.admit(&older, &MetadataMap::new()).unwrap(), NodeId(2));
         network.greeted(&older);
         assert_eq!(proof(&network), None);
         assert!(
@@ -537,14 +593,17 @@ mod tests {
         let network = network();
         let (first, second) = (hello(5, 55), hello(6, 66));
         for seen in [&first, &second] {
-            network.admit(seen).unwrap();
+            network.admit(seen, &MetadataMap::new()).unwrap();
             network.memory.lock().settle(NodeId(2), Start { boot: seen.boot, number: seen.start });
         }
-        assert!(network.admit(&second).is_ok(), "a second stream of the same process");
+        assert!(network.admit(&second, &MetadataMap::new()).is_ok(), "a second stream of the same process");
         for copy in [&first, &hello(6, 67)] {
-            assert!(matches!(network.admit(copy), Err(Refused::Copy { node: NodeId(2), .. })));
+            assert!(matches!(
+                network.admit(copy, &MetadataMap::new()),
+                Err(Refused::Copy { node: NodeId(2), .. })
+            ));
         }
-        assert!(network.admit(&hello(7, 77)).is_ok());
+        assert!(network.admit(&hello(7, 77), &MetadataMap::new()).is_ok());
     }
 
     #[test]

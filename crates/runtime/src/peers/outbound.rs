@@ -18,7 +18,7 @@ use paxos::ids::{GroupId, NodeId};
 use tokio::time::{Instant, timeout};
 use tokio_stream::Stream;
 use tonic::transport::Endpoint;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Response, Status};
 use wire::channel::Channel;
 use wire::v1;
 use wire::v1::peer_client::PeerClient;
@@ -266,11 +266,11 @@ pub(crate) async fn identify(
     peer: NodeId,
     address: &str,
     within: Duration,
-) -> Result<(PeerClient<Channel>, v1::PeerHello), String> {
+) -> Result<(PeerClient<Channel>, Response<v1::PeerHello>), String> {
     let mut client = timeout(within, connect(env, peer, address)).await.map_err(|_| "no handshake")??;
     let asked = timeout(within, client.identify(v1::IdentifyRequest {})).await;
     let hello = asked.map_err(|_| "no answer".to_string())?.map_err(|e| e.message().to_string())?;
-    Ok((client, hello.into_inner()))
+    Ok((client, hello))
 }
 
 /// A connection to a peer whose identity is confirmed.
@@ -285,12 +285,7 @@ pub(crate) async fn find(network: &Network, peer: NodeId, within: Duration) -> R
     let mut met = Vec::new();
     for address in network.addresses.of(peer) {
         let found = match identify(&network.env, peer, &address, within).await {
-            Ok((client, hello)) => network.is_peer(peer, &hello).map(|()| {
-                // The formats must be known before messages are sent.
-                network.record_formats(peer, hello.formats);
-                network.adopt_formats_of_others(&hello);
-                Found { client, boot: hello.boot, sends_receipts: hello.receipt.is_some() }
-            }),
+            Ok((client, response)) => confirm(network, peer, client, &response),
             Err(reason) => Err(reason),
         };
         match found {
@@ -302,6 +297,22 @@ pub(crate) async fn find(network: &Network, peer: NodeId, within: Duration) -> R
         }
     }
     Err(if met.is_empty() { "its address is unknown".to_string() } else { met.join("; ") })
+}
+
+/// Checks the identity and the release of the node that has answered.
+fn confirm(
+    network: &Network,
+    peer: NodeId,
+    client: PeerClient<Channel>,
+    response: &Response<v1::PeerHello>,
+) -> Result<Found, String> {
+    let hello = response.get_ref();
+    network.is_peer(peer, hello)?;
+    network.check_release(hello, response.metadata())?;
+    // The formats must be known before messages are sent.
+    network.record_formats(peer, hello.formats);
+    network.adopt_formats_of_others(hello);
+    Ok(Found { client, boot: hello.boot, sends_receipts: hello.receipt.is_some() })
 }
 
 /// Asks the other nodes in turn which formats `peer` can read, as long as neither it nor one of them has said so.
@@ -365,15 +376,19 @@ async fn send(network: &Network, peer: NodeId, found: Found, outbox: &Arc<Outbox
     outbox.set_connected(true);
     outbox.state.lock().in_transit = InTransit::new(sends_receipts);
     let holds = network.held.lock().iter().map(encode_promise).collect();
+    let mut upgrade_changed = std::pin::pin!(network.upgrade_changed.notified());
     let first = v1::PeerFrame { hello: Some(network.hello(Some(peer))), holds, ..v1::PeerFrame::default() };
     let frames = Frames { first: Some(first), outbox: outbox.clone(), rooms: network.rooms.clone() };
-    let answers = client.connect(frames).await;
+    let mut request = Request::new(frames);
+    network.upgrade().write_to(request.metadata_mut());
+    let answers = client.connect(request).await;
     let mut answers = answers.map_err(|status| refused(network, peer, &status))?.into_inner();
     loop {
         let answer = tokio::select! {
             biased;
             answer = answers.message() => answer,
             () = starts_again(network, peer, boot) => return Err("the peer has restarted".to_string()),
+            () = &mut upgrade_changed => return Err("the state of the upgrade has changed".to_string()),
         };
         let Some(hello) = answer.map_err(|e| e.message().to_string())? else { return Ok(()) };
         if let Some(arrived @ 1..) = hello.receipt {

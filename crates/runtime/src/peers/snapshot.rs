@@ -18,6 +18,7 @@ use crate::env::Env;
 use crate::peers::spool::Spool;
 use crate::peers::{Network, outbound};
 use crate::record::GroupInstance;
+use crate::upgrade::Upgrade;
 
 /// A chunk is sent once its pages reach this size, in bytes.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -251,7 +252,13 @@ async fn receive(
     send: mpsc::Sender<Vec<Page>>,
 ) -> Result<Summary, String> {
     let mut client = outbound::find(network, peer, outbound::IDENTIFY_LAST).await?.client;
-    let mut chunks = client.snapshot(request).await.map_err(|e| e.message().to_string())?.into_inner();
+    let mut request = tonic::Request::new(request);
+    network.upgrade().write_to(request.metadata_mut());
+    let response = client.snapshot(request).await.map_err(|e| e.message().to_string())?;
+    if let Some(upgrade) = Upgrade::read_from(response.metadata()) {
+        network.learn_upgrade(&upgrade);
+    }
+    let mut chunks = response.into_inner();
     loop {
         let chunk = chunks.message().await.map_err(|e| e.message().to_string())?;
         let chunk = chunk.ok_or("the snapshot was cut short")?;

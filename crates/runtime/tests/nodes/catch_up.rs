@@ -7,14 +7,14 @@ use std::time::Duration;
 use paxos::ids::{GroupId, NodeId};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use runtime::api::{Call, CallResult, Health, ReadConsistency, ReplicaStatus};
+use runtime::api::{Call, CallResult, Health, ReadConsistency, RefusedReason, ReplicaStatus, WriteFlags};
 use runtime::options::Bounds;
 use simulated::WorldOptions;
 use tokio::time::sleep;
 use wire::v1::CatchUpPhase;
 
 use crate::cluster::{Cluster, GROUP, ask, begin};
-use crate::journal::{BALLAST, read, write};
+use crate::journal::{BALLAST, HOLD, RELEASE, id_of, read, write};
 
 /// A group with 2 MiB of state, whose replicas keep 1 MiB of entries for a catch-up.
 struct Scene {
@@ -321,5 +321,46 @@ async fn while_a_snapshot_postpones_checkpoints_the_log_stays_small_enough_for_a
     }
     let logged = count(&scene.cluster.handle(scene.follower).counters().log_bytes);
     assert!((200 << 10..640 << 10).contains(&logged), "{logged} bytes beside a state of 2 MiB");
+    scene.finish().await;
+}
+
+#[tokio::test]
+async fn writers_wait_for_the_reader_of_a_clone_when_the_memory_is_used_up() {
+    // The ballast takes 72 % of the memory.
+    let scene = Scene::with_memory(FAST, 2_900_000).await;
+    let leader = scene.cluster.handle(scene.leader);
+    let grow = async |number: u64| {
+        let flags = WriteFlags { grows: true, ..WriteFlags::default() };
+        let call = Call::Write {
+            id: id_of(number),
+            request: number.to_le_bytes().to_vec().into(),
+            sent_at: 0,
+            flags,
+        };
+        ask(leader, GROUP, call).await
+    };
+    assert!(matches!(grow(1).await, CallResult::Reply(_)));
+    let _reader = begin(leader, GROUP, write(2, &[HOLD]));
+    sleep(Duration::from_secs(1)).await;
+    assert!(matches!(grow(3).await, CallResult::Refused(refused) if refused.reason == RefusedReason::Busy));
+    assert_eq!(scene.replica(scene.leader).await.slowdown.map(|it| it.bytes_per_s), Some(0));
+    ask(leader, GROUP, write(4, &[RELEASE])).await;
+    assert!(matches!(grow(3).await, CallResult::Reply(_)));
+    scene.cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_follower_with_a_full_disk_fetches_snapshots_less_and_less_often() {
+    let scene = Scene::new(FAST).await;
+    let machine = scene.cluster.machine(scene.follower).unwrap();
+    machine.limit_disk(Some(0));
+    for _ in 0..2 * 160 {
+        scene.write().await;
+        sleep(Duration::from_millis(500)).await;
+    }
+    // After 5, 15, 35, 75 and 155 s.
+    assert!((2..=6).contains(&scene.snapshots()), "{} snapshots", scene.snapshots());
+    machine.limit_disk(None);
+    sleep(Duration::from_secs(15)).await;
     scene.finish().await;
 }

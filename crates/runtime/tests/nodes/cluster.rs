@@ -104,6 +104,7 @@ impl Cluster {
             limits: Limits { keep_bytes_min: 1 << 10, keep_bytes_max: 64 << 10, ..Limits::default() },
             bounds: self.bounds.clone(),
             formats: self.formats,
+            holds_upgrade: false,
             env: self.machine(id).map_or_else(Env::default, |machine| machine.boot()),
         };
         let formats = self.formats;

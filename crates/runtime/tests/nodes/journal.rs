@@ -10,7 +10,8 @@ use paxos::rsm::state_machine::{Page, RequestId, RequestSummary, RestoreError, S
 use runtime::api::{Call, ReadConsistency, WriteFlags};
 
 /// A state machine that stores each request once, in order. The reply to a request marked [`HOLD`] is sent
-/// only when a later request marked [`RELEASE`] is applied. Until then reads are blocked.
+/// only when a later request marked [`RELEASE`] is applied. Until then reads are blocked, and it claims to
+/// keep a clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Journal {
     entries: Vec<u64>,
@@ -124,6 +125,10 @@ impl StateMachine for Journal {
 
     fn state_bytes(&self) -> u64 {
         8 * self.entries.len() as u64 + u64::from(self.ballast) * BALLAST_BYTES as u64
+    }
+
+    fn keeps_needed_clone(&self) -> bool {
+        !self.held.is_empty()
     }
 
     fn pages(&self) -> Box<dyn Iterator<Item = Page> + '_> {

@@ -7,6 +7,7 @@ use paxos::ids::{NodeId, Slot};
 use paxos::rsm::formats::Formats;
 use runtime::api::{Call, CallResult, RefusedReason, WriteFlags};
 use runtime::options::Bounds;
+use runtime::upgrade::Hold;
 use wire::v1::peer_client::PeerClient;
 use wire::v1::{IdentifyRequest, SnapshotRequest};
 
@@ -15,9 +16,13 @@ use crate::journal::{NEW, id_of, write};
 
 /// Writes a request that releases with the oldest formats can't read.
 async fn write_new(cluster: &Cluster, number: u64) -> Result<(), RefusedReason> {
+    write_with(cluster, number, Formats::NUMBERS).await
+}
+
+async fn write_with(cluster: &Cluster, number: u64, formats: Formats) -> Result<(), RefusedReason> {
     let leader = cluster.leader().await;
     let (id, request) = (id_of(number), number.to_le_bytes().to_vec().into());
-    let flags = WriteFlags { formats: Formats::NUMBERS, ..WriteFlags::default() };
+    let flags = WriteFlags { formats, ..WriteFlags::default() };
     match ask(cluster.handle(leader), GROUP, Call::Write { id, request, sent_at: 0, flags }).await {
         CallResult::Reply(_) => Ok(()),
         CallResult::Refused(refused) => Err(refused.reason),
@@ -143,5 +148,63 @@ async fn a_node_that_cant_read_an_entry_sends_no_snapshot() {
     peer(2).snapshot(request.clone()).await.unwrap();
     let refusal = peer(1).snapshot(request).await.unwrap_err();
     assert!(refusal.message().starts_with("no state of g1"), "{refusal}");
+    cluster.finish().await;
+}
+
+async fn until_all(cluster: &Cluster, what: &str, holds: impl Fn(runtime::upgrade::Upgrade) -> bool) {
+    cluster.until(what, async || cluster.handles.iter().flatten().all(|node| holds(node.upgrade()))).await;
+}
+
+#[tokio::test]
+async fn a_hold_at_one_node_spreads_and_survives_power_failures_until_any_node_ends_it() {
+    let mut cluster = Cluster::simulated(Bounds::default()).await;
+    cluster.write(1, 10).await;
+    cluster.stop_node(3).await;
+    cluster.handle(1).set_hold(Hold { number: 1, is_held: true }).await.unwrap();
+    cluster.crash_node(1);
+    cluster.crash_node(2);
+    for id in 1..=3 {
+        cluster.start_node(id).await;
+    }
+    until_all(&cluster, "a node has no hold", |upgrade| upgrade.hold.is_held).await;
+    cluster.write(2, 10).await;
+    assert!(matches!(write_with(&cluster, 3, Formats::NEWEST).await, Err(RefusedReason::OldRelease(_))));
+    assert_eq!(write_with(&cluster, 4, Formats::PREVIOUS).await, Ok(()));
+    until_all(&cluster, "a node is marked", |upgrade| upgrade.can_go_back()).await;
+
+    cluster.handle(3).set_hold(Hold { number: 2, is_held: false }).await.unwrap();
+    cluster.until("the hold stays", async || write_with(&cluster, 3, Formats::NEWEST).await == Ok(())).await;
+    cluster.settle().await;
+    for id in 1..=3 {
+        cluster.crash_node(id);
+    }
+    for id in 1..=3 {
+        cluster.start_node(id).await;
+        assert!(!cluster.handle(id).upgrade().can_go_back(), "n{id} isn't marked");
+    }
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_node_that_goes_back_after_it_has_missed_new_formats_gets_no_entries() {
+    let mut cluster = Cluster::simulated(Bounds::default()).await;
+    cluster.write(1, 10).await;
+    cluster.settle().await;
+    let old = cluster.leader().await % 3 + 1;
+    let applied_end = cluster.replica(old, GROUP).await.unwrap().applied_end;
+    cluster.stop_node(old).await;
+    assert_eq!(write_with(&cluster, 2, Formats::NEWEST).await, Ok(()));
+
+    cluster.formats = Formats::PREVIOUS;
+    cluster.start_node(old).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(write_with(&cluster, 3, Formats::NEWEST).await, Ok(()));
+    assert!(cluster.replica(old, GROUP).await.unwrap().applied_end <= applied_end);
+    assert!(cluster.handle(old).upgrade().can_go_back());
+
+    cluster.formats = Formats::NEWEST;
+    cluster.stop_node(old).await;
+    cluster.start_node(old).await;
+    cluster.settle().await;
     cluster.finish().await;
 }

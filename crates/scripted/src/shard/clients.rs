@@ -11,6 +11,7 @@ use paxos::rsm::state_machine::RequestId;
 use shardmaster::ids::GroupRef;
 
 use crate::shard::text;
+use crate::shard::trace::{Fact, Line};
 
 /// A request, as its client sees it.
 #[derive(Clone, Debug)]
@@ -158,6 +159,8 @@ fn is_final(reply: &Reply) -> bool {
         | Refusal::SequenceReused
         | Refusal::Invalid => true,
         Refusal::Quota(refusal) => refusal.reason.is_full(),
+        // Scripts put no room into their batches.
+        Refusal::NoRoom(_) => false,
     }
 }
 
@@ -167,7 +170,7 @@ pub(super) struct Reading {
     pub(super) shard: ShardId,
     pub(super) query: Query,
     /// Its words in traces.
-    pub(super) words: String,
+    words: String,
 }
 
 impl Reading {
@@ -182,5 +185,11 @@ impl Reading {
         let shards = vec![ShardCursor { shard, after: None }];
         let query = Query::Scan { shards, prefix: Vec::new(), limit: 1_000, keys_only: false };
         Reading { shard, query, words: format!("scan of {shard}") }
+    }
+
+    /// Returns the line that reports the result of the read at a group.
+    pub(super) fn line(&self, at: GroupRef, result: &str) -> Line {
+        let text = format!("{} {}: {result}", text::group(at), self.words);
+        if matches!(self.query, Query::Get { .. }) { Fact::Read.line(text) } else { text.into() }
     }
 }

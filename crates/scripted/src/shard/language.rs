@@ -161,6 +161,7 @@ fn transaction(txn: &Txn, shards: u16) -> String {
             Condition::Number(relation, value) => format!("number {} {value}", sign(relation)),
             // Scripts have no words for these.
             Condition::Deadline(_) | Condition::ThenKeepsDeadline { .. } => "deadline".to_string(),
+            Condition::Large => "large".to_string(),
             Condition::ThenExpires { held, ttl_ms } => {
                 let time = ttl_ms.map_or("forever".to_string(), |ttl_ms| ttl_ms.to_string());
                 format!("lives {time}{}", if *held { "" } else { " otherwise" })

@@ -190,7 +190,7 @@ impl Reference {
                     && ops.iter().zip(expected.iter().zip(results)).all(|(op, pair)| self.is_same(op, pair));
                 for (key, value) in writes {
                     // The writes of earlier transactions to this key are installed: otherwise it would still
-                    // be locked. Only the members of a bundle are installed together.
+                    // be locked. Only the transactions of a bundle are installed together.
                     if self.just_written.insert(key.clone()) {
                         self.before.insert(key.clone(), self.keys.get(&key).cloned());
                     }
@@ -256,7 +256,7 @@ impl Reference {
                 let number = number(held.map(|held| &held.value[..]));
                 number.is_some_and(|number| relates(relation, number.cmp(given)))
             }
-            Condition::ThenExpires { .. } | Condition::ThenKeepsDeadline { .. } => true,
+            Condition::ThenExpires { .. } | Condition::ThenKeepsDeadline { .. } | Condition::Large => true,
             // The map doesn't know the clocks of shards.
             Condition::Deadline(_) => return None,
         })

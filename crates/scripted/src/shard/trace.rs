@@ -1,10 +1,11 @@
 //! The lines of a trace, with their meaning for programs that draw them.
 
+use kvstore::cluster_snapshot::ClusterSnapshotCommand;
 use kvstore::command::Reply;
 use kvstore::handoff::CopyPhase;
 use kvstore::txn::{TxnAnswer, TxnCommand, TxnState};
 
-use crate::shard::message::Body;
+use crate::shard::message::{Body, Message};
 
 /// A line of a trace or of a view.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,12 +25,35 @@ impl From<String> for Line {
 pub enum Fact {
     /// A message has arrived.
     Received(Box<Body>),
+    /// A client has sent a request.
+    Requested,
+    /// The request or message with this text hasn't arrived, because its receiver is down or gone.
+    Undelivered(String),
+    /// A message from or to a crashed leader is lost.
+    Lost(Box<Message>),
+    /// A leader crashes, pauses or wakes up. No line reports this, so a program that draws the step adds the fact.
+    LeaderFault,
+    /// A command with this text comes from a sender that is no party, such as an administrator.
+    Ordered(String),
+    /// The command is about a cluster snapshot.
+    Snapshot(ClusterSnapshotCommand),
+    /// A client reads a key.
+    Read,
     /// A group logs this command because a duty takes too long.
     TimedOut(Box<TxnCommand>),
     /// A group answers a command about a transaction.
     Answered(TxnAnswer),
     /// A group sends a reply to a client.
-    Replied(Reply),
+    Replied {
+        /// The name of the client.
+        to: String,
+        /// The text of the message.
+        text: String,
+        /// The reply.
+        reply: Reply,
+        /// Whether the reply never arrives.
+        is_lost: bool,
+    },
     /// The request of a client has no reply yet.
     Waits,
     /// A command has changed nothing.

@@ -104,10 +104,10 @@ pub(crate) fn txns(store: &Store) -> View {
     view
 }
 
-/// Names the members of an undecided attempt, if it has several.
+/// Names the transactions of an undecided attempt, if it has several.
 fn bundle(store: &Store, attempt: &Attempt) -> String {
-    let members: Vec<String> = store.members(attempt).into_iter().map(text::request).collect();
-    if members.len() > 1 { format!("; a bundle of {}", members.join(", ")) } else { String::new() }
+    let bundled: Vec<String> = store.bundled(attempt).into_iter().map(text::request).collect();
+    if bundled.len() > 1 { format!("; a bundle of {}", bundled.join(", ")) } else { String::new() }
 }
 
 fn copy_line(copy: &CopyStatus, fence: Epoch, is_draining: bool) -> Line {

@@ -289,10 +289,11 @@ impl World {
 
     /// Runs a command of an administrator.
     pub(super) fn govern(&mut self, command: Command, words: &str) {
+        let ordered = Fact::Ordered(words.to_string());
         if !self.master_up {
-            return self.note(format!("m <- {words}: down"));
+            return self.note(ordered.line(format!("m <- {words}: down")));
         }
-        self.note(format!("m {} <- {words}", self.master_end));
+        self.note(ordered.line(format!("m {} <- {words}", self.master_end)));
         match self.apply_master(command) {
             Some(MasterReply::Refused(refusal)) => self.note(format!("  refused: {refusal}")),
             Some(MasterReply::Changed { already: true, .. }) => self.note("  already so".to_string()),
@@ -345,9 +346,11 @@ impl World {
         self.clients.on_attempt(request);
         let Some(group) = self.groups.get(&at) else { return Ok(()) };
         let to = text::group(at);
+        let from = text::client(request.client);
         let what = self.words_of(request);
         if !group.up {
-            self.note(format!("{to} <- {what}: down"));
+            let text = format!("{to} <- {from} {what}: down");
+            self.note(Line { text, facts: vec![Fact::Requested, Fact::Undelivered(what)] });
             return Ok(());
         }
         if let Some(gathered) = &mut self.gathered {
@@ -355,7 +358,7 @@ impl World {
             return Ok(());
         }
         let (end, before) = (group.end, group.store.clone());
-        self.note(format!("{to} {end} <- {what}"));
+        self.note(Fact::Requested.line(format!("{to} {end} <- {from} {what}")));
         let id = RequestId { client: request.client, sequence: request.sequence };
         let replies = self.apply(at, &[paxos::codec::encode(request)]);
         let own = replies.iter().find(|(of, _)| *of == id).map(|(_, reply)| reply.clone());
@@ -373,10 +376,10 @@ impl World {
         Ok(())
     }
 
-    /// The client, the sequence and the operation of a request.
+    /// The sequence and the operation of a request.
     fn words_of(&self, request: &Request) -> String {
         let op = language::request(&request.op, self.master.shard_count());
-        format!("{} {} {op}", text::client(request.client), request.sequence)
+        format!("{} {op}", request.sequence)
     }
 
     /// Checks that a request without an effect left the state unchanged, except for the log time and the led time.
@@ -391,11 +394,10 @@ impl World {
     pub(super) fn read(&mut self, reading: Reading, at: Option<GroupId>) -> Result<(), String> {
         let at = self.asked(reading.shard, at)?;
         let Some(group) = self.groups.get(&at) else { return Ok(()) };
-        let to = text::group(at);
         if !group.up {
-            self.note(format!("{to} {}: down", reading.words));
+            self.note(reading.line(at, "down"));
         } else if group.store.is_blocked(&reading.query, false) {
-            self.note(format!("{to} {}: waits", reading.words));
+            self.note(reading.line(at, "waits"));
             self.reads.push((at, reading));
         } else {
             self.answer_read(at, &reading);
@@ -421,7 +423,7 @@ impl World {
             Answer::Awaiting { .. } => "refused: shard is on its way".to_string(),
             other => format!("{other:?}"),
         };
-        self.note(format!("{} {}: {answer}", text::group(at), reading.words));
+        self.note(reading.line(at, &answer));
     }
 
     /// Gives clients the answers of a step, in order. `own` is the request that the step applied.
@@ -456,12 +458,14 @@ impl World {
 
     /// Sends a reply. It arrives at once, unless the script has said that it is lost.
     fn send_reply(&mut self, request: &Request, reply: &Reply, words: &str, log_time: LogTime) {
-        let client = text::client(request.client);
-        let fact = Fact::Replied(reply.clone());
-        if self.clients.losing.remove(&request.client) {
-            return self.note(fact.line(format!("  -> {client} {words}: lost")));
+        let to = text::client(request.client);
+        let is_lost = self.clients.losing.remove(&request.client);
+        let text = if is_lost { format!("{words}: lost") } else { words.to_string() };
+        let line = format!("  -> {to} {text}");
+        self.note(Fact::Replied { to, text, reply: reply.clone(), is_lost }.line(line));
+        if is_lost {
+            return;
         }
-        self.note(fact.line(format!("  -> {client} {words}")));
         self.clients.on_answer(request, reply, log_time);
         self.checker.on_answer_received(RequestId { client: request.client, sequence: request.sequence });
     }
@@ -638,7 +642,10 @@ impl World {
             },
         };
         match (end, to) {
-            (Err(why), _) => self.note(format!("{to} <- {from} {message}: {why}")),
+            (Err(why), _) => {
+                let fact = Fact::Undelivered(message.to_string());
+                self.note(fact.line(format!("{to} <- {from} {message}: {why}")));
+            }
             (Ok(end), Party::Master) => {
                 self.note(received(message, end));
                 if let (Party::Group(from), Body::Report(report)) = (from, &message.body) {
@@ -899,6 +906,7 @@ fn leaves_no_trace(reply: &Reply) -> bool {
         | Refusal::FromTheFuture
         | Refusal::SequenceReused
         | Refusal::Conflict(_)
+        | Refusal::NoRoom(_)
         | Refusal::Quota(_)
         | Refusal::Invalid => false,
     }

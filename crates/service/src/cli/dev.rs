@@ -180,8 +180,8 @@ impl NodeProcess {
         let mut command = Command::new(program);
         command.args(["run", "--exit-with-stdin", "--config"]).arg(&file);
         // In a group of its own, the node doesn't get the terminal's Ctrl-C.
-        let child =
-            command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).process_group(0).spawn()?;
+        command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).process_group(0);
+        let child = cmdline::job_control::with_stops_blocked(|| command.spawn())?;
         Ok(NodeProcess { child, file })
     }
 }

@@ -105,7 +105,7 @@ pub(crate) fn start(
             program: Program::Service(definition.name),
             services: grpc::client_services(router.clone()),
             names: &[SERVICE_NAME],
-            descriptors: wire::service::DESCRIPTORS,
+            descriptors: &[wire::service::DESCRIPTORS],
             pages: http::pages(router.clone(), AllowedHosts::of(&config, http_addr.ip())),
             cluster,
         };

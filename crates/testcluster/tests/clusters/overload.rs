@@ -142,3 +142,31 @@ async fn a_fixed_number_of_callers_gets_no_errors_soon_after_a_stall() {
     let last_error = callers.join_all().await.into_iter().flatten().max().unwrap();
     assert!(last_error < 9 * SECOND, "{last_error:?}");
 }
+
+#[tokio::test]
+async fn a_leader_reports_an_overload_for_as_long_as_it_sheds_writes() {
+    let cluster = small_cluster().await;
+    let options = ClientOptions { timeout: 2 * SECOND, ..ClientOptions::default() };
+    let mut clients = Vec::new();
+    for _ in 0..10 {
+        clients.push(cluster.client_with(options.clone()).await.unwrap());
+    }
+    let leader = cluster.wait().leader(1).await.unwrap();
+    let channel = cluster.access().channel(&cluster.endpoints()[leader as usize - 1], SECOND).await.unwrap();
+    let is_overloaded = async || {
+        let mut admin = wire::v2::admin_client::AdminClient::new(channel.clone());
+        !admin.status(wire::v2::StatusRequest {}).await.unwrap().into_inner().overloads.is_empty()
+    };
+    assert!(!is_overloaded().await);
+    let look = async {
+        sleep(3 * SECOND).await;
+        for look in 0..20 {
+            assert!(is_overloaded().await, "look {look}");
+            sleep(SECOND / 5).await;
+        }
+    };
+    let (puts, ()) = tokio::join!(offer(&clients, 1_000, 8), look);
+    puts.join_all().await;
+    sleep(5 * SECOND).await;
+    assert!(!is_overloaded().await);
+}

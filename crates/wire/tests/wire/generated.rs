@@ -80,10 +80,13 @@ fn code(files: FileDescriptorSet) -> Result<String, Box<dyn Error>> {
 type File = (&'static str, Vec<u8>);
 
 /// Returns the names and contents of all generated files.
-fn generate() -> Result<[File; 5], Box<dyn Error>> {
+fn generate() -> Result<[File; 7], Box<dyn Error>> {
     let files = protox::compile(["proto/synod.proto"], ["proto"])?;
     let service = protox::compile(["proto/service.proto"], ["proto"])?;
+    let v2 = protox::compile(["proto/synod_v2.proto"], ["proto"])?;
     Ok([
+        ("synod.v2.bin", v2.encode_to_vec()),
+        ("synod.v2.rs", code(v2)?.into_bytes()),
         ("synod.service.v1.bin", service.encode_to_vec()),
         ("synod.service.v1.rs", code(service)?.into_bytes()),
         ("synod.v1.bin", files.encode_to_vec()),

@@ -2,4 +2,5 @@
 
 mod generated;
 mod limits;
+mod ordered_watch;
 mod traceparent;

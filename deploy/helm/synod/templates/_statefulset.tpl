@@ -38,6 +38,9 @@ spec:
           env:
             - name: POD_INDEX
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
+            {{- if eq (toString .Values.holdUpgrade) "true" }}
+            - { name: KVSERVER_HOLD_UPGRADE, value: "true" }
+            {{- end }}
           ports:
             - { name: client, containerPort: 7101 }
             - { name: peer, containerPort: 7201 }

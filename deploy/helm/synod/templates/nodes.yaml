@@ -44,4 +44,8 @@ kind: PodDisruptionBudget
 metadata: { name: {{ $name }}, labels: {{ $labels }} }
 spec:
   maxUnavailable: 1
+  {{- if lt (int .Values.replicas) 3 }}
+  # One broken pod stops so small a cluster. By default, the budget would then forbid replacing that pod.
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  {{- end }}
   selector: { matchLabels: {{ $labels }} }

@@ -2,7 +2,11 @@
 {{- $name := include "synod.name" . }}
 {{- $prometheus := .Values.prometheus }}
 {{- if $prometheus.podMonitor }}
-{{- range $component, $job := dict "node" "synod" "monitor" "synod-monitor" }}
+{{- $jobs := dict "node" "synod" "monitor" "synod-monitor" }}
+{{- if gt (.Values.gateway | default dict | dig "replicas" 0 | int) 0 }}
+{{- $jobs = set $jobs "gateway" "synod-gateway" }}
+{{- end }}
+{{- range $component, $job := $jobs }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
@@ -26,7 +30,7 @@ spec:
         {{- range $pod, $zone := $.Values.zones }}
         - { targetLabel: zone, {{ $index }}, regex: {{ quote $pod }}, replacement: {{ quote $zone }} }
         {{- end }}
-        {{- else }}
+        {{- else if eq $component "monitor" }}
         - { targetLabel: zone, sourceLabels: [__meta_kubernetes_pod_annotation_zone] }
         {{- end }}
 {{- end }}

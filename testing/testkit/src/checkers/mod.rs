@@ -1,5 +1,5 @@
-//! A checker for each property, except P13, which the holders of locks check. Each one is a small state machine over events, independent of the
-//! others.
+//! A checker for each property, except P13 and P20, which clients check. Each one is a small state machine over events,
+//! independent of the others.
 //!
 //! [`Checkers`] passes every event to all of them. It also derives events: P4 determines the chosen entries,
 //! and `reference` their effect on the state of the group.
@@ -13,6 +13,7 @@ mod p12;
 mod p14;
 mod p16;
 mod p18;
+mod p19;
 mod p2;
 mod p3;
 mod p4;
@@ -61,6 +62,7 @@ pub use p12::P12;
 pub use p14::P14;
 pub use p16::P16;
 pub use p18::P18;
+pub use p19::P19;
 pub use reference::Reference;
 
 use crate::figures::Figures;

@@ -12,13 +12,15 @@ use client::{Versioned, WatchEvent, WatchKind};
 use kvstore::command::{ShardId, is_group_request};
 use kvstore::cursor::Cursor;
 use kvstore::entry::{GroupCommand, GroupRequest};
+use kvstore::handoff::CopyPhase;
 use kvstore::key::shard_of;
 use kvstore::query::{Answer, Change, ChangeKind, Query, ShardChanges, WatchedKeys};
 use kvstore::store::Store;
 use paxos::invariants::Violation;
 use paxos::message::Entry;
-use paxos::rsm::batch::BatchView;
+use paxos::rsm::batch::{BatchView, Piece};
 use paxos::rsm::state_machine::StateMachine;
+use shardmaster::ids::GroupRef;
 
 use super::{Checker, serving};
 use crate::observation::{Observation, Watched};
@@ -35,6 +37,8 @@ pub struct P11 {
     watchers: BTreeMap<u32, Watcher>,
     /// The version through which each shard's changelog was trimmed.
     trimmed: BTreeMap<ShardId, u64>,
+    /// The pieces of each group's long request so far.
+    pieces: BTreeMap<GroupRef, Vec<u8>>,
 }
 
 /// The changes of a shard since it was first watched, according to the chosen entries.
@@ -67,8 +71,15 @@ impl Checker for P11 {
                 let store = store.visible().unwrap_or(store);
                 serving(store).try_for_each(|shard| self.follow(store, shard))
             }
-            Observation::Chosen { entry: Entry::Batch(batch), .. } if !self.shards.is_empty() => {
-                self.note_trims(&batch.0);
+            Observation::Chosen { group, entry: Entry::Batch(batch), .. } if !self.shards.is_empty() => {
+                self.note_trims(group, &batch.0);
+                Ok(())
+            }
+            // A trim may overtake the copy of a moving shard's changelog. The new owner then begins without one.
+            Observation::Turned { shard, after: Some((_, CopyPhase::Serving)), .. } => {
+                if let (Some(trimmed), Some(log)) = (self.trimmed.get_mut(&shard), self.shards.get(&shard)) {
+                    *trimmed = log.revision.max(*trimmed);
+                }
                 Ok(())
             }
             Observation::Watched { client, what } => {
@@ -93,11 +104,19 @@ impl P11 {
         })
     }
 
-    fn note_trims(&mut self, batch: &[u8]) {
-        let Ok(requests) = BatchView::new(batch) else { return };
-        for request in
-            requests.flatten().filter(|bytes| is_group_request(bytes)).flat_map(GroupRequest::decode)
-        {
+    /// A trim may share its batch with a piece of a long request, or be such a request.
+    fn note_trims(&mut self, group: GroupRef, batch: &[u8]) {
+        let piece = Piece::split(batch);
+        let long = piece.and_then(|piece| {
+            let arrived = self.pieces.entry(group).or_default();
+            arrived.truncate(piece.offset);
+            arrived.extend_from_slice(piece.bytes);
+            (arrived.len() == piece.request_bytes).then(|| std::mem::take(arrived))
+        });
+        let others = piece.map(|piece| piece.without());
+        let Ok(requests) = BatchView::new(others.as_deref().unwrap_or(batch)) else { return };
+        let requests = requests.flatten().chain(long.as_deref());
+        for request in requests.filter(|bytes| is_group_request(bytes)).flat_map(GroupRequest::decode) {
             let GroupCommand::TrimChangelogs(through) = request.command else { continue };
             for (shard, version) in through {
                 let trimmed = self.trimmed.entry(shard).or_default();
@@ -122,6 +141,11 @@ impl P11 {
         }
         let changes = match read_changes(store, shard, Some(log.revision)) {
             Some(ShardChanges::Changes { changes, .. }) if !changes.is_empty() => changes,
+            // A group that is closed for a cluster snapshot may trim changes that it has never shown.
+            Some(ShardChanges::Gap) if self.trimmed.get(&shard) > Some(&log.revision) => {
+                log.skip_to(revision, pairs(store, shard));
+                return Ok(());
+            }
             other => return Err(format!("the changelog of {shard} after {} is {other:?}", log.revision)),
         };
         for Change { key, version, kind, .. } in changes {
@@ -196,6 +220,28 @@ impl P11 {
             (_, None) => {}
         }
         Ok(())
+    }
+}
+
+impl ShardLog {
+    /// Continues after unknown changes. Their result stands for them, so that watchers can be checked after their resync.
+    fn skip_to(&mut self, revision: u64, now: Pairs) {
+        let event = |kind, key: &Vec<u8>, value, version| WatchEvent {
+            kind,
+            key: key.clone(),
+            value,
+            version,
+            previous: None,
+        };
+        let written = now.iter().filter(|(_, it)| it.version > self.revision);
+        let mut events =
+            Vec::from_iter(written.map(|(key, it)| event(WatchKind::Put, key, it.value.clone(), it.version)));
+        events.sort_by_key(|event| event.version);
+        let deleted = self.last.keys().filter(|key| !now.contains_key(*key));
+        events.extend(deleted.map(|key| event(WatchKind::Deleted, key, Vec::new(), revision)));
+        self.changes.extend(events);
+        self.last = now;
+        self.revision = revision;
     }
 }
 

@@ -214,7 +214,7 @@ impl Reference {
         let (store, mut replies) = (state.machine_mut(), Vec::new());
         let undecided = bundles(store);
         store.apply(slot, batch, &mut replies);
-        for (_, members) in undecided.iter().filter(|(attempt, _)| store.members(attempt).is_empty()) {
+        for (_, members) in undecided.iter().filter(|(attempt, _)| store.bundled(attempt).is_empty()) {
             self.bundles.add(&fates(members, &replies));
         }
         // Leaders use the first value, and the second one is only dropped.
@@ -256,7 +256,7 @@ impl Reference {
 fn bundles(store: &Store) -> Vec<(Attempt, Vec<RequestId>)> {
     let undecided = store.txns().into_iter().filter(|txn| txn.state == TxnState::Undecided);
     undecided
-        .map(|txn| (txn.attempt, store.members(&txn.attempt)))
+        .map(|txn| (txn.attempt, store.bundled(&txn.attempt)))
         .filter(|(_, members)| members.len() > 1)
         .collect()
 }

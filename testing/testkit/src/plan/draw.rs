@@ -26,6 +26,9 @@ pub const CONSTRAINED: u64 = 4_000_000_000_000_000;
 pub const CONTENDED: u64 = 6_000_000_000_000_000;
 /// From this seed on, queries for several keys accompany the bursts, and transactions compare and keep deadlines.
 pub const OPTIMISTIC: u64 = 8_000_000_000_000_000;
+/// From this seed on, a quarter of the seeds have a small `limits.state`, and a quarter hold the formats of the previous release.
+/// A fifth have large transactions.
+pub const FILLED: u64 = 10_000_000_000_000_000;
 
 /// The kinds of events, each with the function that generates one. A plan has only some of the kinds.
 const KINDS: [fn(&mut Drawing<'_>) -> Action; 20] = [
@@ -124,6 +127,8 @@ pub fn draw(seed: u64) -> Plan {
         timeout_ms,
         calm_ms,
         is_mirrored: false,
+        is_held: false,
+        has_large_transactions: false,
         keys_max: None,
         rate: None,
         resources: Resources::default(),
@@ -154,6 +159,16 @@ pub fn draw(seed: u64) -> Plan {
     }
     if seed >= OPTIMISTIC {
         make_optimistic(&mut plan, rng);
+    }
+    if seed >= FILLED {
+        match rng.below(4) {
+            0 => combine::add(Feature::FullStore, &mut plan, rng),
+            1 => plan.is_held = true,
+            _ => {}
+        }
+        if rng.chance(200) {
+            combine::add(Feature::LargeTransactions, &mut plan, rng);
+        }
     }
     plan
 }

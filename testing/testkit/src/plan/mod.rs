@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 
 use kvstore::query::WatchedKeys;
 
-pub use draw::{COMBINING, CONSTRAINED, CONTENDED, OPTIMISTIC, draw};
-pub use resources::{Load, Resources, Speeds};
+pub use draw::{COMBINING, CONSTRAINED, CONTENDED, FILLED, OPTIMISTIC, draw};
+pub use resources::{Load, Resources, STATE_LIMIT, Speeds, StateLimit};
 pub use text::PlanError;
 
 /// A run.
@@ -32,6 +32,10 @@ pub struct Plan {
     pub calm_ms: u64,
     /// Whether the cluster is mirrored to a second one. The seed decides the faults of that one, and the switchovers.
     pub is_mirrored: bool,
+    /// Whether the cluster keeps the formats of the previous release.
+    pub is_held: bool,
+    /// Whether further clients run transactions with more than 4,096 keys.
+    pub has_large_transactions: bool,
     /// If set, further clients write into tenants with small storage limits, one of them with this number of keys. The
     /// keys of all other clients get limits that they don't reach.
     pub keys_max: Option<u64>,
@@ -262,6 +266,18 @@ pub struct Watching {
 }
 
 impl Plan {
+    /// Whether all groups run on the same nodes at all times. In the other cluster of a mirror, members may change.
+    pub fn shares_nodes(&self) -> bool {
+        let has_group_on_spares =
+            self.shape.spares > 0 && self.events.iter().any(|event| matches!(event.action, Action::Join(_)));
+        !(self.changes_members() || self.is_mirrored || has_group_on_spares)
+    }
+
+    /// Whether the members of a group may change.
+    pub fn changes_members(&self) -> bool {
+        self.events.iter().any(|event| matches!(event.action, Action::Members(..) | Action::Replace { .. }))
+    }
+
     /// Adds a mirror, and tenants with small limits, if they are wanted.
     #[must_use]
     pub fn with(mut self, mirror: bool, tenants: bool) -> Plan {

@@ -44,7 +44,33 @@ pub struct Load {
     pub away: Option<u32>,
 }
 
+/// The configuration key that limits the data.
+pub const STATE_LIMIT: &str = "limits.state";
+
+/// The limit for the data of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StateLimit {
+    /// The limit, in bytes.
+    pub bytes: u64,
+    /// Number of batches that a group may have in flight.
+    pub pipeline: u64,
+}
+
+impl StateLimit {
+    /// Maximum size of a value that the clients of a run write under this limit, in bytes. The writes in flight must stay
+    /// below half of the limit, because the secondary of a mirror has no room for more.
+    pub fn write_bytes(self) -> u64 {
+        self.bytes / 32
+    }
+}
+
 impl Resources {
+    /// The limit for the data, if the settings have one.
+    pub fn state_limit(&self) -> Option<StateLimit> {
+        let bounds = self.configure(Config::default()).bounds;
+        Some(StateLimit { bytes: bounds.state_bytes_max()?, pipeline: bounds.pipeline })
+    }
+
     /// Applies the settings.
     ///
     /// # Panics

@@ -18,13 +18,13 @@
 //! of a client's operation. At `calm` all faults end. `spares=1` in the line `cluster` adds a node without
 //! replicas. The line `mirror` adds a second cluster, with switchovers between the two. The line `tenants keys=3`
 //! adds clients that write into tenants with small storage limits. With `rate 20`, tenants throttle all clients
-//! at this number of reads and of writes per second.
+//! at this number of reads and of writes per second. The line `hold-upgrade` keeps the formats of the previous release.
 //!
 //! # Resources
 //!
 //! - `speed links=2000000 node-3=1000000 disks=20000000`: bytes per second between two nodes, between node 3 and
 //!   another node, and to each disk.
-//! - `set limits.keep_max 1MiB`: a configuration key of all nodes.
+//! - `set limits.keep_max 1MiB`: a configuration key of all nodes. `limits.state` also adds a client that fills the store.
 //! - `grace 5000ms`: extends the deadlines of the checkers, for large values.
 //! - `load writers=3 puts=1 bytes=4194304`: writes at the end of the run, whose cost P18 bounds. With `away=2`,
 //!   node 2 misses them, and has to catch up while they are repeated.
@@ -217,6 +217,12 @@ impl fmt::Display for Plan {
         }
         if let Some(rate) = self.rate {
             writeln!(f, "rate {rate}")?;
+        }
+        if self.has_large_transactions {
+            writeln!(f, "large-transactions")?;
+        }
+        if self.is_held {
+            writeln!(f, "hold-upgrade")?;
         }
         if self.is_mirrored {
             writeln!(f, "mirror")?;
@@ -473,6 +479,8 @@ struct Draft {
     timeout_ms: Option<u64>,
     calm_ms: Option<u64>,
     is_mirrored: bool,
+    is_held: bool,
+    has_large_transactions: bool,
     keys_max: Option<u64>,
     rate: Option<u64>,
     resources: Resources,
@@ -492,6 +500,8 @@ impl Draft {
             "patience" => self.timeout_ms = Some(words.with_unit("ms")?),
             "calm" => self.calm_ms = Some(words.with_unit("ms")?),
             "mirror" => self.is_mirrored = true,
+            "hold-upgrade" => self.is_held = true,
+            "large-transactions" => self.has_large_transactions = true,
             "tenants" => self.keys_max = Some(number(words.field("keys")?)?),
             "rate" => self.rate = Some(words.number()?),
             "speed" => self.resources.speeds = Some(speeds(words)?),
@@ -518,6 +528,8 @@ impl Draft {
             timeout_ms: self.timeout_ms?,
             calm_ms: self.calm_ms?,
             is_mirrored: self.is_mirrored,
+            is_held: self.is_held,
+            has_large_transactions: self.has_large_transactions,
             keys_max: self.keys_max,
             rate: self.rate,
             resources: self.resources,

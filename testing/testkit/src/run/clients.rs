@@ -14,9 +14,12 @@ use tokio::time::{sleep, timeout};
 use super::batches;
 use super::bursts;
 use super::cluster::Cluster;
+use super::filling;
 use super::holders::{self, Holders};
+use super::large;
 use super::snapshots::{Backup, Snapshots};
 use super::tenants;
+use super::upgrade;
 use super::watchers::Watchers;
 use crate::observation::CallRecord;
 use crate::plan::{Plan, Step};
@@ -74,13 +77,16 @@ impl Calls {
         let throttled_before = throttled_attempts();
         let answer = operation.await;
         let is_throttled = answer.as_ref().is_err_and(Error::is_throttled);
-        let failed =
-            answer.as_ref().err().filter(|error| error.failed_step().is_none() && !is_throttled).map(
-                |error| {
-                    let Error { kind, outcome, message } = error;
-                    format!("{kind}: {message} ({outcome})")
-                },
-            );
+        // P20 checks which writes a full store refuses.
+        let is_full = cluster.has_state_limit && answer.as_ref().is_err_and(Error::is_state_full);
+        let failed = answer
+            .as_ref()
+            .err()
+            .filter(|error| error.failed_step().is_none() && !is_throttled && !is_full)
+            .map(|error| {
+                let Error { kind, outcome, message } = error;
+                format!("{kind}: {message} ({outcome})")
+            });
         let mut calls = self.records.lock();
         calls[number].returned_us = Some(cluster.now_us());
         let called = &calls[number];
@@ -188,6 +194,12 @@ impl Clients {
         if plan.keys_max.is_some() && !plan.clients.is_empty() {
             working.spawn(tenants::work(cluster.clone(), recorder.clone(), plan.seed, plan.calm_ms));
         }
+        if let Some(limit) = plan.resources.state_limit() {
+            working.spawn(filling::work(cluster.clone(), limit, plan.seed, plan.calm_ms));
+        }
+        if plan.has_large_transactions {
+            working.spawn(large::work(cluster.clone(), plan.clone()));
+        }
         Clients { recorder, calls, keys, snapshots, watchers, working }
     }
 
@@ -219,6 +231,10 @@ impl Clients {
 
 /// Checks the guarantees that hold only without faults. The clients of the plan have finished.
 pub(super) async fn check_calm_guarantees(plan: &Plan, cluster: &Cluster) {
+    if plan.is_held {
+        upgrade::check_hold(cluster).await;
+    }
+    filling::check_drain(cluster, plan).await;
     if let Some(keys_max) = plan.keys_max {
         tenants::check_refill(cluster, keys_max).await;
     }

@@ -16,6 +16,7 @@ use testcluster::simulated_configs;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use super::upgrade;
 use crate::observer::RunObserver;
 use crate::plan::{Action, Plan};
 
@@ -92,6 +93,9 @@ pub(super) struct Cluster {
     call_timeout: Duration,
     /// Whether the plan changes the members of groups.
     pub(super) changes_members: bool,
+    is_held: bool,
+    /// Whether the store may be full.
+    pub(super) has_state_limit: bool,
     /// The tenants that the cluster begins with.
     pub(super) tenants: Vec<Tenant>,
     /// Pending requests to the shardmaster.
@@ -109,10 +113,9 @@ impl Cluster {
             grace: Duration::from_millis(plan.resources.grace_ms),
             seed: plan.seed,
             call_timeout: Duration::from_millis(plan.timeout_ms),
-            changes_members: plan
-                .events
-                .iter()
-                .any(|event| matches!(event.action, Action::Members(..) | Action::Replace { .. })),
+            changes_members: plan.changes_members(),
+            is_held: plan.is_held,
+            has_state_limit: plan.resources.state_limit().is_some(),
             tenants: tenants_of(plan),
             orders: Mutex::default(),
         }
@@ -124,6 +127,9 @@ impl Cluster {
         if let Err(error) = &served {
             let detail = format!("a new cluster doesn't serve: {error}");
             self.observer.violated(Violation { property: "P10", detail });
+        }
+        if self.is_held && served.is_ok() {
+            upgrade::hold(&self).await;
         }
         self.began = Instant::now();
         self.observer.trace_line(|| "---- the cluster is ready".to_string());

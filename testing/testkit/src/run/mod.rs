@@ -7,12 +7,15 @@ mod clients;
 mod cluster;
 mod ending;
 mod faults;
+mod filling;
 mod holders;
+mod large;
 mod load;
 mod mirror;
 mod panics;
 mod snapshots;
 mod tenants;
+mod upgrade;
 mod watchers;
 
 use std::sync::Arc;
@@ -28,12 +31,12 @@ use testcluster::Supervisor;
 
 pub use panics::note as note_panics;
 
-use crate::checkers::{Canary, Checkers, P16, P18};
+use crate::checkers::{Canary, Checkers, P16, P18, P19};
 use crate::features::Pairs;
 use crate::figures::Figures;
 use crate::observation::Observation;
 use crate::observer::{RunObserver, Trace};
-use crate::plan::{Plan, Speeds};
+use crate::plan::{Plan, STATE_LIMIT, Speeds};
 use clients::Clients;
 use cluster::Cluster;
 use faults::Faults;
@@ -79,8 +82,11 @@ pub fn run(plan: &Plan, options: &Options) -> Report {
     if backup.is_some() && report.violation.is_none() {
         let mut plan = plan.clone();
         plan.clients.clear();
+        plan.has_large_transactions = false;
         plan.is_mirrored = false;
         plan.load = None;
+        // The first cluster may have been slightly above its limit.
+        plan.resources.settings.remove(STATE_LIMIT);
         // The backup has the sessions of the first cluster's clients.
         plan.seed = !plan.seed;
         plan.shape.groups = plan.shape.shards.min(plan.shape.groups + 1);
@@ -149,6 +155,9 @@ fn checkers(plan: &Plan, options: &Options, awaits_backup: bool) -> Checkers {
     }
     if plan.load.is_some() {
         checkers.push(Box::new(P18::new(plan.resources.clone())));
+    }
+    if let Some(limit) = plan.resources.state_limit() {
+        checkers.push(Box::new(P19::new(limit, !plan.changes_members() && !plan.is_mirrored)));
     }
     if options.canary {
         checkers.push(Box::new(Canary));

@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::cluster::Cluster;
+use super::large;
 use crate::observation::{Observation, Watched};
 use crate::plan::Watching;
 
@@ -100,7 +101,10 @@ impl Watchers {
             let cursor = watch.cursor().and_then(|cursor| Cursor::decode(&cursor.to_bytes()));
             report(Watched::Got(&event, cursor.as_ref()));
             save(watch.cursor());
-            sleep(HANDLING).await;
+            // The watcher must catch up in time, even after thousands of these changes.
+            if !event.key.starts_with(large::PREFIX.as_bytes()) {
+                sleep(HANDLING).await;
+            }
         }
     }
 }

@@ -9,7 +9,7 @@ use std::{fs, thread};
 use kvserver::config::Config;
 use testkit::features::Feature;
 use testkit::observer::Trace;
-use testkit::plan::{COMBINING, CONTENDED, OPTIMISTIC, Plan, draw};
+use testkit::plan::{COMBINING, CONTENDED, FILLED, OPTIMISTIC, Plan, Step, draw};
 use testkit::run::{Options, Report, replay, run};
 
 /// Number of trace lines printed for a failed run.
@@ -105,12 +105,33 @@ fn a_plan_with_a_mirror_and_tenants_decides_its_run() {
     assert_eq!(run_with_timeout(&plan).hash, run_with_timeout(&plan).hash);
 }
 
+/// A promotion wakes several tasks of each node at once.
+#[test]
+#[ignore = "slow: simulates several clusters"]
+fn a_plan_with_switchovers_decides_its_run() {
+    let plan = draw(CONTENDED);
+    let first = run_with_timeout(&plan).hash;
+    for _ in 0..5 {
+        assert_eq!(run_with_timeout(&plan).hash, first);
+    }
+}
+
+/// All streams between the nodes begin again when the new formats do.
+#[test]
+#[ignore = "slow: simulates several clusters"]
+fn a_plan_with_a_full_store_decides_its_run() {
+    for plan in [FILLED + 1, FILLED + 96].map(draw) {
+        assert_eq!(run_with_timeout(&plan).hash, run_with_timeout(&plan).hash);
+    }
+}
+
 #[test]
 #[ignore = "slow: simulates several clusters"]
 fn bundles_with_losers_and_deferred_members_meet_every_other_feature() {
     let mut unmet = Feature::ALL.to_vec();
-    let has_bursts = |plan: &Plan| plan.shape.groups > 1 && plan.to_string().contains(" burst ");
-    for plan in (CONTENDED..).map(draw).filter(has_bursts).take(100) {
+    let has_bursts =
+        |plan: &Plan| plan.shape.groups > 1 && plan.has_step(|step| matches!(step, Step::ReadBurst(..)));
+    for plan in (FILLED..).map(draw).filter(has_bursts).take(100) {
         let figures = assert_right(&plan.seed.to_string(), &plan).figures;
         unmet.retain(|feature| !(figures.has(Feature::Bundles) && figures.has(*feature)));
         if unmet.is_empty() {

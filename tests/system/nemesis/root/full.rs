@@ -95,7 +95,7 @@ fn a_full_disk_refuses_writes_and_goes_on_once_there_is_room() {
     println!("{written} writes of 100 kB, then: {refused} ({})", refused.outcome);
     assert_eq!((refused.kind, refused.outcome), (ErrorKind::DiskFull, Outcome::NotExecuted));
     let condition = nodes.await_condition(nodes.await_leader(1), "disk is full").condition;
-    assert!(condition.contains("writes are refused"), "{condition}");
+    assert!(condition.contains("writes that add data are refused"), "{condition}");
     runtime.block_on(assert_there(&nodes, 0..written));
     // Leaders can change although the disks are full.
     let leader = nodes.await_leader(1);

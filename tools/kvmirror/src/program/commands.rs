@@ -44,11 +44,13 @@ impl Context {
             return self.report_failover(to, &preview).await;
         }
         let other = to.other();
+        let name = &self.console.config.name;
         let hint = match &preview.obstacle {
-            None => format!(
-                "{other} answers, so prefer `kvmirror switchover {} --to {to}`",
-                self.console.config.name
+            None if preview.needs_rejoin => format!(
+                "{other} answers, so prefer `kvmirror rejoin {name} --lost lost.jsonl`, which saves the writes that \
+                the last failover has lost, and then `kvmirror switchover {name} --to {to}`"
             ),
+            None => format!("{other} answers, so prefer `kvmirror switchover {name} --to {to}`"),
             Some(why) => format!(
                 "{why}; stop the nodes of {other} if you can, and repeat the command with --accept-loss"
             ),
@@ -67,7 +69,11 @@ impl Context {
         let name = &self.console.config.name;
         let next = match failover.obstacle {
             Some(Error::Refused(_)) => format!("`kvmirror remove {name}` makes way for a new mirror"),
-            _ => format!("`kvmirror rejoin {name} --lost lost.jsonl` mirrors again"),
+            Some(_) => format!(
+                "when {} is back, `kvmirror rejoin {name} --lost lost.jsonl` mirrors again",
+                to.other()
+            ),
+            None => format!("`kvmirror rejoin {name} --lost lost.jsonl` mirrors again"),
         };
         if !failover.was_primary {
             self.console.say(&format!("next: restart the applications; {next}"));
@@ -137,9 +143,13 @@ impl Context {
     pub(crate) async fn remove(&mut self, is_peer_gone: bool, accepts_loss: bool) -> Result<(), Failure> {
         let [source, target] = self.mirror.survey(Goal::Remove).await;
         if !is_peer_gone && let Some(error) = source.error.or(target.error) {
-            let hint =
-                "that cluster may be serving after a failover; if it is gone for good, add --peer-is-gone";
-            return Err(self.failure(error).hint(hint).not_executed());
+            let failure = self.failure(error).not_executed();
+            let hint = if failure.exit() == Exit::NotAllowed {
+                "that cluster answers, so check its credentials; only if another one has replaced it, add --peer-is-gone"
+            } else {
+                "that cluster may be serving after a failover; if it is gone for good, add --peer-is-gone"
+            };
+            return Err(failure.hint(hint));
         }
         let view =
             View { ids: [source.id, target.id], shards: [source.shards, target.shards], is_saved: false };
@@ -192,11 +202,12 @@ impl Context {
     }
 
     pub(crate) fn failure(&self, error: Error) -> Failure {
-        let failure = failure::of(&error, &self.console.config.name);
+        let name = &self.console.config.name;
+        let failure = failure::of(&error, name);
         if error.is_temporary() && self.console.has_changed() {
             return failure
                 .partly()
-                .hint("repeat the command to finish it; `kvmirror status` shows the roles");
+                .hint(format!("repeat the command to finish it; `kvmirror status {name}` shows the roles"));
         }
         failure
     }

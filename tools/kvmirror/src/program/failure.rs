@@ -47,7 +47,7 @@ pub(crate) fn hint(error: &Error, file: &str) -> Option<String> {
             "check that [source] and [target] aren't swapped, and that kvmon hasn't written to the target; no data was changed".into()
         }
         Error::Refused(Refusal::Swapped(_)) => {
-            "the file stays the same after a switchover; `kvmirror run` finds the direction".into()
+            format!("swap the sections back: the file stays the same after a switchover, and `kvmirror run {file}` finds the direction")
         }
         Error::Refused(Refusal::AnotherPeer(..)) => format!(
             "check the endpoints; if that cluster is lost for good, fail over if necessary, and run `kvmirror remove {file}`"

@@ -136,6 +136,7 @@ fn pause(text: &str) -> Result<Duration, String> {
 }
 
 fn main() -> ExitCode {
+    cmdline::failure::abort_on_panic();
     let cli = Cli::parse();
     let has_color = cmdline::variables::log_has_color();
     let log = tracing_subscriber::fmt().with_writer(io::stderr).with_ansi(has_color);

@@ -1,4 +1,6 @@
 //! Decides which pod to replace next. A pod that may be running is stopped only while all others are available.
+//!
+//! The exception is a cluster of two pods. One broken pod makes both unready, so neither could ever be replaced.
 
 use std::fmt;
 
@@ -37,7 +39,10 @@ pub(super) enum Step {
 pub(super) fn next_step(pods: &[Pod]) -> Step {
     let others_are_available =
         |pod: &Pod| pods.iter().all(|other| other.name == pod.name || other.state == State::Available);
-    let can_go = |pod: &&Pod| pod.is_outdated && (pod.state == State::Pending || others_are_available(pod));
+    let is_stopped_pair = pods.len() == 2 && pods.iter().all(|pod| pod.state == State::Unready);
+    let can_go = |pod: &&Pod| {
+        pod.is_outdated && (pod.state == State::Pending || is_stopped_pair || others_are_available(pod))
+    };
     if let Some(pod) = pods.iter().rev().find(can_go) {
         return Step::Replace(pod.clone());
     }
@@ -81,7 +86,7 @@ mod tests {
     const OLD: bool = true;
     const NEW: bool = false;
 
-    fn step(pods: [(bool, State); 3]) -> String {
+    fn step<const N: usize>(pods: [(bool, State); N]) -> String {
         let pod = |(number, (is_outdated, state))| Pod {
             name: format!("p{number}"),
             uid: String::new(),
@@ -110,6 +115,15 @@ mod tests {
         assert_eq!(step([(NEW, Unready), (OLD, Available), (OLD, Available)]), "waiting for p1 (not ready)");
         let two_down = [(OLD, Unready), (OLD, Unready), (OLD, Available)];
         assert_eq!(step(two_down), "waiting for p1 (not ready), p2 (not ready)");
+    }
+
+    #[test]
+    fn a_broken_pod_of_one_or_two_is_replaced() {
+        assert_eq!(step([(OLD, Unready)]), "replacing p1");
+        assert_eq!(step([(NEW, Unready), (OLD, Unready)]), "replacing p2");
+        assert_eq!(step([(OLD, Unready), (NEW, Unready)]), "replacing p1");
+        assert_eq!(step([(OLD, Unready), (NEW, Pending)]), "waiting for p1 (not ready), p2 (pending)");
+        assert_eq!(step([(OLD, Available), (NEW, Unready)]), "waiting for p2 (not ready)");
     }
 
     #[test]

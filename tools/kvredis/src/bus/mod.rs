@@ -4,6 +4,7 @@
 //! gateway disconnects its subscribers, because Redis' protocol has no other way to report a loss.
 
 mod mailbox;
+mod presence;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,16 +13,17 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use client::{Client, ErrorKind, Watch, WatchKind, WatchOptions, WatchedKeys};
 use parking_lot::Mutex;
+use redis_layout::messages::FORMAT;
 use tokio::time::sleep;
 
-use crate::encoding::{put_bytes, take_bytes};
-use crate::glob;
 use crate::limits::PATTERNS_BYTES_MAX;
 use crate::resp::Reply;
+use crate::{glob, layout};
 pub(crate) use mailbox::Mailbox;
+pub(crate) use presence::Counts;
+use presence::Presence;
+use redis_layout::encoding::{put_bytes, take_bytes};
 
-/// The version of the key's value.
-const FORMAT: u8 = 1;
 /// Maximum time for which the watch outlasts its subscribers.
 const LINGER: Duration = Duration::from_secs(60);
 /// Pause after the watch has found no leader.
@@ -42,6 +44,7 @@ pub(crate) struct Bus {
     /// Concurrent subscribers share one watch.
     opening: tokio::sync::Mutex<()>,
     state: Mutex<State>,
+    pub(crate) presence: Presence,
 }
 
 #[derive(Default)]
@@ -57,6 +60,11 @@ impl State {
         if scope == Scope::Channel { &mut self.channels } else { &mut self.patterns }
     }
 
+    fn counts(&self) -> Counts {
+        let count = |all: &Subscribers| all.iter().map(|(name, some)| (name.clone(), some.len())).collect();
+        Counts { channels: count(&self.channels), patterns: count(&self.patterns) }
+    }
+
     /// The subscribers of a channel, with their pattern.
     fn receivers(
         &self,
@@ -69,8 +77,15 @@ impl State {
 }
 
 impl Bus {
-    pub(crate) fn new(client: Client, key: Vec<u8>) -> Bus {
-        Bus { client, key, opening: Default::default(), state: Mutex::default() }
+    pub(crate) fn new(client: Client, root: &str) -> Bus {
+        let presence = Presence::new(client.clone(), layout::subscribers_prefix(root));
+        Bus {
+            client,
+            key: layout::messages_key(root),
+            presence,
+            opening: Default::default(),
+            state: Mutex::default(),
+        }
     }
 
     /// Appends a message to the next value of the key. Returns the number of its local subscribers.
@@ -109,6 +124,7 @@ impl Bus {
         if !state.is_watching {
             mailbox.report_loss();
         }
+        self.presence.changed.notify_one();
         state.last_subscription += 1;
         let number = state.last_subscription;
         state.subscribers(scope).entry(name).or_default().insert(number, mailbox);
@@ -116,6 +132,7 @@ impl Bus {
     }
 
     pub(crate) fn unsubscribe(&self, scope: Scope, name: &[u8], number: u64) {
+        self.presence.changed.notify_one();
         let mut state = self.state.lock();
         let all = state.subscribers(scope);
         if let Some(subscribers) = all.get_mut(name) {
@@ -138,6 +155,7 @@ impl Bus {
         tokio::select! {
             reason = self.follow(watch) => tracing::warn!("disconnecting the subscribers: {reason}"),
             () = self.until_unused() => {}
+            () = self.presence.announce(|| self.state.lock().counts()) => {}
         }
         let mut state = self.state.lock();
         state.is_watching = false;

@@ -2,7 +2,7 @@
 //!
 //! The collection's key holds its *head*, with the root nodes. Every other `node` is a *page* under a key of its own.
 //! Every write changes the head, and each parent knows the stamps of its children. So a head determines all its pages, and
-//! a commit needs to compare only the head. `docs/reference/redis.md` describes the format.
+//! a commit needs to compare only the head. `docs/contributing/redis-format.md` describes the format.
 
 mod node;
 mod pager;
@@ -16,16 +16,16 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
+use redis_layout::keys::{Format, Id, page_key};
+use redis_layout::{page, stage};
 
-use crate::encoding::{put_number, take_number};
 use crate::layout::{self, Kind};
 use node::Node;
 pub(crate) use node::{Item, separator};
 pub(crate) use pager::{PageCache, Pager};
+use redis_layout::encoding::{put_number, take_number};
 use tree::{Home, Tree};
 
-/// The version of a head and its pages.
-const FORMAT: u8 = 1;
 /// Minimum number of removed items for which copying the others can be cheaper.
 const REBUILD_ITEMS_MIN: usize = if cfg!(test) { 64 } else { 1024 };
 
@@ -35,7 +35,7 @@ pub(crate) const DAMAGED: &str =
 /// The fields of a head before its root nodes.
 pub(crate) struct Header {
     pub(crate) kind: Kind,
-    pub(crate) id: u64,
+    id: Id,
     pub(crate) len: usize,
 }
 
@@ -47,10 +47,8 @@ impl Header {
             return Ok(None);
         }
         stored.advance(layout::TAG_BYTES);
-        if stored.try_get_u8().map_err(|_| DAMAGED)? != FORMAT {
-            return Err(layout::UNKNOWN_FORMAT);
-        }
-        let id = stored.try_get_u64().map_err(|_| DAMAGED)?;
+        let format = Format::of(stored.try_get_u8().map_err(|_| DAMAGED)?).ok_or(layout::UNKNOWN_FORMAT)?;
+        let id = Id { number: stored.try_get_u64().map_err(|_| DAMAGED)?, format };
         let len = take_number(stored).and_then(|len| len.try_into().ok()).ok_or(DAMAGED)?;
         Ok(Some(Header { kind, id, len }))
     }
@@ -65,12 +63,24 @@ pub(crate) struct Collection {
     pub(crate) by_score: Tree,
     /// The highest id that a stream has had.
     pub(crate) last_id: u128,
+    /// It is above the numbers of all stored pages, and 0 if there are none.
     next_page: u64,
+}
+
+/// The stored form of a collection's changes.
+pub(crate) struct Encoded {
+    pub(crate) head: Bytes,
+    /// The changed pages with their keys.
+    pub(crate) pages: Vec<(Vec<u8>, Bytes)>,
+    /// Number of those pages that didn't exist before.
+    pub(crate) new_pages: usize,
+    /// The earlier numbers of the pages that a stage has moved.
+    pub(crate) replaced: Vec<u64>,
 }
 
 impl Collection {
     pub(crate) fn new(key: Vec<u8>, kind: Kind, pager: Arc<Mutex<Pager>>) -> Collection {
-        let id = rand::random_range(layout::RECEIPT_ID + 1..u64::MAX);
+        let id = Id::random(Format::Plain);
         let items = Tree::new(Arc::new(Home { key, id, pager }), Node::default());
         Collection { kind, by_score: items.clone(), items, last_id: 0, next_page: 0 }
     }
@@ -81,37 +91,76 @@ impl Collection {
         pager: Arc<Mutex<Pager>>,
     ) -> Result<Collection, &'static str> {
         let Header { kind, id, len } = Header::take(&mut head)?.ok_or(layout::WRONG_TYPE)?;
-        let home = Arc::new(Home { key, id, pager });
-        let next_page = take_number(&mut head).filter(|number| *number < u64::MAX / 2).ok_or(DAMAGED)?;
+        let next_page = take_number(&mut head).filter(|number| *number < u64::MAX / 4).ok_or(DAMAGED)?;
         let last_id = if kind == Kind::Stream { head.try_get_u128().map_err(|_| DAMAGED)? } else { 0 };
         let mut take_root = || Node::decode(&mut head).filter(|root| root.len() == len).ok_or(DAMAGED);
-        let items = Tree::new(home.clone(), take_root()?);
-        let by_score = Tree::new(home, if kind == Kind::SortedSet { take_root()? } else { Node::default() });
-        if head.is_empty() {
-            Ok(Collection { kind, items, by_score, last_id, next_page })
-        } else {
-            Err(DAMAGED)
+        let items = take_root()?;
+        let by_score = if kind == Kind::SortedSet { take_root()? } else { Node::default() };
+        if !head.is_empty() {
+            return Err(DAMAGED);
+        }
+        // A head without pages may be an old copy, and a sweeper may be deleting the pages that its id had later.
+        let has_pages = items.height() > 0 || by_score.height() > 0;
+        let (id, next_page) = if has_pages { (id, next_page) } else { (Id::random(Format::Plain), 0) };
+        let home = Arc::new(Home { key, id, pager });
+        let (items, by_score) = (Tree::new(home.clone(), items), Tree::new(home, by_score));
+        Ok(Collection { kind, items, by_score, last_id, next_page })
+    }
+
+    /// The id of the pages that a stored value needs. `None` if it needs none.
+    pub(crate) fn id_of(key: &[u8], stored: Bytes, cache: &PageCache) -> Result<Option<Id>, &'static str> {
+        if Kind::of(&stored)? == Kind::String {
+            return Ok(None);
+        }
+        let collection =
+            Collection::decode(key.to_vec(), stored, Arc::new(Mutex::new(Pager::new(cache.clone()))))?;
+        Ok(collection.has_pages().then(|| collection.id()))
+    }
+
+    /// Overwrites the changed pages, so they must commit together with the head.
+    pub(crate) fn encode(&self) -> Encoded {
+        self.encode_with(PageWriter::new(self.key(), self.id(), self.next_page, false))
+    }
+
+    /// The id and the first page number for a stage.
+    pub(crate) fn place_for_stage(&self) -> (Id, u64) {
+        match self.next_page {
+            0 => (Id::random(Format::Staged), 0),
+            next_page => (self.id(), stage::segment_after(next_page)),
         }
     }
 
-    /// Returns the head, and the changed pages with their keys.
-    pub(crate) fn encode(&self) -> (Bytes, Vec<(Vec<u8>, Bytes)>) {
-        let mut writer = PageWriter { home: self.home(), next_page: self.next_page, pages: Vec::new() };
+    /// Gives the changed pages new numbers, so that they can be written ahead of the head.
+    pub(crate) fn encode_staged(&self, id: Id, first_page: u64) -> Encoded {
+        self.encode_with(PageWriter::new(self.key(), id, first_page, true))
+    }
+
+    fn encode_with(&self, mut writer: PageWriter<'_>) -> Encoded {
+        let first_new = writer.next_page;
         let mut roots = Vec::new();
         writer.encode(&self.items.root, &mut roots);
         if self.kind == Kind::SortedSet {
             writer.encode(&self.by_score.root, &mut roots);
         }
+        let PageWriter { id, next_page, pages, replaced, .. } = writer;
         let mut head = self.kind.tag();
-        head.put_u8(FORMAT);
-        head.put_u64(self.home().id);
+        head.put_u8(id.format as u8);
+        head.put_u64(id.number);
         put_number(&mut head, self.len() as u64);
-        put_number(&mut head, writer.next_page);
+        put_number(&mut head, next_page);
         if self.kind == Kind::Stream {
             head.put_u128(self.last_id);
         }
         head.extend(roots);
-        (head.into(), writer.pages)
+        Encoded { head: head.into(), pages, new_pages: (next_page - first_new) as usize, replaced }
+    }
+
+    pub(crate) fn id(&self) -> Id {
+        self.home().id
+    }
+
+    pub(crate) fn has_pages(&self) -> bool {
+        self.items.has_pages() || self.by_score.has_pages()
     }
 
     pub(crate) fn key(&self) -> &[u8] {
@@ -140,11 +189,9 @@ impl Collection {
         self.items.root.overhead() + self.by_score.root.overhead()
     }
 
-    /// Returns the keys of the pages that must be deleted with the next write of the head.
-    pub(crate) fn take_freed(&mut self) -> Vec<Vec<u8>> {
-        let home = self.items.pages.home.clone();
-        let numbers = self.items.pages.freed.drain(..).chain(self.by_score.pages.freed.drain(..));
-        numbers.map(|number| layout::page_key(&home.key, home.id, number)).collect()
+    /// Returns the numbers of the pages that are garbage after the next write of the head.
+    pub(crate) fn take_freed(&mut self) -> Vec<u64> {
+        self.items.pages.freed.drain(..).chain(self.by_score.pages.freed.drain(..)).collect()
     }
 
     pub(crate) fn copy_to(&self, key: Vec<u8>) -> Collection {
@@ -239,24 +286,32 @@ impl Collection {
 }
 
 struct PageWriter<'a> {
-    home: &'a Home,
+    head: &'a [u8],
+    id: Id,
     next_page: u64,
+    /// Whether changed pages get new numbers.
+    moves_pages: bool,
     pages: Vec<(Vec<u8>, Bytes)>,
+    replaced: Vec<u64>,
 }
 
 impl PageWriter<'_> {
+    fn new(head: &[u8], id: Id, next_page: u64, moves_pages: bool) -> PageWriter<'_> {
+        PageWriter { head, id, next_page, moves_pages, pages: Vec::new(), replaced: Vec::new() }
+    }
+
     fn encode(&mut self, node: &Node, out: &mut Vec<u8>) {
         node.encode(out, &mut |number, child| self.save(number, child));
     }
 
-    fn save(&mut self, number: Option<u64>, node: &Node) -> (u64, u64) {
+    fn save(&mut self, mut number: Option<u64>, node: &Node) -> (u64, u64) {
+        self.replaced.extend(number.take_if(|_| self.moves_pages));
         let number = number.unwrap_or(self.next_page);
         self.next_page = self.next_page.max(number.saturating_add(1));
-        let stamp: u64 = rand::random();
-        let mut page = stamp.to_be_bytes().to_vec();
-        self.encode(node, &mut page);
-        self.pages
-            .push((layout::page_key(&self.home.key, self.home.id, number), page.into_boxed_slice().into()));
+        let mut encoded = Vec::new();
+        self.encode(node, &mut encoded);
+        let (page, stamp) = page::seal(&encoded);
+        self.pages.push((page_key(self.head, self.id, number), page));
         (number, stamp)
     }
 }

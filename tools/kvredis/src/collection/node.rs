@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::encoding::{put_bytes, put_number, take_bytes, take_number};
+use redis_layout::encoding::{put_bytes, put_number, take_bytes, take_number};
 
 /// Maximum size of a node that can be split. Tests use small nodes to get deep trees.
 pub(super) const NODE_BYTES_MAX: usize = if cfg!(test) { 256 } else { 4096 };
@@ -36,7 +36,7 @@ pub(super) struct Child {
     pub(super) height: u8,
     /// The number of its page. A new node has none yet.
     pub(super) page: Option<u64>,
-    /// A random number that each write of the page changes.
+    /// A number that each write of the page changes.
     pub(super) stamp: u64,
     /// The node, if it differs from its page.
     pub(super) changed: Option<Arc<Node>>,

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
-use xxhash_rust::xxh3::xxh3_128_with_seed;
+use redis_layout::keys::{Id, page_key};
+use redis_layout::page;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use super::node::{Child, Item, Node};
 use crate::cache::Cache;
-use crate::layout;
 use crate::limits::{ELEMENTS_MAX, PAGE_READ_BYTES_MAX, PAGE_READS_MAX};
 
 /// Maximum memory of decoded nodes. Small elements need far more than in their pages.
@@ -25,6 +26,8 @@ pub(crate) struct Pager {
     cache: PageCache,
     /// By stamp.
     nodes: HashMap<u64, Arc<Node>>,
+    /// The sizes of the pages, by the hashes of their keys.
+    sizes: HashMap<u64, usize>,
     /// The children by the keys of their pages.
     missing: BTreeMap<Vec<u8>, Wanted>,
     /// The keys of the pages that commands have asked for.
@@ -43,6 +46,7 @@ impl Pager {
         Pager {
             cache,
             nodes: HashMap::new(),
+            sizes: HashMap::new(),
             missing: BTreeMap::new(),
             used: Vec::new(),
             bytes: 0,
@@ -59,6 +63,11 @@ impl Pager {
         self.bytes > PAGE_READ_BYTES_MAX || self.used.len() > PAGE_READS_MAX || self.overhead > OVERHEAD_MAX
     }
 
+    /// The stored size of a page that was read.
+    pub(crate) fn size_of(&self, key: &[u8]) -> usize {
+        self.sizes.get(&xxh3_64(key)).copied().unwrap_or(0)
+    }
+
     pub(crate) fn take_missing(&mut self) -> BTreeMap<Vec<u8>, Wanted> {
         mem::take(&mut self.missing)
     }
@@ -66,7 +75,7 @@ impl Pager {
     /// Returns whether the page is the wanted one.
     pub(crate) fn supply(&mut self, key: &[u8], wanted: &Wanted, page: Bytes) -> bool {
         self.remember(key, &page);
-        self.decode(&wanted.0, page).is_some()
+        self.decode(key, &wanted.0, page).is_some()
     }
 
     /// Offers a page to the cache.
@@ -79,17 +88,17 @@ impl Pager {
     }
 
     /// Returns the node of an unchanged child, or records that it is missing.
-    pub(super) fn load(&mut self, head: &[u8], id: u64, child: &Child) -> Option<Arc<Node>> {
+    pub(super) fn load(&mut self, head: &[u8], id: Id, child: &Child) -> Option<Arc<Node>> {
         if let Some(node) = self.nodes.get(&child.stamp).filter(|node| matches(node, child)) {
             return Some(node.clone());
         }
-        let key = layout::page_key(head, id, child.page?);
+        let key = page_key(head, id, child.page?);
         if self.is_over_limit() || self.missing.contains_key(&key) {
             return None;
         }
         self.bytes += key.len();
         let cached = self.cache.lock().get(&xxh3_128_with_seed(&key, child.stamp));
-        let node = cached.and_then(|page| self.decode(child, page));
+        let node = cached.and_then(|page| self.decode(&key, child, page));
         if node.is_none() {
             self.missing.insert(key.clone(), Wanted(child.clone()));
         }
@@ -97,9 +106,10 @@ impl Pager {
         node
     }
 
-    fn decode(&mut self, child: &Child, mut page: Bytes) -> Option<Arc<Node>> {
+    fn decode(&mut self, key: &[u8], child: &Child, page: Bytes) -> Option<Arc<Node>> {
         self.bytes += page.len();
-        page.try_get_u64().ok().filter(|stamp| *stamp == child.stamp)?;
+        self.sizes.insert(xxh3_64(key), page.len());
+        let (_, mut page) = page::open(page).filter(|(stamp, _)| *stamp == child.stamp)?;
         let node = Arc::new(Node::decode(&mut page).filter(|node| page.is_empty() && matches(node, child))?);
         self.overhead += node.overhead();
         self.nodes.insert(child.stamp, node.clone());

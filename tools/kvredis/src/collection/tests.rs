@@ -4,6 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use redis_layout::assembly::Assembly;
+use redis_layout::head::Head;
+use redis_layout::keys::PageKey;
 
 use super::*;
 use crate::budget::Budget;
@@ -18,6 +21,7 @@ struct Store {
     round_trips: usize,
     pages_read: BTreeSet<Vec<u8>>,
     pages_written: usize,
+    stages: bool,
 }
 
 fn pager() -> Arc<Mutex<Pager>> {
@@ -27,8 +31,15 @@ fn pager() -> Arc<Mutex<Pager>> {
 
 impl Store {
     fn new(kind: Kind) -> Store {
-        let head = Collection::new(KEY.to_vec(), kind, pager()).encode().0;
-        Store { head, pages: BTreeMap::new(), round_trips: 0, pages_read: BTreeSet::new(), pages_written: 0 }
+        let head = Collection::new(KEY.to_vec(), kind, pager()).encode().head;
+        Store {
+            head,
+            pages: BTreeMap::new(),
+            round_trips: 0,
+            pages_read: BTreeSet::new(),
+            pages_written: 0,
+            stages: false,
+        }
     }
 
     /// Runs a command as a round does. Returns `None` if the data is damaged.
@@ -52,15 +63,31 @@ impl Store {
         }
     }
 
-    fn commit(&mut self, mut collection: Collection) {
-        let (head, pages) = collection.encode();
-        self.head = head;
-        self.pages_written = pages.len();
-        self.pages.extend(pages);
-        for key in collection.take_freed() {
-            self.pages.remove(&key);
+    /// The tools' own reader of the format must need exactly the stored pages.
+    fn check_assembly(&self) {
+        let Some(head) = Head::parse(&self.head) else { return assert!(self.pages.is_empty()) };
+        let mut assembly = Assembly::new(&head);
+        for (key, page) in &self.pages {
+            assert!(!assembly.is_whole() && assembly.add(PageKey::parse(key).unwrap().number, page));
         }
-        self.pages.retain(|key, _| layout::parse_page_key(key).unwrap().1 == collection.home().id);
+        assert!(assembly.is_whole());
+    }
+
+    fn commit(&mut self, mut collection: Collection) {
+        // About every second change is staged.
+        let (id, encoded) = match collection.place_for_stage() {
+            (id, first_page) if self.stages && collection.len().is_multiple_of(2) => {
+                (id, collection.encode_staged(id, first_page))
+            }
+            _ => (collection.id(), collection.encode()),
+        };
+        self.head = encoded.head;
+        self.pages_written = encoded.pages.len();
+        self.pages.extend(encoded.pages);
+        for number in collection.take_freed().into_iter().chain(encoded.replaced) {
+            self.pages.remove(&page_key(KEY, id, number));
+        }
+        self.pages.retain(|key, _| PageKey::parse(key).unwrap().id == id);
     }
 }
 
@@ -137,7 +164,7 @@ fn random_changes_match_a_vector_and_leak_no_page() {
     let seeds = std::env::var("SEEDS").map_or(9, |count| count.parse().unwrap());
     for (seed, kind) in (0..seeds).zip([Kind::List, Kind::Hash, Kind::SortedSet].into_iter().cycle()) {
         let mut rng = StdRng::seed_from_u64(seed);
-        let mut store = Store::new(kind);
+        let mut store = Store { stages: seed % 2 == 1, ..Store::new(kind) };
         let mut reference = Vec::new();
         let mut height = 0;
         for round in 0..200 {
@@ -148,6 +175,7 @@ fn random_changes_match_a_vector_and_leak_no_page() {
             let found = store.run(|collection| (collection.all().len(), collection.range(0..usize::MAX)));
             assert_eq!(found, Some((reference.len(), reference.clone())), "seed {seed}");
             assert!(store.pages.keys().eq(&store.pages_read), "seed {seed}");
+            store.check_assembly();
             height = height.max(store.round_trips);
             let rank = rng.random_range(0..=reference.len());
             let Some(item) = reference.get(rank) else { continue };
@@ -222,6 +250,6 @@ fn format_1_stays_readable() {
         Bytes::from_static(b"\xffsynod\0\xfe\x05\x01IIIIIIII\0\0\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0");
     assert_eq!(store.run(|stream| (stream.kind, stream.last_id)), Some((Kind::Stream, 1 << 64 | 2)));
 
-    let mut later = Bytes::from_static(b"\xffsynod\0\xfe\x02\x02");
+    let mut later = Bytes::from_static(b"\xffsynod\0\xfe\x02\x03");
     assert_eq!(Header::take(&mut later).err(), Some(layout::UNKNOWN_FORMAT));
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use redis_layout::keys::Id;
 
 use super::node::{Child, Item, NODE_BYTES_MAX, Node, separator};
 use super::pager::Pager;
@@ -17,7 +18,7 @@ use super::pager::Pager;
 pub(super) struct Home {
     pub(super) key: Vec<u8>,
     /// It is random, and never returns once the head has lost it.
-    pub(super) id: u64,
+    pub(super) id: Id,
     pub(super) pager: Arc<Mutex<Pager>>,
 }
 

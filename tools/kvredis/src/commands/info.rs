@@ -4,11 +4,13 @@ use bytes::Bytes;
 
 use super::args::{keyword, unknown_subcommand};
 use super::{Command, Keys, Outcome, Run, Spec};
-use crate::gateway::REDIS_VERSION;
-use crate::limits::KEYS_MAX;
+use crate::gateway::{Health, REDIS_VERSION};
 use crate::resp::Reply;
 use crate::user::User;
 use crate::view::View;
+
+/// Maximum number of commands that `COMMAND INFO` describes at once.
+const NAMES_MAX: usize = 4096;
 
 pub(super) fn info(view: &mut View, args: &[Bytes]) -> Outcome {
     let is_named = |name: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
@@ -32,9 +34,12 @@ fn sections(user: &User) -> Vec<(&'static str, String)> {
         "connected_clients:{}\nmaxclients:{}\nblocked_clients:{}\n",
         stats.connections, gateway.connections_max, stats.blocked
     );
+    let Health { problem, memory } = gateway.health.lock().clone();
+    let process_bytes = monitoring::process::memory_bytes();
+    let (used, limit) = memory.map_or((process_bytes, 0), |memory| (memory.used, memory.limit));
     let memory = format!(
-        "used_memory:{}\nnumber_of_cached_scripts:{}\nmaxmemory:0\nmaxmemory_policy:noeviction\n",
-        monitoring::process::memory_bytes(),
+        "used_memory:{used}\nused_memory_rss:{process_bytes}\nnumber_of_cached_scripts:{}\nmaxmemory:{limit}\n\
+         maxmemory_policy:noeviction\n",
         user.scripts.lock().len()
     );
     let totals = format!(
@@ -52,10 +57,19 @@ fn sections(user: &User) -> Vec<(&'static str, String)> {
         ("Persistence", "loading:0\n".to_owned()),
         ("Stats", totals),
         ("Replication", "role:master\nconnected_slaves:0\n".to_owned()),
-        ("Cluster", "cluster_enabled:0\n".to_owned()),
-        // Counting the keys would need a scan.
-        ("Keyspace", String::new()),
+        ("Cluster", format!("cluster_enabled:0\nsynod_cluster_up:{}\n", u8::from(problem.is_none()))),
+        ("Keyspace", keyspace(user)),
     ]
+}
+
+fn keyspace(user: &User) -> String {
+    let databases = user.demand.census.lock().as_ref().map(|census| census.databases).unwrap_or_default();
+    let lines =
+        databases.iter().enumerate().filter(|(_, counts)| counts.keys > 0).map(|(database, counts)| {
+            let mean_ttl_ms = counts.ttl_ms / counts.expiring.max(1);
+            format!("db{database}:keys={},expires={},avg_ttl={mean_ttl_ms}\n", counts.keys, counts.expiring)
+        });
+    lines.collect()
 }
 
 pub(super) fn command(_: &mut View, args: &[Bytes]) -> Outcome {
@@ -64,7 +78,7 @@ pub(super) fn command(_: &mut View, args: &[Bytes]) -> Outcome {
         ("count", []) => Reply::count(Spec::all().count()),
         ("list", []) => Reply::Array(Spec::all().map(|spec| Reply::bulk(spec.name)).collect()),
         ("info", []) => Reply::Array(Spec::all().map(describe).collect()),
-        ("info", names) if names.len() <= KEYS_MAX => {
+        ("info", names) if names.len() <= NAMES_MAX => {
             Reply::Array(names.iter().map(|name| Spec::find(name).map_or(Reply::Null, describe)).collect())
         }
         ("docs", names) => document(names),

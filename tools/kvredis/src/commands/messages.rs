@@ -1,4 +1,6 @@
-//! `PUBLISH` and `PUBSUB`. They count only the subscribers of this gateway and user.
+//! `PUBLISH` and `PUBSUB`.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
@@ -8,18 +10,25 @@ use crate::bus::Scope;
 use crate::glob;
 use crate::limits::MATCH_STEPS_MAX;
 use crate::resp::Reply;
-use crate::view::View;
+use crate::view::{Freshness, View};
 
 pub(super) fn publish(view: &mut View, args: &[Bytes]) -> Outcome {
-    Ok(Reply::count(view.publish(channel(&args[0])?, &args[1])?))
+    let channel = channel(&args[0])?;
+    let elsewhere = view.other_subscribers(Freshness::Recent)?.receivers(channel);
+    Ok(Reply::count(view.publish(channel, &args[1])? + elsewhere))
 }
 
 pub(super) fn describe(view: &mut View, args: &[Bytes]) -> Outcome {
+    let others = view.other_subscribers(Freshness::Current)?;
     let bus = &view.user.bus;
+    let all_names = |scope| {
+        let elsewhere = if scope == Scope::Channel { &others.channels } else { &others.patterns };
+        BTreeSet::from_iter(bus.names(scope).into_iter().chain(elsewhere.keys().cloned()))
+    };
     match (keyword(&args[0]).as_str(), &args[1..]) {
         ("channels", filter @ ([] | [_])) => {
             let filter = pattern(filter.first().map_or(b"*", |filter| filter))?;
-            let names = bus.names(Scope::Channel);
+            let names = all_names(Scope::Channel);
             if filter.len() * names.iter().map(Bytes::len).sum::<usize>() > MATCH_STEPS_MAX {
                 return Err("ERR the pattern is too long for so many channels".into());
             }
@@ -27,11 +36,11 @@ pub(super) fn describe(view: &mut View, args: &[Bytes]) -> Outcome {
             Ok(Reply::Array(names.map(Reply::Bulk).collect()))
         }
         ("numsub", names) => {
-            let counts =
-                names.iter().flat_map(|name| [Reply::Bulk(name.clone()), Reply::count(bus.count(name))]);
+            let count = |name: &Bytes| bus.count(name) + others.channels.get(name).unwrap_or(&0);
+            let counts = names.iter().flat_map(|name| [Reply::Bulk(name.clone()), Reply::count(count(name))]);
             Ok(Reply::Array(counts.collect()))
         }
-        ("numpat", []) => Ok(Reply::count(bus.names(Scope::Pattern).len())),
+        ("numpat", []) => Ok(Reply::count(all_names(Scope::Pattern).len())),
         _ => Err(unknown_subcommand("PUBSUB", &args[0]).into()),
     }
 }

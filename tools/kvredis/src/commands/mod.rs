@@ -31,7 +31,7 @@ use crate::abort::Abort;
 use crate::bus::Scope;
 use crate::layout::{self, Kind};
 use crate::resp::Reply;
-use crate::view::{Stop, View};
+use crate::view::{FEW_KEYS, Stop, Trial, View};
 pub(crate) use table::UNSUPPORTED;
 
 /// Maximum length of a command's name.
@@ -152,6 +152,13 @@ impl Invalid {
     }
 }
 
+pub(crate) enum Prefetch {
+    Nothing,
+    /// The command may need the values.
+    Guess,
+    Values,
+}
+
 /// A known command with an allowed number of arguments, and valid keys.
 #[derive(Clone)]
 pub(crate) struct Command {
@@ -202,14 +209,22 @@ impl Command {
         destination.into_iter().chain(names.iter().step_by(step))
     }
 
-    /// Whether fetching the keys in advance would probably be a waste.
-    pub(crate) fn only_overwrites(&self) -> bool {
+    /// Tells a round whether to fetch the keys of this command in advance, and whether it needs their values.
+    pub(crate) fn prefetch(&self) -> Prefetch {
+        let only_overwrites =
+            || strings::SetOptions::parse(&self.args[2..], 0).is_ok_and(|it| it.only_overwrites());
         match self.spec.name {
-            "mset" | "setex" | "psetex" => true,
-            "set" => {
-                strings::SetOptions::parse(&self.args[2..], 0).is_ok_and(|options| options.only_overwrites())
+            "mset" | "setex" | "psetex" => Prefetch::Nothing,
+            "set" if only_overwrites() => Prefetch::Nothing,
+            // It fetches them by itself, without values.
+            "del" | "unlink" | "exists" | "touch" | "msetnx" if self.args.len() > FEW_KEYS => {
+                Prefetch::Nothing
             }
-            _ => false,
+            "del" | "unlink" | "exists" | "touch" | "msetnx" | "set" | "setnx" | "persist" | "ttl"
+            | "pttl" => Prefetch::Guess,
+            "expire" | "pexpire" | "expireat" | "pexpireat" | "expiretime" | "pexpiretime" => Prefetch::Guess,
+            _ if matches!(self.spec.run, Run::Eval { .. }) => Prefetch::Guess,
+            _ => Prefetch::Values,
         }
     }
 
@@ -224,26 +239,34 @@ impl Command {
     /// Runs the command, and fetches the keys and pages that the view lacks. Scripts are the caller's job.
     pub(crate) async fn run(&self, view: &mut View) -> Result<Reply, Abort> {
         loop {
+            let trial = Trial::begin(view);
             let outcome = match self.spec.run {
-                Run::Local(handler) | Run::Read(handler) | Run::Write(handler) => handler(view, &self.args),
-                Run::Scan(kind) => Box::pin(scans::run(kind, view, &self.args)).await,
-                Run::ScanMembers(kind) => Box::pin(members::scan(view, &self.args, kind)).await,
+                Run::Local(handler) | Run::Read(handler) | Run::Write(handler) => {
+                    handler(trial.view, &self.args)
+                }
+                Run::Scan(kind) => Box::pin(scans::run(kind, trial.view, &self.args)).await,
+                Run::ScanMembers(kind) => Box::pin(members::scan(trial.view, &self.args, kind)).await,
                 Run::Eval { .. } | Run::Script | Run::Control(_) => {
                     Err("ERR This command is not allowed from script".into())
                 }
             };
-            match view.require_pages().and(outcome) {
+            match trial.end(outcome) {
                 Err(Stop::MissingPages) => view.fetch_pages().await?,
-                Err(Stop::Missing(key)) => {
-                    let keys = self.names().map(|name| view.key(name)).chain([key]).collect();
-                    view.fetch(keys).await?;
+                Err(Stop::MissingSubscribers(freshness)) => {
+                    Box::pin(view.count_subscribers(freshness)).await?
                 }
+                Err(Stop::Missing(key)) => view.fetch(self.keys_with(key, view), Vec::new()).await?,
+                Err(Stop::MissingPresence(key)) => view.fetch_presence(self.keys_with(key, view)).await?,
                 outcome => {
                     view.end_command()?;
                     return finish(outcome);
                 }
             }
         }
+    }
+
+    fn keys_with(&self, missing: Vec<u8>, view: &View) -> Vec<Vec<u8>> {
+        self.names().map(|name| view.key(name)).chain([missing]).collect()
     }
 }
 
@@ -253,7 +276,11 @@ pub(crate) fn finish(outcome: Outcome) -> Result<Reply, Abort> {
         Ok(reply) => Ok(reply),
         Err(Stop::Error(text)) => Ok(Reply::Error(text)),
         Err(Stop::Abort(abort)) => Err(abort),
-        Err(Stop::Missing(_) | Stop::MissingPages) => unreachable!("`Command::run` fetches missing keys"),
+        Err(
+            Stop::Missing(_) | Stop::MissingPresence(_) | Stop::MissingPages | Stop::MissingSubscribers(_),
+        ) => {
+            unreachable!("`Command::run` fetches missing keys")
+        }
     }
 }
 

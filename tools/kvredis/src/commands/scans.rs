@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use client::{Cursors, Scan, ScanOptions};
 use futures_util::future::join_all;
+use redis_layout::keys::{Id, PageKey, page_key};
 
 use super::Outcome;
 use super::args::{check_flush_mode, pattern};
@@ -39,7 +40,9 @@ pub(super) async fn run(kind: Kind, view: &mut View, args: &[Bytes]) -> Outcome 
 pub(crate) async fn flush(view: &View, args: &[Bytes], all: bool) -> Outcome {
     check_flush_mode(args)?;
     let mut has_deleted = false;
-    match delete_all(view, all, &mut has_deleted).await {
+    let result = delete_all(view, all, &mut has_deleted).await;
+    view.user.demand.wake();
+    match result {
         Ok(()) => Ok(Reply::ok()),
         Err(Abort::TryAgain(reason) | Abort::Refused(reason)) if has_deleted => {
             Err(format!("ERR only some keys were deleted: {reason}").into())
@@ -102,7 +105,7 @@ async fn count(view: &View) -> Outcome {
     let mut pages = Pages::all(view, view.key(b""));
     let mut count = 0;
     while let Some(keys) = pages.next(view).await? {
-        count += keys.iter().filter(|key| layout::parse_page_key(key).is_none()).count();
+        count += keys.iter().filter(|key| PageKey::parse(key).is_none()).count();
     }
     Ok(Reply::count(count))
 }
@@ -204,10 +207,8 @@ impl Pages {
             end: pairs.is_empty() || self.scan.cursors().end,
         };
         // The scan jumps over the rest of a large collection.
-        if let Some((head, id)) = next.after.as_deref().and_then(layout::parse_page_key)
-            && id != layout::RECEIPT_ID
-        {
-            next.after = Some(layout::page_key(head, u64::MAX, u64::MAX));
+        if let Some(page) = next.after.as_deref().and_then(PageKey::of_collection) {
+            next.after = Some(page_key(page.head, Id::LAST, u64::MAX));
             self.options.cursors = Some(next.clone());
             self.scan = view.user.client.scan(&self.prefix, self.options.clone());
         }
@@ -223,7 +224,7 @@ impl Pages {
                 keys.insert(key.clone());
             }
         }
-        keys.retain(|key| layout::parse_page_key(key).is_none_or(|(_, id)| id == layout::RECEIPT_ID));
+        keys.retain(|key| PageKey::of_collection(key).is_none());
         self.position = next;
         Ok(Some(keys))
     }

@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use super::Outcome;
 use super::args::{check_flush_mode, database, integer, keyword, quote, unknown_subcommand, wrong_arity};
 use crate::glob;
-use crate::limits::{DATABASES, REQUEST_BYTES_MAX};
+use crate::limits::{DATABASES, STRING_BYTES_MAX};
 use crate::peer::parse_label;
 use crate::resp::Reply;
 use crate::view::View;
@@ -38,7 +38,8 @@ pub(super) fn select(view: &mut View, args: &[Bytes]) -> Outcome {
 }
 
 pub(super) fn time(view: &mut View, _: &[Bytes]) -> Outcome {
-    let parts = [view.now.as_secs(), view.now.subsec_micros().into()];
+    let time = view.time();
+    let parts = [time.as_secs(), time.subsec_micros().into()];
     Ok(Reply::Array(parts.map(|part| Reply::bulk(part.to_string())).into()))
 }
 
@@ -117,7 +118,7 @@ fn get_settings(view: &View, patterns: &[Bytes]) -> Reply {
         ("maxmemory", "0".to_owned()),
         ("maxmemory-policy", "noeviction".to_owned()),
         ("notify-keyspace-events", String::new()),
-        ("proto-max-bulk-len", REQUEST_BYTES_MAX.to_string()),
+        ("proto-max-bulk-len", STRING_BYTES_MAX.to_string()),
         ("save", String::new()),
         ("timeout", "0".to_owned()),
     ];

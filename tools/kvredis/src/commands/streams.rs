@@ -10,10 +10,10 @@ use super::args::{SYNTAX, count, integer, keyword, wrong_arity};
 use super::pops::End;
 use super::{Outcome, members};
 use crate::collection::{Collection, Item};
-use crate::encoding::{put_bytes, take_bytes};
 use crate::layout::Kind::Stream;
 use crate::resp::Reply;
 use crate::view::{Stop, View};
+use redis_layout::encoding::{put_bytes, take_bytes};
 
 const INVALID_ID: &str = "ERR Invalid stream ID specified as stream command argument";
 /// Minimum number of entries that an approximate trim removes, so that most appends write only one leaf.

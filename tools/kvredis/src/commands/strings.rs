@@ -6,7 +6,7 @@ use super::Outcome;
 use super::args::{SYNTAX, float, integer, keyword, wrong_arity};
 use super::expiry::Time;
 use crate::layout;
-use crate::limits::REQUEST_BYTES_MAX;
+use crate::limits::STRING_BYTES_MAX;
 use crate::resp::Reply;
 use crate::view::{Expiry, Stop, Value, View};
 
@@ -198,7 +198,7 @@ fn add(view: &mut View, name: &[u8], step: i64) -> Outcome {
 
 fn overwrite(view: &mut View, name: &[u8], old: &[u8], offset: usize, part: &[u8]) -> Outcome {
     let length = offset.saturating_add(part.len()).max(old.len());
-    if length > REQUEST_BYTES_MAX {
+    if length > STRING_BYTES_MAX {
         return Err("ERR string exceeds maximum allowed size (8 MiB)".into());
     }
     let mut value = vec![0; length];

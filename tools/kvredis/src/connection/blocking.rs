@@ -3,11 +3,12 @@
 //! Its client expects to wait, so `--reply-timeout` doesn't apply. An early `UNKNOWN` could lose the element of a pop.
 
 use std::future::pending;
+use std::io::ErrorKind;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::link::Link;
 use super::pipeline::Pipeline;
@@ -21,7 +22,7 @@ use crate::resp::Reply;
 use crate::view::Attempt;
 
 /// Pause after an attempt that the cluster didn't answer.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) enum Interruption {
     Abort(Abort),
@@ -132,10 +133,21 @@ impl Blocked<'_> {
         let otherwise = tokio::select! {
             biased;
             closed = self.link.until_closed() => {
-                // Nobody would get the element, so its receipt must stay.
-                if closed.is_err() {
-                    job.abandon();
-                    return Err(Interruption::Closed);
+                match closed.map_err(|error| error.kind()) {
+                    // The client may have closed only its sending side. As in Redis, it gets what is there at once.
+                    Err(ErrorKind::UnexpectedEof) if !job.attempt.has_waited => {
+                        match timeout(self.engine.user.gateway.reply_timeout, &mut running).await {
+                            Ok(Verdict::Failed(Abort::TryAgain(_))) => return Err(Interruption::Closed),
+                            Ok(verdict) => return Ok(verdict),
+                            Err(_) => {}
+                        }
+                    }
+                    Ok(()) | Err(ErrorKind::UnexpectedEof) => {}
+                    // Nobody would get the element, so its receipt must stay.
+                    Err(_) => {
+                        job.abandon();
+                        return Err(Interruption::Closed);
+                    }
                 }
                 Err(Interruption::Closed)
             }

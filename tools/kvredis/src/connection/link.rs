@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use crate::budget::Reservation;
 use crate::bus::Mailbox;
 use crate::gateway::Gateway;
-use crate::limits::{REQUEST_BYTES_MAX, STALL_TIMEOUT, UNREAD_MESSAGE_BYTES_MAX};
+use crate::limits::{STALL_TIMEOUT, STRING_BYTES_MAX, UNREAD_MESSAGE_BYTES_MAX};
 use crate::peer::Peer;
 use crate::resp::Reply;
 
@@ -120,7 +120,7 @@ impl Link {
     pub(super) async fn until_closed(&mut self) -> io::Result<()> {
         let mut shutdown = self.shutdown.clone();
         let mut memory = self.gateway.budget.reserve();
-        while self.input.len() <= REQUEST_BYTES_MAX && memory.resize(self.input.len()).is_ok() {
+        while self.input.len() <= STRING_BYTES_MAX && memory.resize(self.input.len()).is_ok() {
             tokio::select! {
                 biased;
                 _ = shutdown.changed() => return Ok(()),

@@ -29,7 +29,7 @@ impl Multi {
         }
         if self.bytes > REQUEST_BYTES_MAX || self.arguments > ARGUMENTS_MAX {
             self.fail();
-            return Reply::error("ERR a MULTI has at most 8 MiB and 262144 arguments");
+            return Reply::error("ERR a MULTI has at most 64 MiB and 1048576 arguments");
         }
         Reply::status("QUEUED")
     }

@@ -135,8 +135,12 @@ impl Pipeline {
             return Verdict::Failed(abort);
         }
         let mut running = Box::pin(engine.clone().run(job.clone()));
-        if let Ok(verdict) = timeout_at(deadline, &mut running).await {
-            return verdict;
+        let mut until = None;
+        // The round finds out only while it runs how large it is.
+        while until < Some(deadline + job.overtime()) {
+            if let Ok(verdict) = timeout_at(*until.insert(deadline + job.overtime()), &mut running).await {
+                return verdict;
+            }
         }
         if !job.abandon() {
             return Verdict::Failed(Abort::timeout());

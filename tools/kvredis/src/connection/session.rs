@@ -34,7 +34,7 @@ pub(super) struct Session {
     pub(super) guest_deadline: Instant,
     pub(super) has_quit: bool,
     logins: Arc<Logins>,
-    member: Option<Member>,
+    login: Option<Login>,
     /// The refusal of a login without a token. It is kept, because each attempt connects to the nodes.
     refusal: Option<Abort>,
     multi: Option<Multi>,
@@ -54,7 +54,7 @@ impl Session {
             guest_deadline: Instant::now() + GUEST_TIMEOUT,
             has_quit: false,
             logins,
-            member: None,
+            login: None,
             refusal: None,
             multi: None,
             watched_bytes: 0,
@@ -65,13 +65,13 @@ impl Session {
     }
 
     pub(super) fn is_guest(&self) -> bool {
-        self.member.is_none()
+        self.login.is_none()
     }
 
     /// Whether the client needs a new connection to go on.
     pub(super) fn is_stale(&self) -> bool {
         self.pipeline.has_lost_commit()
-            || self.member.as_ref().is_some_and(|member| member.engine.user.is_retired())
+            || self.login.as_ref().is_some_and(|login| login.engine.user.is_retired())
     }
 
     pub(super) fn memory(&self) -> usize {
@@ -83,8 +83,8 @@ impl Session {
 
     /// Returns the user's engine. A connection without `AUTH` logs in without a token, if the cluster allows that.
     pub(super) async fn engine(&mut self) -> Result<Arc<Engine>, Abort> {
-        match (&self.member, &self.refusal) {
-            (Some(member), _) => Ok(member.engine.clone()),
+        match (&self.login, &self.refusal) {
+            (Some(login), _) => Ok(login.engine.clone()),
             (None, Some(refusal)) => Err(refusal.clone()),
             (None, None) => {
                 self.log_in(DEFAULT_NAME, None).await.inspect_err(|abort| self.refusal = Some(abort.clone()))
@@ -104,10 +104,10 @@ impl Session {
     }
 
     pub(super) async fn flush(&mut self) -> io::Result<()> {
-        let Some(member) = &self.member else { return Ok(()) };
-        self.pipeline.flush(&member.engine, &mut self.link).await?;
+        let Some(login) = &self.login else { return Ok(()) };
+        self.pipeline.flush(&login.engine, &mut self.link).await?;
         if self.pipeline.is_failing {
-            member.engine.user.diagnose();
+            login.engine.user.diagnose();
         }
         Ok(())
     }
@@ -173,21 +173,22 @@ impl Session {
 
     async fn subscribe(&mut self, scope: Scope, names: &[Bytes]) -> io::Result<()> {
         self.flush().await?;
-        let user = &self.member_engine().user;
-        if let Err(abort) = subscriptions::prepare(user, scope, names).await {
-            user.diagnose();
-            self.answer(abort.reply());
-        } else {
-            let subscriptions = self.subscriptions.get_or_insert_with(|| Subscriptions::new(user));
-            self.link.mailbox = Some(subscriptions.mailbox.clone());
-            subscriptions.add(scope, names, &mut self.link);
+        let user = &self.login_engine().user;
+        match subscriptions::prepare(user, scope, names, &mut self.link).await {
+            Ok(()) => {
+                let subscriptions = self.subscriptions.get_or_insert_with(|| Subscriptions::new(user));
+                self.link.mailbox = Some(subscriptions.mailbox.clone());
+                subscriptions.add(scope, names, &mut self.link);
+            }
+            Err(Interruption::Abort(abort)) => self.answer(abort.reply()),
+            Err(Interruption::Closed) => self.has_quit = true,
         }
         Ok(())
     }
 
     async fn unsubscribe(&mut self, scope: Scope, names: &[Bytes]) -> io::Result<()> {
         self.flush().await?;
-        let user = &self.member_engine().user;
+        let user = &self.login_engine().user;
         let subscriptions = self.subscriptions.get_or_insert_with(|| Subscriptions::new(user));
         subscriptions.remove(scope, names, &mut self.link);
         if subscriptions.len() == 0 {
@@ -204,7 +205,7 @@ impl Session {
     async fn block(&mut self, command: Command, wait: Wait) -> io::Result<()> {
         self.flush().await?;
         let blocked =
-            Blocked { engine: &self.member_engine(), link: &mut self.link, pipeline: &mut self.pipeline };
+            Blocked { engine: &self.login_engine(), link: &mut self.link, pipeline: &mut self.pipeline };
         match blocked.run(command, wait).await {
             Ok((reply, receipt)) => {
                 self.answer(reply);
@@ -230,8 +231,8 @@ impl Session {
         }
     }
 
-    fn member_engine(&self) -> Arc<Engine> {
-        self.member.as_ref().expect("`dispatch` has logged the connection in").engine.clone()
+    fn login_engine(&self) -> Arc<Engine> {
+        self.login.as_ref().expect("`dispatch` has logged the connection in").engine.clone()
     }
 
     async fn exec(&mut self) -> io::Result<()> {
@@ -303,7 +304,7 @@ impl Session {
         // If the cluster came back, pipelined commands would run without their `AUTH`, `SELECT` or `MULTI`.
         self.has_quit |= matches!(result, Err(Abort::TryAgain(_)));
         let engine = result?;
-        if let Some(old) = self.member.take()
+        if let Some(old) = self.login.take()
             && !Arc::ptr_eq(&old.engine, &engine)
         {
             // The subscriptions belong to the old user, and must not end silently.
@@ -312,7 +313,7 @@ impl Session {
                 watched.lock().is_broken = true;
             }
         }
-        self.member = Some(Member::new(engine.clone(), &self.link.peer));
+        self.login = Some(Login::new(engine.clone(), &self.link.peer));
         Ok(engine)
     }
 
@@ -361,7 +362,7 @@ impl Session {
         self.unwatch();
         self.end_subscriptions();
         self.multi = None;
-        if self.member.take().is_some() {
+        if self.login.take().is_some() {
             self.guest_deadline = Instant::now() + GUEST_TIMEOUT;
         }
         *self.link.peer.state.lock() = PeerState::default();
@@ -391,9 +392,12 @@ impl Session {
         self.admit().await?;
         let user = &self.engine().await?.user;
         let database = self.link.peer.state.lock().database;
+        if names.len() > KEYS_MAX {
+            return Err(Abort::too_many_keys());
+        }
         let keys: Vec<_> = names.iter().map(|name| user.key(database, name)).collect();
-        let read = user.read_keys(&keys).await?;
-        Ok(keys.into_iter().zip(read.states.iter().map(|state| Stamp::of(state.as_ref()))).collect())
+        let (stamps, _) = Stamp::read(user, &keys).await?;
+        Ok(keys.into_iter().zip(stamps).collect())
     }
 
     fn unwatch(&mut self) {
@@ -402,20 +406,20 @@ impl Session {
     }
 }
 
-/// A connection's entry in the `CLIENT LIST` of its user.
-struct Member {
+/// The login of a connection. While it exists, the connection is in the `CLIENT LIST` of its user.
+struct Login {
     engine: Arc<Engine>,
     id: u64,
 }
 
-impl Member {
-    fn new(engine: Arc<Engine>, peer: &Arc<Peer>) -> Member {
+impl Login {
+    fn new(engine: Arc<Engine>, peer: &Arc<Peer>) -> Login {
         engine.user.peers.lock().insert(peer.id, peer.clone());
-        Member { engine, id: peer.id }
+        Login { engine, id: peer.id }
     }
 }
 
-impl Drop for Member {
+impl Drop for Login {
     fn drop(&mut self) {
         self.engine.user.peers.lock().remove(&self.id);
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::timeout;
 
+use super::blocking::{Interruption, RETRY_PAUSE};
 use super::link::Link;
 use crate::abort::Abort;
 use crate::bus::{Bus, Mailbox, Scope};
@@ -17,19 +18,36 @@ use crate::user::User;
 /// Approximate memory of a subscription besides its name, in bytes.
 const SUBSCRIPTION_BYTES: usize = 400;
 
-/// Checks the limits, and waits until no message can be missed. Like a blocking command, it outlasts an election.
-pub(super) async fn prepare(user: &User, scope: Scope, names: &[Bytes]) -> Result<(), Abort> {
+/// Checks the limits, and waits until no message can be missed.
+pub(super) async fn prepare(
+    user: &Arc<User>,
+    scope: Scope,
+    names: &[Bytes],
+    link: &mut Link,
+) -> Result<(), Interruption> {
     for name in names {
         channel(name).map_err(Abort::refused)?;
     }
-    timeout(user.timeout, user.bus.open())
-        .await
-        .map_err(|_| Abort::timeout())?
-        .map_err(|error| user.on_error(error))?;
+    // Libraries subscribe again by themselves after a reconnect, and stay deaf if that gets an error. So this outlasts any
+    // outage, unless the client leaves.
+    while let Err(abort) = open(user).await {
+        if !matches!(abort, Abort::TryAgain(_)) || user.is_retired() {
+            return Err(abort.into());
+        }
+        user.diagnose();
+        if timeout(RETRY_PAUSE, link.until_closed()).await.is_ok() {
+            return Err(Interruption::Closed);
+        }
+    }
     if scope == Scope::Pattern && !user.bus.has_room_for(names) {
-        return Err(Abort::refused("ERR the patterns of a token have at most 256 KiB together"));
+        return Err(Abort::refused("ERR the patterns of a token have at most 256 KiB together").into());
     }
     Ok(())
+}
+
+async fn open(user: &User) -> Result<(), Abort> {
+    let opened = timeout(user.timeout, user.bus.open()).await.map_err(|_| Abort::timeout())?;
+    opened.map_err(|error| user.on_error(error))
 }
 
 /// Answers the commands of a subscriber with RESP2, which couldn't tell their usual replies from messages.

@@ -15,7 +15,8 @@ use crate::commands::Command;
 use crate::commands::expiry::Time;
 use crate::commands::strings::{SetOptions, step};
 use crate::layout;
-use crate::limits::KEYS_MAX;
+use crate::limits::{KEYS_MAX, LARGE_TXN_BYTES_MAX};
+use crate::overtime::KEY_BYTES;
 use crate::resp::Reply;
 use crate::user::User;
 use crate::view::Expiry;
@@ -34,7 +35,9 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) fn of(user: &User, job: &Job) -> Option<Plan> {
-        if job.watched.is_some() || job.commands().flat_map(Command::names).count() > KEYS_MAX {
+        let is_too_large = job.commands().flat_map(Command::names).count() > KEYS_MAX
+            || job.commands().map(Command::bytes).sum::<usize>() > LARGE_TXN_BYTES_MAX;
+        if job.watched.is_some() || is_too_large {
             return None;
         }
         let now_ms = SystemTime::UNIX_EPOCH.elapsed().ok()?.as_millis().try_into().ok()?;
@@ -55,11 +58,17 @@ impl Plan {
     pub(super) async fn run(mut self, user: &User, job: &Job) -> Option<Verdict> {
         // The plan and its encoding are two more copies of the commands.
         let mut memory = user.gateway.budget.reserve();
-        memory.resize(2 * job.commands().map(Command::memory).sum::<usize>()).ok()?;
+        let bytes = job.commands().map(Command::bytes).sum::<usize>() + self.ops.len() * KEY_BYTES;
+        memory.resize(2 * bytes).ok()?;
+        job.allow_overtime(bytes);
         if !job.begin_commit() {
             return Some(Verdict::Failed(Abort::timeout()));
         }
-        match self.send(user).await.map_err(|error| user.on_error(error)) {
+        let to_abort = |error: client::Error| {
+            // A round may do without a large transaction, because it compares versions instead of returning values.
+            if error.is_old_release() { Abort::Refused(error.message) } else { user.on_error(error) }
+        };
+        match self.send(user, job.requests() == 1).await.map_err(to_abort) {
             Ok(results) => Some(Verdict::Done(self.replies(job, results), job.database)),
             Err(Abort::Refused(_)) => {
                 job.undo_commit();
@@ -130,7 +139,7 @@ impl Plan {
         Some(value)
     }
 
-    async fn send(&mut self, user: &User) -> Result<Vec<TxnResult>, client::Error> {
+    async fn send(&mut self, user: &User, may_be_large: bool) -> Result<Vec<TxnResult>, client::Error> {
         let client = &user.client;
         let written = |written: client::Written| TxnResult::Written { length: written.length };
         let result = match (&self.ops[..], self.ttls.values().next()) {
@@ -149,7 +158,7 @@ impl Plan {
                 let expiries: Vec<_> =
                     self.ttls.iter().map(|(key, ttl)| KeyExpiry::new(key, Some(*ttl))).collect();
                 let txn = Txn { then: std::mem::take(&mut self.ops), ..Txn::default() };
-                return Ok(Box::pin(client.transact_with([], expiries, txn)).await?.results);
+                return Ok(Box::pin(user.transact(expiries, txn, may_be_large)).await?.results);
             }
         };
         Ok(vec![result])

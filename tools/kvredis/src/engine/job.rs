@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::slice;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -10,6 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::abort::Abort;
 use crate::commands::{Command, Run};
 use crate::layout;
+use crate::overtime::{self, Overtime};
 use crate::peer::Peer;
 use crate::resp::Reply;
 use crate::view::{Attempt, Stamp};
@@ -59,6 +61,17 @@ pub(crate) struct Job {
 pub(crate) struct Progress {
     is_committing: bool,
     is_abandoned: bool,
+    /// That of the present round, and the most of any earlier one.
+    overtime: Option<Overtime>,
+    earlier_overtime: Duration,
+    /// The time of the rounds that have only found out which keys the job needs.
+    exploration: Duration,
+}
+
+impl Progress {
+    fn overtime_of_rounds(&self) -> Duration {
+        self.overtime.as_ref().map(Overtime::get).unwrap_or_default().max(self.earlier_overtime)
+    }
 }
 
 #[derive(Clone)]
@@ -89,6 +102,16 @@ impl Job {
         self.units.iter().flat_map(Unit::commands)
     }
 
+    /// Number of the units that have to run.
+    pub(super) fn requests(&self) -> usize {
+        self.units.iter().filter(|unit| !matches!(unit, Unit::Answered(_))).count()
+    }
+
+    /// The keys of `WATCH`, if the job has an `EXEC` that depends on them.
+    pub(super) fn watched_by_exec(&self) -> Option<&Mutex<Watched>> {
+        self.watched.as_deref().filter(|_| self.units.iter().any(|unit| matches!(unit, Unit::Exec(_))))
+    }
+
     pub(super) fn may_write(&self) -> bool {
         self.commands().any(|command| command.spec.may_write())
     }
@@ -100,7 +123,7 @@ impl Job {
         let scripts = self.commands().filter(is_keyless_script).map(|command| &command.args[0]);
         let names = self.commands().flat_map(Command::names).chain(scripts);
         let mut hashes: Vec<_> = names.map(|name| xxh3_64_with_seed(name, self.database.into())).collect();
-        if let Some(watched) = &self.watched {
+        if let Some(watched) = self.watched_by_exec() {
             let watched = watched.lock();
             let keys = watched.stamps.keys().filter_map(|key| layout::parse_key(root, key));
             hashes.extend(keys.map(|(database, name)| xxh3_64_with_seed(name, database.into())));
@@ -108,6 +131,28 @@ impl Job {
         hashes.sort_unstable();
         hashes.dedup();
         hashes
+    }
+
+    /// The time that the job may take beyond `--reply-timeout`, because it or its round is large.
+    pub(crate) fn overtime(&self) -> Duration {
+        let progress = self.progress.lock();
+        progress.overtime_of_rounds() + progress.exploration
+    }
+
+    pub(super) fn add_exploration(&self, time: Duration) {
+        self.progress.lock().exploration += time;
+    }
+
+    /// Allows the time for data of this size, without a round.
+    pub(super) fn allow_overtime(&self, bytes: usize) {
+        let mut progress = self.progress.lock();
+        progress.earlier_overtime = progress.earlier_overtime.max(overtime::for_bytes(bytes));
+    }
+
+    pub(super) fn share_overtime(&self, of_round: &Overtime) {
+        let mut progress = self.progress.lock();
+        progress.earlier_overtime = progress.overtime_of_rounds();
+        progress.overtime = Some(of_round.clone());
     }
 
     /// Forbids further attempts. Returns whether a commit is in flight, so that the outcome is unknown.

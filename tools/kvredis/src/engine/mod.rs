@@ -30,8 +30,12 @@ use turn::Turn;
 
 /// Maximum pause after a conflict.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
+/// Maximum time for which a write waits for the sweeper, however long its client would.
+const ROOM_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Number of conflicts after which a round claims the turn.
 const CONFLICTS_BEFORE_CLAIM: u64 = 3;
+/// Number of failed rounds with assumptions after which a batch fetches each key. It may follow a chain of keys.
+const EXPLORATIONS_MAX: u32 = 4;
 
 type Waiter = (Arc<Job>, oneshot::Sender<Verdict>);
 
@@ -48,7 +52,26 @@ impl Engine {
         Engine { turn, user: Arc::new(user), scripts: Scripts::default(), queue: Mutex::new(Queue::new()) }
     }
 
+    /// If the store is full, it tries again when the sweeper has made room.
     pub(crate) async fn run(self: Arc<Engine>, job: Arc<Job>) -> Verdict {
+        let mut deadline = None;
+        loop {
+            let verdict = self.clone().run_once(job.clone()).await;
+            // A pop does without its receipt at once.
+            if !matches!(&verdict, Verdict::Failed(abort) if abort.is_store_full())
+                || job.attempt.receipt.is_some()
+            {
+                return verdict;
+            }
+            job.undo_commit();
+            let patience = (self.user.gateway.reply_timeout / 2).min(ROOM_WAIT_MAX);
+            if !self.user.demand.make_room(*deadline.get_or_insert_with(|| Instant::now() + patience)).await {
+                return verdict;
+            }
+        }
+    }
+
+    pub(crate) async fn run_once(self: Arc<Engine>, job: Arc<Job>) -> Verdict {
         let keys = job.key_hashes(&self.user.root);
         // Even a simple write joins an existing queue, or a hot `INCR` would starve a script.
         let may_skip_queue = if job.may_write() {
@@ -81,7 +104,9 @@ impl Engine {
     }
 
     async fn read_only_round(&self, job: &Job) -> Option<Vec<Verdict>> {
-        Round::read(self, &[job], Vec::new()).await.finish(&[job]).await
+        let mut round = Round::read(self, &[job], Vec::new()).await;
+        round.allow_assumptions(&[job]);
+        round.finish(&[job]).await
     }
 
     fn start(self: &Arc<Engine>, batches: impl IntoIterator<Item = Batch<Waiter>>) {
@@ -94,6 +119,7 @@ impl Engine {
     async fn run_rounds(&self, mut batch: Batch<Waiter>) {
         let mut guesses = Vec::new();
         let mut claim = None;
+        let mut explorations = 0;
         for conflicts in 0.. {
             if conflicts == CONFLICTS_BEFORE_CLAIM {
                 claim = Some(self.turn.claim(&batch.keys));
@@ -113,6 +139,9 @@ impl Engine {
             if !round.has_failed() && self.queue.lock().absorb(&mut batch, |(job, _)| job.watched.is_none()) {
                 round.view.mark_outdated();
             }
+            if explorations < EXPLORATIONS_MAX {
+                round.allow_assumptions(&jobs_of(&batch));
+            }
             let verdicts = round.finish(&jobs_of(&batch)).await;
             if let Some(verdicts) = verdicts {
                 for ((_, sender), verdict) in batch.jobs.into_iter().zip(verdicts) {
@@ -121,6 +150,12 @@ impl Engine {
                 return;
             }
             guesses = round.view.used_keys();
+            if round.view.has_assumed() {
+                explorations += 1;
+                for job in jobs_of(&batch) {
+                    job.add_exploration(began.elapsed());
+                }
+            }
             // The pause doesn't grow, because the loser would then starve while the winner goes on at full speed. For
             // the same reason, half of the retries have none.
             if claim.is_none() && rand::random() {

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::mem;
 
-use crate::limits::{BATCH_BYTES_MAX, KEYS_MAX};
+use crate::limits::{BATCH_BYTES_MAX, TXN_KEYS_MAX};
 
 /// Maximum number of jobs in a batch.
 const BATCH_JOBS_MAX: usize = 256;
@@ -25,7 +25,7 @@ impl<T> Batch<T> {
         !self.runs_alone
             && !other.runs_alone
             && self.jobs.len() < BATCH_JOBS_MAX
-            && self.keys.len() + other.keys.len() <= KEYS_MAX
+            && self.keys.len() + other.keys.len() <= TXN_KEYS_MAX
             && self.bytes + other.bytes <= BATCH_BYTES_MAX
     }
 

@@ -8,8 +8,9 @@ use super::Engine;
 use super::job::{Job, Unit, Verdict};
 use crate::abort::Abort;
 use crate::budget::Reservation;
-use crate::commands::Command;
+use crate::commands::{Command, Prefetch};
 use crate::limits::REPLY_BYTES_MAX;
+use crate::overtime::COMMAND_BYTES;
 use crate::resp::Reply;
 use crate::view::View;
 
@@ -18,12 +19,14 @@ pub(super) struct Round<'a> {
     pub(super) view: View,
     failure: Option<Abort>,
     reply_bytes: usize,
+    /// The memory for the replies, and for the lists of keys to fetch.
     memory: Reservation,
+    key_lists: Reservation,
 }
 
 impl<'a> Round<'a> {
     /// `guesses` are the keys and pages that the last attempt needed. Reading them at once makes this one shorter.
-    pub(super) async fn read(engine: &'a Engine, jobs: &[&Job], mut guesses: Vec<Vec<u8>>) -> Round<'a> {
+    pub(super) async fn read(engine: &'a Engine, jobs: &[&Job], guesses: Vec<Vec<u8>>) -> Round<'a> {
         let gateway = &engine.user.gateway;
         gateway.stats.lock().rounds += 1;
         let new_view = || View::new(&engine.user, &jobs[0].peer, jobs[0].database);
@@ -33,18 +36,23 @@ impl<'a> Round<'a> {
             failure: None,
             reply_bytes: 0,
             memory: gateway.budget.reserve(),
+            key_lists: gateway.budget.reserve(),
         };
         let has_guesses = !guesses.is_empty();
-        guesses.extend(round.keys_to_read(jobs));
-        match round.view.fetch(guesses).await {
+        match round.prefetch(jobs, guesses).await {
             // A guess that has grown too large must not fail the round.
             Err(Abort::Refused(_)) if has_guesses => {
                 round.view = new_view();
-                round.failure = round.view.fetch(round.keys_to_read(jobs)).await.err();
+                round.failure = round.prefetch(jobs, Vec::new()).await.err();
             }
             result => round.failure = result.err(),
         }
         round
+    }
+
+    /// Lets the view assume that keys are absent. A `WATCH` would take a wrong assumption for a change.
+    pub(super) fn allow_assumptions(&mut self, jobs: &[&Job]) {
+        self.view.may_assume = jobs.iter().all(|job| job.watched.is_none());
     }
 
     pub(super) fn has_failed(&self) -> bool {
@@ -53,10 +61,8 @@ impl<'a> Round<'a> {
 
     /// Returns a verdict for each job, or `None` if nothing has happened and the round must begin again.
     pub(super) async fn finish(&mut self, jobs: &[&Job]) -> Option<Vec<Verdict>> {
-        let is_merged =
-            jobs.iter().flat_map(|job| &job.units).filter(|unit| !matches!(unit, Unit::Answered(_))).count()
-                > 1;
-        match self.run(jobs).await {
+        let is_merged = jobs.iter().map(|job| job.requests()).sum::<usize>() > 1;
+        match self.run(jobs, is_merged).await {
             Ok(verdicts) => Some(verdicts),
             Err(Abort::Conflict) => {
                 self.engine.user.gateway.stats.lock().conflicts += 1;
@@ -70,9 +76,27 @@ impl<'a> Round<'a> {
         }
     }
 
-    async fn run(&mut self, jobs: &[&Job]) -> Result<Vec<Verdict>, Abort> {
+    async fn run(&mut self, jobs: &[&Job], is_merged: bool) -> Result<Vec<Verdict>, Abort> {
         self.failure.take().map_or(Ok(()), Err)?;
+        let verdicts = self.run_jobs(jobs).await;
+        if self.view.has_assumed() && !matches!(verdicts, Err(Abort::Conflict)) {
+            Box::pin(self.view.check_assumptions()).await?;
+        }
+        let verdicts = verdicts?;
+        let commit = self.view.prepare_commit().await?;
+        if self.view.has_changes() && !jobs.iter().all(|job| job.begin_commit()) {
+            return Err(Abort::Conflict);
+        }
+        commit.send(is_merged).await?;
+        Ok(verdicts)
+    }
+
+    async fn run_jobs(&mut self, jobs: &[&Job]) -> Result<Vec<Verdict>, Abort> {
         let gateway = &self.engine.user.gateway;
+        for job in jobs {
+            job.share_overtime(&self.view.overtime);
+            job.allow_overtime(job.commands().count() * COMMAND_BYTES);
+        }
         // Later units wait for the next round, so that a pipeline of slow scripts doesn't time out as a whole.
         let cutoff = Instant::now() + gateway.reply_timeout / 8;
         let mut is_late = false;
@@ -88,27 +112,30 @@ impl<'a> Round<'a> {
             }
             verdicts.push(Verdict::Done(replies, self.view.database));
         }
-        if self.view.has_changes() && !jobs.iter().all(|job| job.begin_commit()) {
-            return Err(Abort::Conflict);
-        }
-        self.view.commit().await?;
         Ok(verdicts)
     }
 
-    fn keys_to_read(&self, jobs: &[&Job]) -> Vec<Vec<u8>> {
-        let mut keys = Vec::new();
+    async fn prefetch(&mut self, jobs: &[&Job], mut guessed: Vec<Vec<u8>>) -> Result<(), Abort> {
+        // A command may name a key many times, so the limit on keys doesn't bound these lists.
+        let names = jobs.iter().flat_map(|job| job.commands()).flat_map(Command::names);
+        let key_bytes = self.engine.user.root.len() + size_of::<Vec<u8>>();
+        self.key_lists.resize(names.map(|name| key_bytes + name.len()).sum())?;
+        let mut needed = Vec::new();
         for job in jobs {
-            let in_this_database = job.commands().take_while(|command| command.spec.name != "select");
-            let names =
-                in_this_database.filter(|command| !command.only_overwrites()).flat_map(Command::names);
-            keys.extend(names.map(|name| self.engine.user.key(job.database, name)));
-            if let Some(watched) = &job.watched
-                && job.units.iter().any(|unit| matches!(unit, Unit::Exec(_)))
-            {
-                keys.extend(watched.lock().stamps.keys().cloned());
+            job.share_overtime(&self.view.overtime);
+            for command in job.commands().take_while(|command| command.spec.name != "select") {
+                let keys = command.names().map(|name| self.engine.user.key(job.database, name));
+                match command.prefetch() {
+                    Prefetch::Nothing => {}
+                    Prefetch::Guess => guessed.extend(keys),
+                    Prefetch::Values => needed.extend(keys),
+                }
+            }
+            if let Some(watched) = job.watched_by_exec() {
+                guessed.extend(watched.lock().stamps.keys().cloned());
             }
         }
-        keys
+        self.view.fetch(needed, guessed).await
     }
 
     async fn run_unit(&mut self, job: &Job, unit: &Unit) -> Result<Reply, Abort> {
@@ -118,8 +145,7 @@ impl<'a> Round<'a> {
                 let reply = self.run_command(job, command).await?;
                 if let Some(watched) = &job.watched {
                     let mut watched = watched.lock();
-                    watched.is_broken |=
-                        watched.stamps.iter().any(|(key, stamp)| self.view.has_changed(key, *stamp));
+                    watched.is_broken |= self.view.shows_change(&watched.stamps);
                 }
                 Ok(reply)
             }
@@ -140,7 +166,7 @@ impl<'a> Round<'a> {
     fn check_watched(&mut self, job: &Job) -> bool {
         let Some(watched) = &job.watched else { return true };
         let watched = watched.lock();
-        if watched.is_broken || watched.stamps.iter().any(|(key, stamp)| self.view.has_changed(key, *stamp)) {
+        if watched.is_broken || self.view.shows_change(&watched.stamps) {
             return false;
         }
         for key in watched.stamps.keys() {
@@ -156,6 +182,7 @@ impl<'a> Round<'a> {
             return Err(Abort::Conflict);
         }
         let reply = self.engine.scripts.run(command, &mut self.view, job.kills_before).await?;
+        self.view.release_time();
         self.reply_bytes += reply.size();
         if self.reply_bytes > REPLY_BYTES_MAX {
             return Err(Abort::reply_too_large());

@@ -7,7 +7,9 @@ use std::mem;
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::{inline, parse_integer};
-use crate::limits::{ARGUMENTS_MAX, GUEST_ARGUMENTS_MAX, GUEST_BYTES_MAX, LINE_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{
+    ARGUMENTS_MAX, GUEST_ARGUMENTS_MAX, GUEST_BYTES_MAX, LINE_BYTES_MAX, REQUEST_BYTES_MAX, STRING_BYTES_MAX,
+};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ParseError {
@@ -65,7 +67,7 @@ impl Parser {
                 let count = parse_integer(count).ok_or_else(|| invalid("invalid multibulk length"))?;
                 let count = usize::try_from(count).unwrap_or(0);
                 if count > ARGUMENTS_MAX {
-                    return Err(invalid("invalid multibulk length: a command has at most 262144 arguments"));
+                    return Err(invalid("invalid multibulk length: a command has at most 1048576 arguments"));
                 }
                 require_login(is_guest && count > GUEST_ARGUMENTS_MAX)?;
                 self.args_missing = count;
@@ -78,8 +80,11 @@ impl Parser {
             [b'$', length @ ..] => {
                 let length = parse_integer(length).and_then(|length| usize::try_from(length).ok());
                 let length = length.ok_or_else(|| invalid("invalid bulk length"))?;
+                if length > STRING_BYTES_MAX {
+                    return Err(invalid("invalid bulk length: an argument has at most 8 MiB"));
+                }
                 if length > REQUEST_BYTES_MAX - self.bytes {
-                    return Err(invalid("invalid bulk length: a command has at most 8 MiB"));
+                    return Err(invalid("invalid bulk length: a command has at most 64 MiB"));
                 }
                 require_login(is_guest && self.bytes + length > GUEST_BYTES_MAX)?;
                 self.length = Some(length);

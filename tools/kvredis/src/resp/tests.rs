@@ -39,10 +39,10 @@ fn inline_commands_have_quotes_and_escapes() {
 
 #[test]
 fn a_header_is_enough_for_a_refusal() {
-    for input in ["*262145\r\n", "*2\r\n$1\r\na\r\n$8388608\r\n", "*1\r\n$9223372036854775807\r\n"] {
+    for input in ["*1048577\r\n", "*2\r\n$1\r\na\r\n$8388609\r\n", "*1\r\n$9223372036854775807\r\n"] {
         assert!(matches!(parse(input.as_bytes(), 1, false).1, Some(ParseError::Invalid(_))), "{input}");
     }
-    for input in ["*11\r\n", "*1\r\n$16385\r\n", "*262144\r\n$8388608\r\n"] {
+    for input in ["*11\r\n", "*1\r\n$16385\r\n", "*1048576\r\n$8388608\r\n"] {
         assert_eq!(parse(input.as_bytes(), 1, true).1, Some(ParseError::NeedsLogin), "{input}");
         assert_eq!(parse(input.as_bytes(), 1, false).1, None, "{input}");
     }

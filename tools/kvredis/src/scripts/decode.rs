@@ -1,4 +1,4 @@
-//! Decodes JSON and MessagePack straight into Lua's values, so that the interpreter's limits apply.
+//! Decodes MessagePack straight into Lua's values, so that the interpreter's limits apply.
 
 use std::fmt;
 

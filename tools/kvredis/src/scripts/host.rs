@@ -5,8 +5,9 @@ use mlua::{AppDataRefMut, Lua, MultiValue, Value};
 use tokio::runtime::Handle;
 
 use super::{convert, watchdog};
+use crate::abort::Abort;
 use crate::commands::{self, Command, Invalid, Outcome};
-use crate::limits::{ARGUMENTS_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{ARGUMENTS_MAX, REQUEST_BYTES_MAX, STRING_BYTES_MAX};
 use crate::resp::Protocol;
 use crate::view::{Stop, View};
 
@@ -79,10 +80,13 @@ fn arguments(values: MultiValue) -> Result<Vec<Bytes>, Stop> {
             Value::Number(number) => (number + 0.0).to_string().into(),
             _ => return Err("ERR Command arguments must be strings or integers".into()),
         };
+        if arg.len() > STRING_BYTES_MAX {
+            return Err(Abort::refused("ERR an argument has at most 8 MiB").into());
+        }
         bytes += arg.len();
         args.push(arg);
         if bytes > REQUEST_BYTES_MAX || args.len() > ARGUMENTS_MAX {
-            return Err(crate::abort::Abort::too_many_bytes().into());
+            return Err(Abort::too_many_bytes().into());
         }
     }
     Ok(args)

@@ -13,11 +13,13 @@ use super::{Script, convert, json, sandbox};
 use crate::budget::Reservation;
 use crate::commands::Outcome;
 use crate::limits::SCRIPT_MEMORY_MAX;
-use crate::resp::Reply;
+use crate::resp::{Protocol, Reply};
 use crate::view::{Stop, View};
 
 /// Maximum memory of an interpreter that is kept for the next script.
 const IDLE_BYTES_MAX: usize = 4 << 20;
+/// Maximum number of times that a script runs again because of its clock.
+const RERUNS_MAX: usize = 3;
 
 pub(super) struct Interpreter {
     /// Calls a script, and returns its result or its error.
@@ -54,35 +56,57 @@ impl Interpreter {
         &mut self,
         script: &Script,
         inputs: (&[Bytes], &[Bytes]),
-        host: Host,
+        mut host: Host,
         kills_before: u64,
     ) -> (View, Outcome) {
         let function = match self.compile(script) {
             Ok(function) => function,
             Err(error) => return (host.view, Err(error)),
         };
+        let mut reruns = 0;
+        loop {
+            let savepoint = host.view.changes.savepoint();
+            let outcome;
+            (host, outcome) = self.run_once(&function, inputs, &script.hash, host, kills_before);
+            // A key that the script has fetched after it read the clock may contain a later time. Now the view has that key.
+            let runs_again = host.view.release_time() && reruns < RERUNS_MAX;
+            if self.was_stopped || runs_again {
+                host.view.changes.undo(savepoint);
+            } else {
+                host.view.changes.keep(savepoint);
+            }
+            if self.was_stopped || !runs_again {
+                return (host.view, outcome);
+            }
+            host.protocol = Protocol::Resp2;
+            reruns += 1;
+        }
+    }
+
+    fn run_once(
+        &mut self,
+        function: &Function,
+        inputs: (&[Bytes], &[Bytes]),
+        hash: &str,
+        host: Host,
+        kills_before: u64,
+    ) -> (Host, Outcome) {
         let database = host.view.database;
-        let earlier_changes = host.view.changes.clone();
-        self.lua.set_app_data(Watchdog::start(
-            self.kill_switch.clone(),
-            kills_before,
-            &host.view.user.gateway,
-        ));
+        self.lua.set_app_data(Watchdog::start(self.kill_switch.clone(), kills_before, &host.view));
         self.lua.set_app_data(json::Options::default());
         self.lua.set_app_data(host);
-        let result = self.call(&function, inputs, &script.hash);
+        let result = self.call(function, inputs, hash);
         let mut outcome =
             result.map_err(|error| format!("ERR {}", watchdog::inspect(&self.lua, &error)).into());
-        let mut view = self.lua.remove_app_data::<Host>().expect("it was set above").view;
-        view.database = database;
+        let mut host = self.lua.remove_app_data::<Host>().expect("it was set above");
+        host.view.database = database;
         if let Some(verdict) =
             self.lua.remove_app_data::<Watchdog>().and_then(|mut watchdog| watchdog.verdict.take())
         {
             self.was_stopped = true;
-            view.changes = earlier_changes;
             outcome = Err(verdict);
         }
-        (view, outcome)
+        (host, outcome)
     }
 
     /// Returns whether the interpreter is worth keeping, and the budget has room for it.

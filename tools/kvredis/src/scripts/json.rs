@@ -1,31 +1,76 @@
 //! The library `cjson`. It has its own encoder, because Lua's strings needn't be UTF-8.
 
-use mlua::{AppDataRefMut, Error, Lua, LuaString, Table, Value};
-use serde::de::DeserializeSeed;
+use mlua::{AppDataRefMut, Error, Lua, LuaString, MultiValue, Table, Value};
 
 use super::convert::{as_number, measure};
-use super::decode::{DEPTH_MAX, Decoder};
+use super::json_parser::Parser;
 use super::watchdog;
 use crate::limits::SCRIPT_MEMORY_MAX;
 
+/// Maximum nesting of arrays and objects.
+const DEPTH_MAX: usize = 1000;
+
 /// The settings that a script can change. They end with it.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 pub(super) struct Options {
-    encode_depth: Option<usize>,
-    decode_depth: Option<usize>,
+    encode_depth: usize,
+    decode_depth: usize,
     encodes_invalid_numbers: bool,
+    decodes_invalid_numbers: bool,
+    /// The number of significant digits. Without one, a number has as many as it needs.
+    precision: Option<usize>,
+    /// Whether an array with too many holes becomes an object, instead of an error.
+    converts_sparse: bool,
+    /// An array has too many holes if it is longer than the safe length, and than the ratio times its elements.
+    sparse_ratio: usize,
+    safe_length: usize,
 }
 
-type Setter = fn(&mut Options, &Value);
+impl Default for Options {
+    fn default() -> Options {
+        Options {
+            encode_depth: DEPTH_MAX,
+            decode_depth: DEPTH_MAX,
+            encodes_invalid_numbers: false,
+            decodes_invalid_numbers: true,
+            precision: None,
+            converts_sparse: false,
+            sparse_ratio: 2,
+            safe_length: 10,
+        }
+    }
+}
 
-const SETTERS: [(&str, Setter); 4] = [
-    ("encode_max_depth", |options, value| options.encode_depth = value.as_usize()),
-    ("decode_max_depth", |options, value| options.decode_depth = value.as_usize()),
-    ("encode_invalid_numbers", |options, value| {
-        options.encodes_invalid_numbers = value.as_boolean() == Some(true)
+/// It gets three arguments, of which `Nil` changes nothing. It returns the first setting.
+type Setter = fn(&mut Options, [&Value; 3]) -> Value;
+
+const SETTERS: [(&str, Setter); 7] = [
+    ("encode_max_depth", |options, [depth, ..]| set_number(&mut options.encode_depth, depth)),
+    ("decode_max_depth", |options, [depth, ..]| set_number(&mut options.decode_depth, depth)),
+    ("encode_invalid_numbers", |options, [is_on, ..]| set_flag(&mut options.encodes_invalid_numbers, is_on)),
+    ("decode_invalid_numbers", |options, [is_on, ..]| set_flag(&mut options.decodes_invalid_numbers, is_on)),
+    ("encode_keep_buffer", |_, [is_on, ..]| set_flag(&mut true, is_on)),
+    ("encode_number_precision", |options, [digits, ..]| {
+        options.precision = digits.as_usize().map(|digits| digits.clamp(1, 17)).or(options.precision);
+        Value::Number(options.precision.unwrap_or(17) as f64)
     }),
-    ("encode_keep_buffer", |_, _| {}),
+    ("encode_sparse_array", |options, [converts, ratio, safe_length]| {
+        set_number(&mut options.sparse_ratio, ratio);
+        set_number(&mut options.safe_length, safe_length);
+        set_flag(&mut options.converts_sparse, converts)
+    }),
 ];
+
+fn set_number(setting: &mut usize, value: &Value) -> Value {
+    *setting = value.as_usize().unwrap_or(*setting);
+    Value::Number(*setting as f64)
+}
+
+fn set_flag(setting: &mut bool, value: &Value) -> Value {
+    let word = value.as_string().map(|word| word == "on");
+    *setting = value.as_boolean().or(word).unwrap_or(*setting);
+    Value::Boolean(*setting)
+}
 
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let cjson = lua.create_table()?;
@@ -33,9 +78,8 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     cjson.set("encode", lua.create_function(encode)?)?;
     cjson.set("decode", lua.create_function(decode)?)?;
     for (name, set) in SETTERS {
-        let setter = lua.create_function(move |lua, value: Value| {
-            set(&mut options(lua), &value);
-            Ok(value)
+        let setter = lua.create_function(move |lua, values: MultiValue| {
+            Ok(set(&mut options(lua), [0, 1, 2].map(|index| values.get(index).unwrap_or(&Value::Nil))))
         });
         cjson.set(name, setter?)?;
     }
@@ -47,19 +91,16 @@ fn options(lua: &Lua) -> AppDataRefMut<'_, Options> {
 }
 
 fn decode(lua: &Lua, text: LuaString) -> mlua::Result<Value> {
-    let depth_left = options(lua).decode_depth.unwrap_or(DEPTH_MAX);
-    let bytes = text.as_bytes();
-    let mut json = serde_json::Deserializer::from_slice(&bytes);
-    let value =
-        Decoder { lua, null: &Value::NULL, depth_left }.deserialize(&mut json).map_err(Error::runtime)?;
-    json.end().map_err(Error::runtime)?;
-    Ok(value)
+    let Options { decode_depth, decodes_invalid_numbers, .. } = *options(lua);
+    let parser =
+        Parser { lua, text: &text.as_bytes(), position: 0, accepts_invalid_numbers: decodes_invalid_numbers };
+    parser.document(decode_depth.min(DEPTH_MAX))
 }
 
 fn encode(lua: &Lua, value: Value) -> mlua::Result<LuaString> {
     let options = *options(lua);
     let mut encoder = Encoder { lua, options, out: Vec::new() };
-    encoder.value(&value, options.encode_depth.unwrap_or(DEPTH_MAX).min(DEPTH_MAX))?;
+    encoder.value(&value, options.encode_depth.min(DEPTH_MAX))?;
     lua.create_string(encoder.out)
 }
 
@@ -78,14 +119,22 @@ impl Encoder<'_> {
             Value::String(text) => self.string(&text.as_bytes()),
             Value::Table(_) if depth_left == 0 => Err(Error::runtime("Cannot serialise, excessive nesting")),
             Value::Table(table) => match measure(self.lua, table)? {
-                (count, Some(length)) if length > (2 * count).max(10) => {
-                    Err(Error::runtime("Cannot serialise table: excessively sparse array"))
+                (count, Some(length)) if self.is_sparse(count, length) => {
+                    if !self.options.converts_sparse {
+                        return Err(Error::runtime("Cannot serialise table: excessively sparse array"));
+                    }
+                    self.object(table, depth_left - 1)
                 }
                 (_, Some(length @ 1..)) => self.array(table, length, depth_left - 1),
                 _ => self.object(table, depth_left - 1),
             },
             other => self.write(self.number(other)?.as_bytes()),
         }
+    }
+
+    fn is_sparse(&self, count: u32, length: u32) -> bool {
+        let Options { sparse_ratio, safe_length, .. } = self.options;
+        sparse_ratio > 0 && length as usize > sparse_ratio.saturating_mul(count as usize).max(safe_length)
     }
 
     fn array(&mut self, table: &Table, length: u32, depth_left: usize) -> mlua::Result<()> {
@@ -118,7 +167,9 @@ impl Encoder<'_> {
             as_number(value).filter(|number| number.is_finite() || self.options.encodes_invalid_numbers);
         let number =
             number.ok_or_else(|| Error::runtime(format!("Cannot serialise this {}", value.type_name())))?;
-        Ok(number.to_string().to_lowercase())
+        let rounded =
+            self.options.precision.and_then(|digits| format!("{number:.*e}", digits - 1).parse().ok());
+        Ok(rounded.unwrap_or(number).to_string().to_lowercase())
     }
 
     fn string(&mut self, text: &[u8]) -> mlua::Result<()> {

@@ -10,8 +10,10 @@ mod decode;
 mod host;
 mod interpreter;
 mod json;
+mod json_parser;
 mod msgpack;
 mod sandbox;
+mod structs;
 mod watchdog;
 
 use std::mem;

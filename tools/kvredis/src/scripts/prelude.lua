@@ -44,6 +44,47 @@ for _, name in ipairs({ "find", "gmatch", "gsub", "match" }) do
   end
 end
 
+_G.string.gfind = string.gmatch
+
+-- In a replacement, Lua 5.1 lets a percent sign escape any character.
+local limited_gsub = string.gsub
+function _G.string.gsub(text, pattern, replacement, ...)
+  if type(replacement) == "string" then
+    replacement = limited_gsub(replacement, "%%(.)", function(character)
+      return not string.find(character, "[%d%%]") and character
+    end)
+  end
+  return limited_gsub(text, pattern, replacement, ...)
+end
+
+-- Luau's generator takes 32 bits, and gives all larger seeds the same numbers.
+local seed_generator = math.randomseed
+function _G.math.randomseed(seed)
+  seed_generator(seed % 2 ^ 31)
+end
+
+-- As in Lua 5.1, 14 digits hide the rounding error of `0.57 * 100`. Whole numbers keep all theirs, because they may be ids.
+local exact_text = tostring
+function _G.tostring(value)
+  if type(value) == "number" and value % 1 > 0 then
+    return string.format("%.14g", value)
+  end
+  return exact_text(value)
+end
+
+_G.loadstring = native.loadstring
+
+function _G.load(next_piece)
+  local pieces = {}
+  for piece in next_piece do
+    if piece == "" then
+      break
+    end
+    table.insert(pieces, piece)
+  end
+  return native.loadstring(table.concat(pieces))
+end
+
 -- The watchdog can interrupt only a comparison that is written in Lua.
 local function is_less(a, b)
   return a < b
@@ -131,14 +172,14 @@ function redis.set_repl(flags)
 end
 
 _G.redis, _G.server = redis, redis
-_G.bit, _G.cjson, _G.cmsgpack = native.bit, native.cjson, native.cmsgpack
+_G.bit, _G.cjson, _G.cmsgpack, _G.struct = native.bit, native.cjson, native.cmsgpack, native.struct
 
 setmetatable(_G, {
   __index = function(_, name)
     error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
   end,
 })
-for _, library in ipairs({ string, table, math, os, redis, native.bit, native.cjson, native.cmsgpack }) do
+for _, library in ipairs({ string, table, math, os, redis, native.bit, native.cjson, native.cmsgpack, native.struct }) do
   freeze(library)
 end
 freeze(getmetatable(""))

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use mlua::Lua;
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::gateway::Gateway;
-use crate::view::Stop;
+use crate::overtime::Overtime;
+use crate::view::{Stop, View};
 
 /// Lets `SCRIPT KILL` reach the running scripts of a user.
 #[derive(Default)]
@@ -41,11 +41,14 @@ pub(super) struct Watchdog {
     next_check: Instant,
     /// From this moment on, the client no longer waits.
     deadline: Instant,
+    /// It extends both limits.
+    overtime: Overtime,
     pub(super) verdict: Option<Stop>,
 }
 
 impl Watchdog {
-    pub(super) fn start(kill_switch: Arc<KillSwitch>, kills_before: u64, gateway: &Gateway) -> Watchdog {
+    pub(super) fn start(kill_switch: Arc<KillSwitch>, kills_before: u64, view: &View) -> Watchdog {
+        let gateway = &view.user.gateway;
         let limit = gateway.script_time;
         kill_switch.running.fetch_add(1, Relaxed);
         Watchdog {
@@ -54,6 +57,7 @@ impl Watchdog {
             cpu_time_end: cpu_time() + limit,
             next_check: Instant::now() + limit,
             deadline: Instant::now() + gateway.reply_timeout,
+            overtime: view.overtime.clone(),
             verdict: None,
         }
     }
@@ -64,14 +68,14 @@ impl Watchdog {
                 .get_or_insert("ERR Script killed by user with SCRIPT KILL; it changed nothing".into());
         }
         let now = Instant::now();
-        if now > self.deadline {
+        if now > self.deadline && now > self.deadline + self.overtime.get() {
             self.verdict
                 .get_or_insert("TRYAGAIN not executed: the script took longer than --reply-timeout".into());
         }
         if now < self.next_check {
             return;
         }
-        if let Some(left) = self.cpu_time_end.checked_sub(cpu_time()) {
+        if let Some(left) = (self.cpu_time_end + self.overtime.get()).checked_sub(cpu_time()) {
             self.next_check = now + left;
         } else {
             self.verdict.get_or_insert(

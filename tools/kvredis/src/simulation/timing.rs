@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{MS, TestGateway, numbers, start_cluster};
 use crate::abort::Abort;
+use crate::layout::Kind;
 use crate::peer::Peer;
 use crate::resp::Reply;
 use crate::view::View;
@@ -49,12 +51,12 @@ async fn a_command_that_joins_a_round_sees_the_writes_since_its_read() {
     let mut gateway = TestGateway::start(&cluster, "");
     let engine = gateway.logins.log_in(b"", None).await.unwrap();
     let mut view = View::new(&engine.user, &Arc::new(Peer::new(0, ([0; 4], 0).into())), 0);
-    view.fetch(vec![view.key(b"q")]).await.unwrap();
+    view.fetch(vec![view.key(b"q")], Vec::new()).await.unwrap();
     gateway.connect().call("RPUSH q 7").await;
     assert!(matches!(view.kind(b"q"), Ok(None)));
-    assert_eq!(view.commit().await, Ok(()));
+    assert_eq!(view.prepare_commit().await.unwrap().send(false).await, Ok(()));
     view.mark_outdated();
-    assert_eq!(view.commit().await, Err(Abort::Conflict));
+    assert_eq!(view.prepare_commit().await.unwrap().send(false).await, Err(Abort::Conflict));
 }
 
 #[tokio::test]
@@ -146,4 +148,47 @@ async fn an_element_returns_only_if_its_worker_leaves_without_a_word() {
     silent.call("FLUSHDB").await;
     sleep(60_000 * MS).await;
     assert_eq!(silent.call("LLEN q").await, Some(Reply::Integer(0)));
+}
+
+#[tokio::test]
+async fn a_subscriber_outlasts_an_outage_instead_of_getting_an_error() {
+    let cluster = start_cluster(1).await;
+    let mut gateway = TestGateway::start(&cluster, "");
+    let (mut subscriber, mut publisher) = (gateway.connect(), gateway.connect());
+    subscriber.until("PING", Reply::status("PONG")).await;
+    let outage = [cluster.crash(1).await.unwrap(), cluster.crash(2).await.unwrap()];
+    subscriber.send("SUBSCRIBE news").await;
+    sleep(30_000 * MS).await;
+    drop(outage);
+    assert!(matches!(subscriber.read().await, Some(Reply::Array(_))));
+    publisher.until("PUBLISH news hello", Reply::Integer(1)).await;
+    assert!(matches!(subscriber.read().await, Some(Reply::Array(_))));
+}
+
+/// Stages a list, lets the sweeper look at its pages, and commits. Returns the reply of another gateway to a read.
+async fn commit_a_stage_after(pause: Duration) -> (Result<(), Abort>, Reply) {
+    let cluster = start_cluster(3).await;
+    let [gateway, mut other] = [(); 2].map(|()| TestGateway::start(&cluster, "--sweep-interval 100ms"));
+    let engine = gateway.logins.log_in(b"", None).await.unwrap();
+    let mut view = View::new(&engine.user, &Arc::new(Peer::new(0, ([0; 4], 0).into())), 0);
+    view.fetch(vec![view.key(b"q")], Vec::new()).await.unwrap();
+    let Ok(mut list) = view.open(b"q", Kind::List) else { panic!("the key was fetched") };
+    for number in 0..100 {
+        list.items.insert(usize::MAX, format!("{number:0100}").into());
+    }
+    assert!(view.save(list).is_ok());
+    let commit = view.prepare_commit().await.unwrap();
+    sleep(pause).await;
+    (commit.send(false).await, other.connect().call("LRANGE q 0 -1").await.unwrap())
+}
+
+#[tokio::test]
+async fn a_sweeper_leaves_the_pages_of_an_open_stage() {
+    let (result, list) = commit_a_stage_after(2000 * MS).await;
+    assert_eq!((result, numbers(&list)), (Ok(()), Vec::from_iter(0..100)));
+}
+
+#[tokio::test]
+async fn a_stage_that_a_sweeper_has_given_up_cannot_commit() {
+    assert_eq!(commit_a_stage_after(20_000 * MS).await, (Err(Abort::Conflict), Reply::Array(Vec::new())));
 }

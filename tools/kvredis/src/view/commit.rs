@@ -1,40 +1,98 @@
 //! Turns a view into one transaction, which compares exactly the facts that the commands have observed.
+//!
+//! With `--split-large-writes`, the strings that don't fit into it follow in further transactions.
 
-use std::time::Duration;
-
-use bytes::Bytes;
-use client::{Condition, KeyExpiry, Transaction};
+use client::{Condition, ErrorKind, KeyExpiry, Transaction, TxnError};
 
 use super::changes::{Change, Expiry, Value};
+use super::placement::Placed;
 use super::{Fetched, Stamp, View};
 use crate::abort::Abort;
 use crate::layout;
-use crate::limits::KEYS_MAX;
+use crate::limits::{BATCH_BYTES_MAX, TXN_KEYS_MAX};
 
-/// Time for which the last messages stay in their key. Subscribers get them from its changelog.
-const MESSAGES_TTL: Duration = Duration::from_secs(5);
+/// The changes of a view, ready for their transaction.
+pub(crate) struct Commit<'a> {
+    view: &'a View,
+    placed: Placed,
+}
 
-pub(super) async fn commit(view: &View) -> Result<(), Abort> {
-    if !view.has_changes() && is_one_moment(view).await? {
-        return Ok(());
+impl Commit<'_> {
+    pub(super) async fn prepare(view: &View) -> Result<Commit<'_>, Abort> {
+        Ok(Commit { view, placed: Placed::of(view).await? })
     }
-    let Draft { transaction, expiries, pages } = Draft::of(view);
-    if view.changes.by_key.len() + pages.len() > KEYS_MAX {
-        return Err(Abort::too_many_keys());
-    }
-    let reply = view.user.client.transact_with([], expiries, transaction).await;
-    if !reply.map_err(|error| view.user.on_error(error))?.held {
-        return Err(Abort::Conflict);
-    }
-    for (key, page) in &pages {
-        view.pager.lock().remember(key, page);
-    }
-    for (key, change) in &view.changes.by_key {
-        if let Change::Put(Value::Collection(collection), _) = change {
-            view.user.waiters.wake(key, collection.kind, collection.len());
+
+    /// Installs the changes if all observations still hold. Merged commands must fit into a usual transaction, because each
+    /// of them may need no more.
+    pub(crate) async fn send(self, is_merged: bool) -> Result<(), Abort> {
+        let Commit { view, mut placed } = self;
+        if !view.has_changes() && is_one_moment(view).await? {
+            return Ok(());
         }
+        match Draft::of(view, &placed, false).send(view, !is_merged).await {
+            Err(abort)
+                if abort == Abort::commit_too_large()
+                    && view.user.gateway.splits_large_writes
+                    && !is_merged =>
+            {
+                Box::pin(send_split(view, &placed)).await?;
+            }
+            result => result?,
+        }
+        if placed.stages.drain(..).any(|(_, garbage)| !garbage.is_empty()) {
+            view.user.demand.wake();
+        }
+        if placed.new_pages > 0 {
+            view.user.demand.on_new_pages(placed.new_pages);
+        }
+        for (key, page) in &placed.pages {
+            view.pager.lock().remember(key, page);
+        }
+        for (key, change) in &view.changes.by_key {
+            if let Change::Put(Value::Collection(collection), _) = change {
+                view.user.waiters.wake(key, collection.kind, collection.len());
+            }
+        }
+        Ok(())
     }
-    Ok(())
+}
+
+/// Whether a change replaces a value with a string, whatever the key was before.
+fn is_overwrite(view: &View, key: &[u8], change: &Change) -> bool {
+    matches!(change, Change::Put(Value::Stored(_), Expiry::Never | Expiry::In(_)))
+        && view.fetched.get(key).is_none_or(|fetched| !fetched.observed.presence)
+}
+
+/// Commits all other changes first, and then the overwrites in several steps.
+async fn send_split(view: &View, placed: &Placed) -> Result<(), Abort> {
+    let overwrites = view.changes.by_key.iter().filter(|(key, change)| is_overwrite(view, key, change));
+    let mut overwrites = Vec::from_iter(overwrites).into_iter().peekable();
+    let mut has_begun = false;
+    let mut draft = Draft::of(view, placed, true);
+    loop {
+        let mut bytes = 0;
+        for (key, change) in overwrites.by_ref().take(TXN_KEYS_MAX) {
+            draft = draft.write(key, change);
+            bytes += key.len() + change.size();
+            if bytes >= BATCH_BYTES_MAX {
+                break;
+            }
+        }
+        match std::mem::take(&mut draft).send(view, true).await {
+            // The commands have taken effect in part, so nobody may run them again.
+            Err(abort) if has_begun => {
+                return Err(Abort::Unknown(format!(
+                    "only a part of a split write is done: {}",
+                    abort.text()
+                )));
+            }
+            result => result?,
+        }
+        if overwrites.peek().is_none() {
+            return Ok(());
+        }
+        has_begun = true;
+    }
 }
 
 /// Tries to prove without a log entry that all observations held at one moment. Two equal reads don't always prove
@@ -45,44 +103,57 @@ async fn is_one_moment(view: &View) -> Result<bool, Abort> {
         return Ok(true);
     }
     let (keys, first): (Vec<&Vec<u8>>, Vec<&Fetched>) = view.observed().unzip();
-    let second = view.user.read_keys(&keys).await?;
-    let is_same =
-        first.iter().zip(&second.states).all(|(first, second)| first.stamp == Stamp::of(second.as_ref()));
-    let cannot_recur = first.iter().all(|first| first.value.is_some() && !first.observed.deadline);
-    Ok(is_same && (second.is_atomic || cannot_recur))
+    let (second, is_atomic) = Stamp::read(&view.user, &keys).await?;
+    let is_same = first.iter().map(|first| first.stamp).eq(second);
+    let cannot_recur = first.iter().all(|first| first.exists() && !first.observed.deadline);
+    Ok(is_same && (is_atomic || cannot_recur))
 }
 
+#[derive(Default)]
 struct Draft {
     transaction: Transaction,
     expiries: Vec<KeyExpiry>,
-    pages: Vec<(Vec<u8>, Bytes)>,
 }
 
 impl Draft {
-    fn of(view: &View) -> Draft {
-        let mut draft = Draft { transaction: Transaction::new(), expiries: Vec::new(), pages: Vec::new() };
+    fn of(view: &View, placed: &Placed, is_split: bool) -> Draft {
+        let mut draft = Draft::default();
         for (key, fetched) in view.observed() {
             draft = draft.compare(key, fetched);
         }
         for (key, change) in &view.changes.by_key {
-            draft = draft.write(key, change);
+            if !(is_split && is_overwrite(view, key, change)) {
+                draft = draft.write(key, change);
+            }
         }
-        for (key, page) in &draft.pages {
-            draft.transaction = draft.transaction.put(key, page);
+        for (key, value) in placed.heads.iter().chain(&placed.pages) {
+            draft.transaction = draft.transaction.put(key, value);
+        }
+        draft.transaction = placed.freed.iter().fold(draft.transaction, Transaction::delete);
+        for (stage, garbage) in &placed.stages {
+            draft.transaction = stage.commit(draft.transaction, garbage);
         }
         if !view.changes.messages.is_empty() {
-            let key = layout::messages_key(&view.user.root);
-            draft.transaction = draft.transaction.put(&key, &view.changes.messages);
-            draft.expiries.push(KeyExpiry::new(&key, Some(MESSAGES_TTL)));
+            draft.transaction =
+                draft.transaction.put(layout::messages_key(&view.user.root), &view.changes.messages);
         }
         draft
+    }
+
+    async fn send(self, view: &View, may_be_large: bool) -> Result<(), Abort> {
+        match view.user.transact(self.expiries, self.transaction.into(), may_be_large).await {
+            Ok(reply) if reply.held => Ok(()),
+            Ok(_) => Err(Abort::Conflict),
+            Err(error) if is_too_large(&error) => Err(Abort::commit_too_large()),
+            Err(error) => Err(view.user.on_error(error)),
+        }
     }
 
     fn compare(mut self, key: &[u8], fetched: &Fetched) -> Draft {
         self.transaction = if fetched.observed.value {
             self.transaction.when_version(key, fetched.stamp.version)
         } else {
-            self.transaction.when(key, Condition::Present(fetched.value.is_some()))
+            self.transaction.when(key, Condition::Present(fetched.exists()))
         };
         if fetched.observed.deadline {
             self.expiries.push(KeyExpiry::when_deadline(key, fetched.stamp.deadline));
@@ -93,13 +164,9 @@ impl Draft {
     fn write(mut self, key: &[u8], change: &Change) -> Draft {
         self.transaction = match change {
             Change::Put(Value::Stored(stored), _) => self.transaction.put(key, stored),
-            Change::Put(Value::Collection(collection), _) => {
-                let (head, pages) = collection.encode();
-                self.pages.extend(pages);
-                self.transaction.put(key, head)
-            }
             Change::Delete => self.transaction.delete(key),
-            Change::Expire(_) => self.transaction,
+            // The head of a collection depends on the places of its pages.
+            Change::Put(Value::Collection(_), _) | Change::Expire(_) => self.transaction,
         };
         match change {
             Change::Delete | Change::Put(_, Expiry::Never) => {}
@@ -109,5 +176,12 @@ impl Draft {
             }
         }
         self
+    }
+}
+
+fn is_too_large(error: &client::Error) -> bool {
+    match error.kind {
+        ErrorKind::TooLarge => !error.is_state_full() && !error.is_quota_exceeded(),
+        kind => matches!(kind, ErrorKind::TxnFailed { error: TxnError::TooLarge, .. }),
     }
 }

@@ -4,36 +4,63 @@
 
 mod changes;
 mod commit;
+mod fetch;
 mod pages;
+mod placement;
+mod trial;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use client::{Deadline, KeyState};
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use crate::abort::Abort;
 use crate::budget::Reservation;
+use crate::bus::Counts;
 use crate::collection::{Collection, Item, Pager};
 use crate::layout::{self, Kind};
-use crate::limits::{BATCH_BYTES_MAX, KEYS_MAX, REQUEST_BYTES_MAX, TTL_MS_MAX};
+use crate::limits::{
+    BATCH_BYTES_MAX, KEYS_MAX, LARGE_TXN_BYTES_MAX, PAGE_WRITE_BYTES_MAX, REQUEST_BYTES_MAX,
+    STRING_BYTES_MAX, TTL_MS_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX,
+};
+use crate::overtime::{KEY_BYTES, Overtime, QUERY_BYTES};
 use crate::peer::Peer;
 use crate::user::User;
 use changes::{Change, Changes};
 pub(crate) use changes::{Expiry, Value};
+pub(crate) use commit::Commit;
+use fetch::{Content, Fetched, GUESSED_BYTES_MAX, Observed};
+pub(crate) use fetch::{FEW_KEYS, Stamp};
+pub(crate) use trial::Trial;
+
+/// Maximum age of the counts of subscribers in the reply to `PUBLISH`.
+const RECENT: Duration = Duration::from_secs(1);
+
+/// How new the counts of other gateways' subscribers must be.
+#[derive(Clone, Copy)]
+pub(crate) enum Freshness {
+    /// They were read in this round.
+    Current,
+    /// They were read a moment ago, or can't be read quickly.
+    Recent,
+}
 
 /// The reason why a command has no regular reply.
 pub(crate) enum Stop {
     /// An ordinary error, which begins with its code. Other commands go on.
     Error(Bytes),
-    /// The command needs this key, and runs again when it was fetched. So a command reads before it writes.
+    /// The command needs this key, and runs again when it was fetched. Its [`Trial`] undoes its writes first.
     Missing(Vec<u8>),
+    /// The same, if it only needs to know whether the key exists, and until when.
+    MissingPresence(Vec<u8>),
     /// The same for the pages that the pager has recorded.
     MissingPages,
+    /// The same for the counts of other gateways' subscribers.
+    MissingSubscribers(Freshness),
     Abort(Abort),
 }
 
@@ -55,33 +82,6 @@ impl From<Abort> for Stop {
     }
 }
 
-/// The version and the deadline of a key. Every change of the key changes one of them.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Stamp {
-    version: u64,
-    deadline: Option<Deadline>,
-}
-
-impl Stamp {
-    pub(crate) fn of(state: Option<&KeyState>) -> Stamp {
-        state.map(|state| Stamp { version: state.version, deadline: state.deadline }).unwrap_or_default()
-    }
-}
-
-struct Fetched {
-    value: Option<Value>,
-    ttl: Option<Duration>,
-    stamp: Stamp,
-    observed: Observed,
-}
-
-#[derive(Default)]
-struct Observed {
-    presence: bool,
-    value: bool,
-    deadline: bool,
-}
-
 /// The circumstances of a blocking command.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Attempt {
@@ -95,14 +95,27 @@ pub(crate) struct View {
     /// The connection of the running command.
     pub(crate) peer: Arc<Peer>,
     pub(crate) database: u8,
-    /// The time since 1970. It stands still during a round.
-    pub(crate) now: Duration,
+    /// The time since 1970, for deadlines. It stands still during a round, like the fetched times to live.
+    now: Duration,
+    /// The result of `TIME` for the running command or script, once it has asked.
+    time: Option<Duration>,
+    /// Whether a key was fetched after that. Its value may contain a later time.
+    is_time_outdated: bool,
+    has_counted_subscribers: bool,
+    pub(crate) overtime: Overtime,
     pub(crate) changes: Changes,
     pub(crate) attempt: Attempt,
     pager: Arc<Mutex<Pager>>,
     seed: u64,
     fetched: BTreeMap<Vec<u8>, Fetched>,
+    /// Size of the fetched values, and of their keys.
     fetched_bytes: usize,
+    fetched_key_bytes: usize,
+    /// Number of times that commands have waited for keys.
+    fetches: usize,
+    /// Whether it may assume that keys are absent, instead of fetching them one by one.
+    pub(crate) may_assume: bool,
+    assumed: Vec<Vec<u8>>,
     /// Whether all keys were fetched at one moment.
     is_atomic: bool,
     /// Whether a command arrived after the keys were fetched.
@@ -117,12 +130,20 @@ impl View {
             peer: peer.clone(),
             database,
             now: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(),
+            time: None,
+            is_time_outdated: false,
+            has_counted_subscribers: false,
+            overtime: Overtime::default(),
             changes: Changes::default(),
             attempt: Attempt::default(),
             pager: Arc::new(Mutex::new(Pager::new(user.gateway.pages.clone()))),
             seed: rand::random(),
             fetched: BTreeMap::new(),
             fetched_bytes: 0,
+            fetched_key_bytes: 0,
+            fetches: 0,
+            may_assume: false,
+            assumed: Vec::new(),
             is_atomic: true,
             is_outdated: false,
             memory: user.gateway.budget.reserve(),
@@ -138,33 +159,15 @@ impl View {
         i64::try_from(self.now.as_millis()).unwrap_or(i64::MAX)
     }
 
-    pub(crate) async fn fetch(&mut self, mut keys: Vec<Vec<u8>>) -> Result<(), Abort> {
-        keys.retain(|key| !self.fetched.contains_key(key));
-        keys.sort_unstable();
-        keys.dedup();
-        if keys.is_empty() {
-            return Ok(());
-        }
-        if self.fetched.len() + keys.len() > KEYS_MAX {
-            return Err(Abort::too_many_keys());
-        }
-        let read = self.user.read_keys(&keys).await?;
-        self.is_atomic = read.is_atomic && self.fetched.is_empty();
-        for (key, state) in keys.into_iter().zip(read.states) {
-            let stamp = Stamp::of(state.as_ref());
-            let ttl = state.as_ref().and_then(|state| state.ttl);
-            let value = state.map(|state| Bytes::from(state.value));
-            if layout::parse_page_key(&key).is_some_and(|(_, id)| id != layout::RECEIPT_ID) {
-                self.pager.lock().remember(&key, &value.unwrap_or_default());
-                continue;
-            }
-            self.fetched_bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-            self.fetched.insert(
-                key,
-                Fetched { value: value.map(Value::Stored), ttl, stamp, observed: Observed::default() },
-            );
-        }
-        self.check_size()
+    /// The time since 1970. Each command or script of a round gets a later one than the one before.
+    pub(crate) fn time(&mut self) -> Duration {
+        *self.time.get_or_insert_with(|| self.user.gateway.unique_time())
+    }
+
+    /// Lets the clock go on for the next command. Returns whether the last one may have seen values from its future.
+    pub(crate) fn release_time(&mut self) -> bool {
+        self.time = None;
+        std::mem::take(&mut self.is_time_outdated)
     }
 
     /// Makes even a round without writes validate its reads.
@@ -176,7 +179,7 @@ impl View {
     pub(crate) fn exists(&mut self, key: &[u8]) -> Result<bool, Stop> {
         match self.changes.by_key.get(key) {
             Some(change) => Ok(!matches!(change, Change::Delete)),
-            None => Ok(self.observe(key)?.value.is_some()),
+            None => Ok(self.observe(key)?.exists()),
         }
     }
 
@@ -185,9 +188,14 @@ impl View {
             Some(Change::Put(value, _)) => Ok(Some(value.clone())),
             Some(Change::Delete) => Ok(None),
             Some(Change::Expire(_)) | None => {
-                let fetched = self.observe(key)?;
+                let missing = || Stop::Missing(key.to_vec());
+                let fetched = self.observe(key).map_err(|_| missing())?;
                 fetched.observed.value = true;
-                Ok(fetched.value.clone())
+                match &fetched.content {
+                    Content::Absent => Ok(None),
+                    Content::Skipped => Err(missing()),
+                    Content::Present(value) => Ok(Some(value.clone())),
+                }
             }
         }
     }
@@ -205,10 +213,11 @@ impl View {
         Ok(ttl.map(|ttl| i64::try_from(ttl.as_millis()).unwrap_or(TTL_MS_MAX).max(1)))
     }
 
-    /// Whether the view shows that the key has changed since it had this stamp.
-    pub(crate) fn has_changed(&self, key: &[u8], stamp: Stamp) -> bool {
-        self.changes.by_key.contains_key(key)
-            || self.fetched.get(key).is_some_and(|fetched| fetched.stamp != stamp)
+    /// Whether the view shows that one of the keys has changed since it had its stamp. The time depends only on the size of
+    /// the view, because a connection that watches many keys asks after each command.
+    pub(crate) fn shows_change(&self, stamps: &BTreeMap<Vec<u8>, Stamp>) -> bool {
+        self.changes.by_key.keys().any(|key| stamps.contains_key(key))
+            || self.fetched.iter().any(|(key, now)| stamps.get(key).is_some_and(|stamp| *stamp != now.stamp))
     }
 
     /// Makes the round depend on the stamp of a fetched key.
@@ -236,7 +245,8 @@ impl View {
             Some(Value::Collection(collection)) => Ok(*collection),
             Some(Value::Stored(head)) => {
                 let collection = Collection::decode(key, head, self.pager.clone())?;
-                self.observe(collection.key())?.value = Some(Value::Collection(Box::new(collection.clone())));
+                let decoded = Value::Collection(Box::new(collection.clone()));
+                self.observe(collection.key())?.content = Content::Present(decoded);
                 self.pager.lock().overhead += collection.overhead();
                 self.check_size()?;
                 Ok(collection)
@@ -252,17 +262,14 @@ impl View {
         self.open(name, kind)
     }
 
-    /// A command must have finished its work on all collections before it saves the first.
     pub(crate) fn save(&mut self, collection: Collection) -> Result<(), Stop> {
         self.save_with(collection, Expiry::Keep)
     }
 
     pub(crate) fn save_with(&mut self, mut collection: Collection, expiry: Expiry) -> Result<(), Stop> {
         self.require_pages()?;
-        for page in collection.take_freed() {
-            self.delete(page)?;
-        }
         let key = collection.key().to_vec();
+        self.changes.free(&key, collection.id(), collection.take_freed());
         if collection.len() == 0 && collection.kind != Kind::Stream {
             return Ok(self.delete(key)?);
         }
@@ -275,8 +282,8 @@ impl View {
         let mut collection = Collection::new(self.key(name), kind, self.pager.clone());
         for item in items {
             collection.put(item.key, item.value);
-            if collection.changed_bytes() > REQUEST_BYTES_MAX {
-                return Err(Abort::too_many_bytes().into());
+            if collection.changed_bytes() > PAGE_WRITE_BYTES_MAX {
+                return Err(Abort::too_many_page_bytes().into());
             }
         }
         self.save_with(collection, Expiry::Never)
@@ -291,9 +298,35 @@ impl View {
         Box::pin(pages::fetch(self)).await
     }
 
+    pub(crate) fn other_subscribers(&self, freshness: Freshness) -> Result<Arc<Counts>, Stop> {
+        let presence = &self.user.bus.presence;
+        let is_recent = matches!(freshness, Freshness::Recent) && !presence.is_older_than(RECENT);
+        if is_recent || self.has_counted_subscribers {
+            Ok(presence.others())
+        } else {
+            Err(Stop::MissingSubscribers(freshness))
+        }
+    }
+
+    /// A user who may not read the counts sees only the local subscribers.
+    pub(crate) async fn count_subscribers(&mut self, freshness: Freshness) -> Result<(), Abort> {
+        self.has_counted_subscribers = true;
+        let user = &self.user;
+        let read = user.read(user.bus.presence.read_others(user.consistency));
+        if let Freshness::Recent = freshness {
+            // A group that is down must not stop the messages of another.
+            let _late = tokio::time::timeout(user.gateway.reply_timeout / 8, read).await;
+            return Ok(());
+        }
+        read.await.or_else(|abort| if matches!(abort, Abort::Refused(_)) { Ok(()) } else { Err(abort) })
+    }
+
     /// Returns the number of local subscribers.
     pub(crate) fn publish(&mut self, channel: &[u8], text: &[u8]) -> Result<usize, Abort> {
         let count = self.user.bus.encode(channel, text, &mut self.changes.messages);
+        if self.changes.messages.len() > STRING_BYTES_MAX {
+            return Err(Abort::refused("ERR a command, MULTI or script may publish at most 8 MiB"));
+        }
         self.check_size()?;
         Ok(count)
     }
@@ -336,15 +369,18 @@ impl View {
         !self.changes.by_key.is_empty() || !self.changes.messages.is_empty()
     }
 
-    /// Installs the changes if all observations still hold.
-    pub(crate) async fn commit(&self) -> Result<(), Abort> {
-        commit::commit(self).await
+    /// Does everything before the commit that has no visible effect.
+    pub(crate) async fn prepare_commit(&self) -> Result<Commit<'_>, Abort> {
+        Commit::prepare(self).await
     }
 
     /// The keys and pages that another attempt will probably need, unless they are too large to read on a guess.
     pub(crate) fn used_keys(&self) -> Vec<Vec<u8>> {
+        if self.has_assumed() {
+            return self.fetched.keys().cloned().collect();
+        }
         let pager = self.pager.lock();
-        if self.fetched.len() + pager.used.len() > KEYS_MAX / 4
+        if self.fetched.len() + pager.used.len() > TXN_KEYS_MAX / 4
             || self.fetched_bytes + pager.bytes > BATCH_BYTES_MAX
         {
             return Vec::new();
@@ -357,7 +393,7 @@ impl View {
     }
 
     fn observe(&mut self, key: &[u8]) -> Result<&mut Fetched, Stop> {
-        let fetched = self.fetched.get_mut(key).ok_or_else(|| Stop::Missing(key.to_vec()))?;
+        let fetched = self.fetched.get_mut(key).ok_or_else(|| Stop::MissingPresence(key.to_vec()))?;
         fetched.observed.presence = true;
         Ok(fetched)
     }
@@ -380,14 +416,27 @@ impl View {
     }
 
     fn check_size(&mut self) -> Result<(), Abort> {
-        if self.fetched_bytes.max(self.changes.size()) > REQUEST_BYTES_MAX {
+        // Wrong guesses must not use up the limit. They end with the query that exceeds their own.
+        let needed_bytes = self.fetched_bytes.saturating_sub(GUESSED_BYTES_MAX + TXN_BYTES_MAX);
+        // The names in a command are shorter than their keys.
+        let written_bytes = self
+            .changes
+            .size()
+            .saturating_sub(self.changes.by_key.len() * (self.user.root.len() + "/15/".len()));
+        if needed_bytes.max(written_bytes) > REQUEST_BYTES_MAX {
             return Err(Abort::too_many_bytes());
+        }
+        if self.changes.page_bytes > PAGE_WRITE_BYTES_MAX {
+            return Err(Abort::too_many_page_bytes());
         }
         let pager = self.pager.lock();
         if pager.is_over_limit() {
             return Err(Abort::too_many_pages());
         }
-        // The transaction and its encoding are two more copies of the changes.
-        self.memory.resize(self.fetched_bytes + pager.bytes + pager.overhead + 3 * self.changes.size())
+        let read = self.fetched_bytes + self.fetched_key_bytes + self.fetched.len() * KEY_BYTES + pager.bytes;
+        let written = self.changes.size() + self.changes.by_key.len() * KEY_BYTES + self.changes.page_bytes;
+        self.overtime.cover(read + written + self.fetches * QUERY_BYTES);
+        // The encoded values and the transaction are two more copies of the changes. A stage sends only a part at a time.
+        self.memory.resize(read + pager.overhead + 2 * written + written.min(LARGE_TXN_BYTES_MAX))
     }
 }

@@ -1,51 +1,39 @@
 //! Fetches the pages that a command has skipped.
 
-use client::ErrorKind;
+use redis_layout::keys::PageKey;
 
 use super::{Stamp, View};
 use crate::abort::Abort;
 use crate::collection::DAMAGED;
-use crate::layout;
+use crate::reader::Reader;
 
-/// Maximum number of pages in a query. It falls while large elements make the answer too large.
+/// Maximum number of pages in a query.
 const QUERY_PAGES_MAX: usize = 512;
 
 pub(super) async fn fetch(view: &mut View) -> Result<(), Abort> {
     view.check_size()?;
     let missing = Vec::from_iter(view.pager.lock().take_missing());
     let user = view.user.clone();
-    let mut rest = &missing[..];
-    let mut count = QUERY_PAGES_MAX;
-    while !rest.is_empty() {
-        count = count.min(rest.len());
-        let keys: Vec<_> = rest[..count].iter().map(|(key, _)| key).collect();
-        let query = async {
-            match user.client.read_keys(&keys, user.consistency).await {
-                Err(error) if error.kind == ErrorKind::TooLarge && count > 1 => Ok(None),
-                result => result.map(Some),
-            }
-        };
-        let Some(read) = user.read(query).await? else {
-            count /= 2;
-            continue;
-        };
-        for ((key, wanted), state) in rest.iter().zip(read.states) {
+    let keys = Vec::from_iter(missing.iter().map(|(key, _)| key));
+    let mut reader = Reader::new(&user, &keys).at_most(QUERY_PAGES_MAX);
+    let mut missing = missing.iter();
+    while let Some(part) = reader.next().await? {
+        for (state, (key, wanted)) in part.states.into_iter().zip(&mut missing) {
             if !state.is_some_and(|state| view.pager.lock().supply(key, wanted, state.value.into())) {
                 return Err(explain_mismatch(view, key).await);
             }
         }
         view.check_size()?;
-        rest = &rest[count..];
     }
     Ok(())
 }
 
 /// A wrong page under an unchanged head stays wrong, so the round must not try again.
 async fn explain_mismatch(view: &View, page: &[u8]) -> Abort {
-    let (head, _) = layout::parse_page_key(page).expect("the pager asks for pages");
+    let head = PageKey::parse(page).expect("the pager asks for pages").head;
     let earlier = view.fetched.get(head).map(|fetched| fetched.stamp);
-    match view.user.read_keys(&[head]).await {
-        Ok(read) if earlier == Some(Stamp::of(read.states[0].as_ref())) => Abort::refused(DAMAGED),
+    match Stamp::read(&view.user, &[head]).await {
+        Ok((stamps, _)) if earlier == Some(stamps[0]) => Abort::refused(DAMAGED),
         Ok(_) => Abort::Conflict,
         Err(abort) => abort,
     }

@@ -12,6 +12,7 @@ const HINTS: &[Hint] = &[
     ("", "incrby", "`kvctl incr KEY 5` adds to a number"),
     ("", "exists", "`kvctl get KEY` exits with code 3 if the key is absent"),
     ("", "mset", "`kvctl mput KEY=VALUE KEY=VALUE` writes several keys"),
+    ("", "count", "`kvctl scan --count PREFIX` counts keys"),
     ("", "ls keys", "`kvctl scan --keys-only PREFIX` lists keys"),
     ("", "list", "`kvctl scan --keys-only` lists keys, and `kvctl node list` lists nodes"),
     ("", "kv", "leave out `kv`: `kvctl get KEY`, `kvctl put KEY VALUE`"),
@@ -27,14 +28,14 @@ const HINTS: &[Hint] = &[
     ("", "setnx mk", "`kvctl cas --absent KEY VALUE` writes a key only if it is absent"),
     ("", "rename mv", "`kvctl txn -c 'present OLD; then: copy OLD NEW; del OLD'` renames a key"),
     ("", "renamenx", "`kvctl txn -c 'present OLD; absent NEW; then: copy OLD NEW; del OLD'` renames a key"),
-    ("", "copy cp", "`kvctl txn -c 'copy FROM TO'` copies a value"),
+    ("", "copy cp", "`kvctl txn -c 'present FROM; then: copy FROM TO'` copies a value"),
     ("", "getset", "`kvctl txn -c 'get KEY; put KEY VALUE'` reads a key and then writes it, atomically"),
     ("", "getdel", "`kvctl txn -c 'get KEY; del KEY'` reads a key and then deletes it, atomically"),
     ("", "multi exec eval", "`kvctl txn --help` explains transactions"),
     (
         "",
         "hset hget hdel hmset hmget hgetall lpush rpush lpop rpop lset lrange sadd smembers sscan hscan zadd zscan",
-        "values are plain bytes; use one key per field or item, and `kvctl scan PREFIX` to list them",
+        "values are plain bytes; use one key per field or item and `kvctl scan PREFIX`, or the Redis gateway `kvredis`",
     ),
     ("", "select", "there is one key space; separate applications by key prefixes"),
     ("put", "nx", "`kvctl cas --absent KEY VALUE` writes a key only if it is absent"),
@@ -57,12 +58,7 @@ const HINTS: &[Hint] = &[
     ("get", "--print-value-only --raw", "`kvctl -o raw get KEY` prints only the bytes of the value"),
     ("get", "-detailed", "`kvctl -o json get KEY` also prints the version"),
     ("get", "--rev", "only the current value of a key is stored"),
-    (
-        "get,scan",
-        "--count-only",
-        "`kvctl scan --keys-only PREFIX` prints one line per key; pipe it to `wc -l`",
-    ),
-    ("scan", "match count --pattern --count", "`kvctl scan PREFIX --limit 10` lists keys by prefix"),
+    ("scan", "match count --pattern", "`kvctl scan PREFIX --limit 10` lists keys by prefix"),
     // Expiry
     (
         "",
@@ -194,6 +190,7 @@ const HINTS: &[Hint] = &[
     ("*", "-stale", "`kvctl --consistency stale get KEY` reads from any replica"),
     // Surplus arguments
     ("put", "*", "quote a value that contains spaces: `kvctl put KEY 'two words'`"),
+    ("txn", "*", "a transaction on the command line needs -c and quotes: `kvctl txn -c 'put KEY VALUE'`"),
     ("get", "*", "`kvctl mget KEY KEY` reads several keys, and `kvctl scan PREFIX` reads keys by prefix"),
 ];
 
@@ -236,6 +233,7 @@ mod tests {
                     "put" => "put k v",
                     "get" => "get k",
                     "scan" => "scan k",
+                    "txn" => "txn put",
                     command => command,
                 };
                 for word in unexpected.split(' ') {

@@ -4,11 +4,16 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use bulk::collections::Collections;
 use bulk::pipeline::{Event, Pipeline, Size};
+use bulk::records::Record;
 use bulk::throttled::patiently;
 use client::{Client, SnapshotEntry};
 use connections::context::Context;
 use connections::tally::{Tally, Work};
+use kvstore::key::shard_of;
+use redis_layout::head::Head;
+use redis_layout::keys::{Id, PageKey, page_key};
 use serde_json::json;
 
 use crate::commands::backup::pace::{Pace, Rate};
@@ -50,13 +55,18 @@ pub(super) async fn restore(
     context: &Context,
 ) -> Result<(), Failure> {
     let exact: BTreeSet<&[u8]> = selection.exact.iter().map(|key| &key.0[..]).collect();
-    let is_selected =
-        |key: &[u8]| exact.contains(key) || selection.prefix.iter().any(|prefix| key.starts_with(&prefix.0));
+    let is_selected = |key: &[u8]| {
+        // The pages of a Redis collection go with its key.
+        let key = PageKey::of_collection(key).map_or(key, |page| page.head);
+        exact.contains(key) || selection.prefix.iter().any(|prefix| key.starts_with(&prefix.0))
+    };
+    let mut distant_heads = Vec::new();
     let mut unmatched = selection.prefix.clone();
     let (mut count, mut missing) = (0, exact.clone());
     let counted = check(path, |part| {
         for entry in part.entries.iter().filter(|entry| is_selected(&entry.key)) {
             count += 1;
+            distant_heads.extend(is_distant_head(entry).then(|| record_of(entry.clone())));
             missing.remove(&entry.key[..]);
             unmatched.retain(|prefix| !entry.key.starts_with(&prefix.0));
         }
@@ -75,12 +85,19 @@ pub(super) async fn restore(
         let (client, mut pace) = (context.client().await?, Pace::new(rate));
         let mut pipeline = Pipeline::new(AT_ONCE);
         context.tally.begin(Work::Restoring);
+        let mut collections = Collections::default();
+        collections.write_to(context.client_options()?);
+        for head in &distant_heads {
+            collections.take(head).await?;
+        }
         while let Some((mut part, _)) = source.next_part().await? {
-            part.entries.retain(|entry| is_selected(&entry.key));
+            part.entries.retain(|entry| is_selected(&entry.key) && !is_distant_head(entry));
             let bytes: usize = part.entries.iter().map(SnapshotEntry::bytes).sum();
-            write_all(&mut pipeline, &client, part.entries, &context.tally).await?;
+            let others = write_collections(&mut collections, part.entries, &context.tally).await?;
+            write_all(&mut pipeline, &client, others, &context.tally).await?;
             pace.pay(bytes as u64).await;
         }
+        collections.check_complete("all other keys were restored")?;
     }
     context.tally.finish();
     let verb = if selection.dry_run { "would restore" } else { "restored" };
@@ -88,14 +105,48 @@ pub(super) async fn restore(
     report(&contents, json!({ "keys": count, "dry_run": selection.dry_run }), &text, context)
 }
 
+fn record_of(SnapshotEntry { key, value, ttl_ms, .. }: SnapshotEntry) -> Record {
+    Record { key, value, ttl_ms }
+}
+
+/// Whether this is the head of a Redis collection whose pages may be in other shards, and so in earlier parts.
+fn is_distant_head(entry: &SnapshotEntry) -> bool {
+    let has_other_tag = || {
+        let shard = |key: &[u8]| shard_of(key, u16::MAX);
+        [0, 1].into_iter().any(|number| shard(&page_key(&entry.key, Id::LAST, number)) != shard(&entry.key))
+    };
+    Head::parse(&entry.value).is_some() && has_other_tag()
+}
+
+/// Writes the Redis collections that a part completes. Returns its other keys.
+async fn write_collections(
+    collections: &mut Collections,
+    entries: Vec<SnapshotEntry>,
+    tally: &Tally,
+) -> Result<Vec<Record>, Failure> {
+    let mut others = Vec::new();
+    let sorted = async {
+        for record in entries.into_iter().map(record_of) {
+            if !collections.take(&record).await? {
+                others.push(record);
+            }
+        }
+        Ok(())
+    };
+    let result: Result<(), Failure> = sorted.await;
+    let result = result.and(collections.settle().await);
+    tally.add(collections.take_written() as u64);
+    result.map(|()| others).map_err(advise_repeating)
+}
+
 /// Writes the keys of a part, as fast as the cluster and the rates of their tenants allow.
 async fn write_all(
     pipeline: &mut Pipeline<Result<(), Failure>>,
     client: &Client,
-    entries: Vec<SnapshotEntry>,
+    entries: Vec<Record>,
     tally: &Tally,
 ) -> Result<(), Failure> {
-    let size = |entry: &SnapshotEntry| Size { keys: 1, bytes: entry.bytes() };
+    let size = |entry: &Record| Size { keys: 1, bytes: entry.key.len() + entry.value.len() };
     let (mut waiting, mut result) = (entries.into_iter().peekable(), Ok(()));
     loop {
         // After a failure, the writes in flight still end, so that their keys are counted.
@@ -116,22 +167,21 @@ async fn write_all(
     }
 }
 
-async fn write(
-    client: Client,
-    SnapshotEntry { key, value, ttl_ms, .. }: SnapshotEntry,
-) -> Result<(), Failure> {
+async fn write(client: Client, Record { key, value, ttl_ms }: Record) -> Result<(), Failure> {
     let written = patiently(async || {
         Ok(match ttl_ms {
             Some(ttl_ms) => client.put_for(&key, &value, Duration::from_millis(ttl_ms)).await?,
             None => client.put(&key, &value).await?,
         })
     });
-    written.await.map(drop).map_err(|failure| {
-        let hint = if failure.code() == "QUOTA_EXCEEDED" {
-            "raise the limit with `kvctl tenant set`, and repeat the command"
-        } else {
-            "the same command writes all selected keys again"
-        };
-        failure.at(quoted(&key)).hint(hint)
-    })
+    written.await.map(drop).map_err(|failure| advise_repeating(failure.at(quoted(&key))))
+}
+
+fn advise_repeating(failure: Failure) -> Failure {
+    let hint = if failure.code() == "QUOTA_EXCEEDED" {
+        "raise the limit with `kvctl tenant set`, and repeat the command"
+    } else {
+        "the same command writes all selected keys again"
+    };
+    failure.hint(hint)
 }

@@ -66,8 +66,8 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
     conns: u32,
     /// Duration of the measurement, in seconds or with a unit such as 2m
-    #[arg(long, value_name = "S", default_value_t = 10, value_parser = crate::settings::seconds::<{ u32::MAX as u64 }>)]
-    seconds: u64,
+    #[arg(long, value_name = "S", default_value = "10", value_parser = crate::settings::run_length::<{ u32::MAX as u64 }>)]
+    seconds: Duration,
     /// Size of each value, in bytes or with a unit such as 4KiB
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = value_bytes)]
     value_bytes: u32,
@@ -166,7 +166,7 @@ async fn measure(
     let watchers = Watchers::start(&watched, context).await?;
     let stats = Arc::new(Mutex::new(Stats::new()?));
     let began = Instant::now();
-    let end = began + Duration::from_secs(args.seconds);
+    let end = began + args.seconds;
     let mut callers = JoinSet::new();
     for (number, client) in (0..args.clients).zip(clients.iter().cycle()) {
         let caller = Caller {

@@ -65,8 +65,8 @@ pub(crate) enum CheckCommand {
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct LinearizableArgs {
     /// Duration, in seconds or with a unit such as 2m; the run takes longer if a requested fault hasn't occurred yet
-    #[arg(long, value_name = "S", default_value_t = 10, value_parser = crate::settings::seconds::<86_400>)]
-    seconds: u64,
+    #[arg(long, value_name = "S", default_value = "10", value_parser = crate::settings::run_length::<86_400>)]
+    seconds: Duration,
     /// Number of clients; each has its own session and one operation in flight
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=64))]
     clients: u32,
@@ -159,7 +159,7 @@ impl<'a> Run<'a> {
         let seed = args.seed.unwrap_or_else(|| u64::from(rand::random::<u32>()));
         let mut led = groups.clone();
         led.extend(moves.then_some(shardmaster::ids::SHARDMASTER.0));
-        let length = Duration::from_secs(args.seconds);
+        let length = args.seconds;
         let trouble = FaultInjector::new(context, rng(seed, 0), args.faults, led, length).await?;
         let mover = if moves { Some(Mover::new(client, rng(seed, 1), groups.clone()).await?) } else { None };
         message(format!("seed {seed}"));
@@ -218,7 +218,7 @@ impl<'a> Run<'a> {
     }
 
     async fn go_on(&mut self, shared: &Arc<Shared>) -> Result<(), Failure> {
-        let until = shared.began + Duration::from_secs(self.args.seconds);
+        let until = shared.began + self.args.seconds;
         let moving = async {
             match &mut self.mover {
                 Some(mover) => mover.go_on(until, shared).await,

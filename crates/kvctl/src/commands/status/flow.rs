@@ -2,6 +2,7 @@
 
 use serde_json::{Value as Json, json};
 use wire::v1::{CatchUp, CatchUpPhase, ReplicaStatus, StatusResponse};
+use wire::v2::Overload;
 
 use crate::admin::names::group_name;
 use crate::output::{human_bytes, plural};
@@ -18,6 +19,11 @@ pub(super) fn warnings(status: &StatusResponse) -> impl Iterator<Item = String> 
     status.replicas.iter().flat_map(|replica| replica_warnings(status.node, replica)).chain(links)
 }
 
+pub(super) fn overload_warning(node: &str, overload: &Overload) -> String {
+    let writes = plural(overload.refused_writes, "write");
+    format!("{} is overloaded: {node} has refused {writes} as BUSY", group_name(overload.group))
+}
+
 fn replica_warnings(node: u32, replica: &ReplicaStatus) -> Vec<String> {
     let group = group_name(replica.group);
     let mut warnings = Vec::new();
@@ -29,7 +35,12 @@ fn replica_warnings(node: u32, replica: &ReplicaStatus) -> Vec<String> {
             "n{node} isn't gaining on the leader of {group}: check its disk, its network and its source"
         ));
     }
-    if let Some(slowdown) = replica.slowdown {
+    if let Some(slowdown) = replica.slowdown.filter(|slowdown| slowdown.bytes_per_s == 0) {
+        let node = slowdown.node;
+        warnings.push(format!(
+            "writes to {group} wait for a backup or snapshot to end: n{node} is out of memory"
+        ));
+    } else if let Some(slowdown) = replica.slowdown {
         let rate = human_bytes(slowdown.bytes_per_s);
         let end = if slowdown.for_memory { "has freed memory" } else { "has caught up" };
         warnings.push(format!("writes to {group} are limited to {rate}/s until n{} {end}", slowdown.node));

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use connections::admin_v2;
 use connections::context::Context;
 use connections::nodes::{self, Node, leader_of};
 use serde_json::{Value as Json, json};
@@ -17,9 +18,11 @@ use wire::v1::{
     Faults, FaultsRequest, MembersResponse, MigrationsResponse, MirrorRole, ReplicaStatus, Routing,
     RoutingRequest, StatusResponse,
 };
+use wire::v2;
 
 use crate::admin::json::{members_json, migration_json};
 use crate::admin::names::group_name;
+use crate::admin::releases::Releases;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, hex};
 
@@ -64,6 +67,8 @@ struct ClusterStatus {
     nodes: Vec<Node>,
     /// In the same order as `nodes`.
     answers: Vec<Result<StatusResponse, Failure>>,
+    /// The further facts of the nodes whose release reports them, in the same order as `nodes`.
+    details: Vec<Option<v2::StatusResponse>>,
     /// The newest routing table of all nodes.
     routing: Option<Routing>,
     /// `None` if the shardmaster can't answer at the moment.
@@ -88,8 +93,9 @@ impl ClusterStatus {
             );
         let faults =
             nodes::on_all(&nodes, &reach, |mut node| async move { node.get_faults(FaultsRequest {}).await });
-        let (mut answers, tables, migrations, faults, registered, members) = tokio::join!(
+        let (mut answers, mut details, tables, migrations, faults, registered, members) = tokio::join!(
             nodes::statuses(&nodes, &reach),
+            admin_v2::statuses(&nodes, &reach),
             tables,
             nodes::migrations(&nodes, &reach),
             faults,
@@ -100,12 +106,21 @@ impl ClusterStatus {
         let mut faults: Vec<_> = faults.into_iter().map(Result::ok).collect();
         if let (Some(registered), Some(members)) = (&registered, &members) {
             let others = nodes::other_members(&nodes, registered, members);
-            answers.extend(nodes::statuses(&others, &reach).await);
+            let (more_answers, more_details) =
+                tokio::join!(nodes::statuses(&others, &reach), admin_v2::statuses(&others, &reach));
+            answers.extend(more_answers);
+            details.extend(more_details);
             nodes.extend(others);
             faults.resize(nodes.len(), None);
         }
         let drained = registered.map(|all| all.iter().filter(|it| it.drained).map(|it| it.node).collect());
-        Ok(ClusterStatus { nodes, answers, routing, migrations, faults, drained, members })
+        let details = details.into_iter().map(|answer| answer.ok().flatten()).collect();
+        Ok(ClusterStatus { nodes, answers, details, routing, migrations, faults, drained, members })
+    }
+
+    fn releases(&self) -> Releases {
+        let upgrades = self.details.iter().flatten().filter_map(|details| details.upgrade.as_ref());
+        Releases::new(self.answers.iter().flatten(), upgrades)
     }
 
     fn nobody(&self) -> Option<Failure> {
@@ -177,6 +192,7 @@ impl ClusterStatus {
             "migrations": migrations.map(|moving| moving.migrations.iter().map(migration_json).collect::<Vec<_>>()),
             "members": self.members.as_ref().map(members_json),
             "mirror": self.mirror().map(|role| json!({ "primary": role.primary, "timeline": role.timeline })),
+            "upgrade": self.releases().json(),
             "problems": self.outages(),
             "warnings": self.warnings(),
         })
@@ -266,6 +282,7 @@ mod tests {
         ClusterStatus {
             nodes: vec![node(1), node(2), node(3)],
             answers: vec![up(1, "follower", 7), up(2, "leader", 8), down],
+            details: vec![None; 3],
             routing: None,
             migrations: None,
             faults: vec![None; 3],

@@ -111,6 +111,11 @@ impl ClusterStatus {
                 Ok(_) => {}
             }
         }
+        warnings.extend(self.releases().warning());
+        for (node, details) in self.nodes.iter().zip(&self.details) {
+            let overloads = details.iter().flat_map(|details| &details.overloads);
+            warnings.extend(overloads.map(|overload| super::flow::overload_warning(&node.name(), overload)));
+        }
         warnings.extend(super::security::warnings(&self.answers));
         for (node, groups) in self.strays() {
             let groups = groups.into_iter().map(group_name).collect::<Vec<_>>().join(", ");

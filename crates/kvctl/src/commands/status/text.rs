@@ -13,6 +13,7 @@ use wire::v1::ReplicaStatus;
 use super::ClusterStatus;
 use crate::admin::members::under_way;
 use crate::admin::names::group_name;
+use crate::admin::releases;
 use crate::output::{self, human_bytes, human_duration, painted, plural};
 
 /// Maximum number of replicas listed for a group. For larger groups, only the number of replicas is shown.
@@ -49,12 +50,17 @@ impl ClusterStatus {
             let _ = writeln!(text, "\nn{node} is drained{under_way} (undo with `kvctl node resume n{node}`)");
         }
         match self.mirror().map(|role| role.primary) {
-            Some(true) => text.push_str("\nprimary of a mirror (`kvmirror status` shows the secondary)\n"),
+            Some(true) => {
+                text.push_str("\nprimary of a mirror (`kvmirror status FILE` shows the secondary)\n")
+            }
             Some(false) => {
-                let line = "secondary of a mirror: it refuses all reads and writes (`kvmirror status`)";
+                let line = "secondary of a mirror: it refuses all reads and writes (`kvmirror status FILE`)";
                 let _ = writeln!(text, "\n{}", painted(line, Color::Yellow));
             }
             None => {}
+        }
+        if let Some(way_back) = self.releases().way_back() {
+            let _ = writeln!(text, "\n{way_back}");
         }
         let (outages, warnings) = (self.outages(), self.warnings());
         if outages.is_empty() && warnings.is_empty() {
@@ -70,7 +76,8 @@ impl ClusterStatus {
     }
 
     fn node_table(&self) -> String {
-        let mut table = output::table(["node", "address", "state", "uptime", "memory", "log on disk"]);
+        let mut table =
+            output::table(["node", "address", "state", "uptime", "memory", "log on disk", "release"]);
         let strays = self.strays();
         for (node, answer) in self.nodes.iter().zip(&self.answers) {
             let name = node.id.map_or_else(|| "?".to_owned(), |id| format!("n{id}"));
@@ -92,6 +99,7 @@ impl ClusterStatus {
                     Cell::new(human_duration(Duration::from_millis(status.uptime_ms))),
                     Cell::new(human_bytes(status.memory_bytes)),
                     Cell::new(human_bytes(status.log_disk_bytes)),
+                    Cell::new(releases::of(status)),
                 ]);
             }
             table.add_row(row);

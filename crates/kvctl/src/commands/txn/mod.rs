@@ -1,5 +1,6 @@
 //! `txn`: runs a transaction, or lists those in progress.
 
+mod doubts;
 mod script;
 mod show;
 
@@ -59,12 +60,13 @@ pub(crate) async fn run(args: &TxnArgs, context: &Context) -> Result<(), Failure
     if let Some(TxnCommand::List) = args.command {
         return connections::transactions::list(context).await;
     }
-    let script = match (&args.script, &args.file) {
+    let mut script = match (&args.script, &args.file) {
         (Some(text), _) => Script::parse(text, context).await?,
         (None, Some(path)) if path.as_os_str() != "-" => Script::parse(&read_file(path)?, context).await?,
         (None, None) if is_terminal() => ask(context).await?,
         (None, _) => Script::parse(&read_stdin(context).await?, context).await?,
     };
+    warn(&mut script);
     let has_compares =
         !(script.txn.compares.is_empty() && script.numbers.is_empty() && script.deadlines.is_empty());
     let is_empty =
@@ -83,6 +85,12 @@ pub(crate) async fn run(args: &TxnArgs, context: &Context) -> Result<(), Failure
     Ok(())
 }
 
+fn warn(script: &mut Script) {
+    for warning in script.warnings.drain(..) {
+        message(format!("warning: {warning}"));
+    }
+}
+
 fn is_terminal() -> bool {
     use std::io::IsTerminal as _;
     std::io::stdin().is_terminal() && std::io::stdout().is_terminal()
@@ -92,8 +100,22 @@ fn read_file(path: &std::path::Path) -> Result<String, Failure> {
     use std::io::Read as _;
     let mut bytes = Vec::new();
     let read = std::fs::File::open(path).and_then(|file| file.take(TEXT_BYTES_MAX).read_to_end(&mut bytes));
-    read.map_err(|e| Failure::usage(e.to_string()).at(files::shown(path)))?;
+    read.map_err(|error| unreadable(path, &error))?;
     textfile::text(whole(bytes)?).map_err(|why| files::refusal(&why, path))
+}
+
+/// Returns the failure for a file that can't be read. Its name may be meant as the transaction itself.
+fn unreadable(path: &std::path::Path, error: &std::io::Error) -> Failure {
+    let failure = Failure::usage(error.to_string()).at(files::shown(path));
+    let name = path.to_string_lossy();
+    if name == "ls" {
+        return failure.hint("`kvctl txn list` lists the transactions in progress");
+    }
+    if name.contains(char::is_whitespace) && !path.exists() {
+        let text = files::shell_word(path);
+        return failure.hint(format!("if this is the transaction itself, add -c: kvctl txn -c {text}"));
+    }
+    failure
 }
 
 async fn read_stdin(context: &Context) -> Result<String, Failure> {
@@ -149,6 +171,7 @@ async fn ask_blocks(script: &mut Script, context: &Context) -> Result<(), Failur
                     if let Err(wrong) = script.line(&line, context).await {
                         output::message_raw(&wrong.report());
                     }
+                    warn(script);
                 }
                 Err(ReadlineError::Eof) => return Ok(()),
                 Err(ReadlineError::Interrupted) => return Err(Failure::silent(Exit::Interrupted)),

@@ -5,11 +5,12 @@ use client::{Condition, KeyExpiry, NumberCompare, Relation, Transaction, Txn, Tx
 use connections::context::Context;
 use kvstore::txn::Compare;
 
+use super::doubts::Doubts;
 use crate::commands::expiry;
 use crate::commands::values::Value;
 use crate::failure::Failure;
 use crate::output::quoted;
-use crate::shell::words;
+use crate::shell::words::{Line, Word};
 
 /// The explanation in `kvctl txn --help`.
 pub(crate) const HELP: &str = "\
@@ -36,8 +37,9 @@ otherwise those under `else` run. They run in order, as one atomic step. Without
   counts as 0; if the value isn't a whole number, the compare doesn't hold. In quotes, `value K > \"30\"`, and with any
   other text, < and > compare byte by byte, so that \"9\" is greater than \"30\". = and != always compare bytes.
 
-Lines are split into words as in `kvctl shell`: quotes, \\ and # work, ; ends a line. Put JSON in single quotes:
-put K '{\"a\":1}'. V may be @FILE. On a terminal, kvctl prompts for each block; an empty line ends it.
+Lines are split into words as in `kvctl shell`: quotes, \\ and # work, ; ends a line. Put JSON and paths in single quotes:
+put K '{\"a\":1}'. V may be @FILE. On a terminal, kvctl prompts for each block; an empty line ends it. In a file, only
+a heading begins a block.
 
 If a comparison fails, the exit code is 4, or 0 if there is an `else` block.
 
@@ -93,6 +95,11 @@ pub(crate) struct Script {
     pub(crate) has_else: bool,
     /// The block of the next line; `None` before the first block.
     block: Option<Block>,
+    /// Number of lines so far.
+    lines: u64,
+    doubts: Doubts,
+    /// The warnings that aren't printed yet.
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Script {
@@ -102,12 +109,14 @@ impl Script {
         for (number, line) in (1..).zip(text.lines()) {
             script.add_line(line, context).await.map_err(|failure| failure.at(format!("line {number}")))?;
         }
+        script.warnings.extend(script.doubts.blank_line.take());
         Ok(script)
     }
 
     /// Begins a block.
     pub(crate) fn begin(&mut self, block: Block) {
         self.block = Some(block);
+        self.doubts.on_heading();
         self.has_else |= block == Block::Else;
     }
 
@@ -121,23 +130,39 @@ impl Script {
 
     /// Parses a line up to its first error.
     async fn add_line(&mut self, line: &str, context: &Context) -> Result<(), Failure> {
-        for split in words::split_words(line)? {
-            let is_quoted = split.last().is_some_and(|word| word.is_quoted);
-            let mut words: Vec<&str> = split.iter().map(|word| word.text.as_str()).collect();
-            if let Some(block) = Block::begun_by(words[0]) {
+        self.lines += 1;
+        if line.trim().is_empty() {
+            self.doubts.on_blank_line();
+        }
+        let Line { commands, mut doubts } = Line::parse(line)?;
+        for command in &commands {
+            let mut words = &command[..];
+            if let Some(block) = Block::begun_by(&words[0].text) {
                 self.begin(block);
-                words.remove(0);
+                words = &words[1..];
             }
             if !words.is_empty() {
-                self.part(&words, is_quoted, context).await?;
+                // A value that was taken for a comment may have caused the error.
+                let comment = doubts.last().filter(|_| line.contains(" #"));
+                let explain = |failure: Failure| comment.into_iter().fold(failure, Failure::hint);
+                self.part(words, context).await.map_err(explain)?;
             }
         }
+        doubts.append(&mut self.doubts.warnings);
+        self.warnings.extend(doubts.iter().map(|doubt| format!("line {}: {doubt}", self.lines)));
         Ok(())
     }
 
-    /// Parses a compare or an operation. `is_quoted` says whether its last word was quoted.
-    async fn part(&mut self, words: &[&str], is_quoted: bool, context: &Context) -> Result<(), Failure> {
+    /// Parses a compare or an operation.
+    async fn part(&mut self, typed: &[Word], context: &Context) -> Result<(), Failure> {
+        let is_quoted = typed.last().is_some_and(|word| word.is_quoted);
+        let words: &[&str] = &typed.iter().map(|word| word.text.as_str()).collect::<Vec<_>>();
         let is_compare = matches!(words[0], "value" | "version" | "present" | "absent" | "deadline");
+        if is_compare {
+            self.doubts.on_compare(typed);
+        } else {
+            self.doubts.on_operation(typed, self.lines);
+        }
         match (self.block, is_compare) {
             // Before the first block, the first word determines the block.
             (None | Some(Block::Compare), true) if words[0] == "deadline" => {
@@ -178,8 +203,8 @@ fn bytes(word: &str) -> Vec<u8> {
 
 /// Whether no word of a text names a file or stdin.
 pub(super) fn is_inline(text: &str) -> bool {
-    let is_value = |word: &words::Word| Value::from(std::ffi::OsString::from(&word.text)).is_inline();
-    text.lines().all(|line| words::split_words(line).is_ok_and(|parts| parts.iter().flatten().all(is_value)))
+    let is_value = |word: &Word| Value::from(std::ffi::OsString::from(&word.text)).is_inline();
+    text.lines().all(|line| Line::parse(line).is_ok_and(|line| line.commands.iter().flatten().all(is_value)))
 }
 
 async fn value(word: &str, context: &Context) -> Result<Vec<u8>, Failure> {
@@ -235,7 +260,7 @@ async fn compare(words: &[&str], context: &Context) -> Result<Compare<Condition>
         ["absent", key] => (key, Condition::Present(false)),
         ["value", key, sign, given] => (key, Condition::Value(relation(sign)?, value(given, context).await?)),
         ["version", key, sign, given] => (key, Condition::Version(relation(sign)?, number(given)?)),
-        _ => return Err(misused(words[0])),
+        _ => return Err(misused(words)),
     };
     Ok(Compare { key: bytes(key), condition })
 }
@@ -244,7 +269,7 @@ fn deadline_compare(words: &[&str]) -> Result<KeyExpiry, Failure> {
     match words {
         [_, key, "=", "none"] => Ok(KeyExpiry::when_deadline(key, None)),
         [_, key, "=", given] => Ok(KeyExpiry::when_deadline(key, Some(number::<u64>(given)?.into()))),
-        _ => Err(misused(words[0])),
+        _ => Err(misused(words)),
     }
 }
 
@@ -284,13 +309,14 @@ async fn operations(words: &[&str], context: &Context) -> Result<Vec<TxnOp>, Fai
         }
         ["copy", from, to] => none.copy(to, from),
         ["swap", a, b] => none.copy(b, a).copy(a, b),
-        _ => return Err(misused(words[0])),
+        _ => return Err(misused(words)),
     };
     Ok(Txn::from(done).then)
 }
 
 /// Returns the error for a malformed line. The hint shows the correct usage if the first word is known.
-fn misused(word: &str) -> Failure {
+fn misused(words: &[&str]) -> Failure {
+    let word = words[0];
     let usage = match word {
         "value" => "value K = V",
         "version" => "version K = N",
@@ -313,6 +339,15 @@ fn misused(word: &str) -> Failure {
                 .hint("get, put, append, del, incr, cas, copy, swap, expire, persist");
         }
     };
+    let is_placeholder = |name: &&str| !name.starts_with("[-");
+    let expected =
+        usage.split(',').take(1).flat_map(str::split_whitespace).take_while(is_placeholder).count();
+    if words.iter().take_while(|word| !word.starts_with("--")).count() > expected {
+        let hint = format!(
+            "put a key or value that contains spaces in quotes, as in 'two words'; the form is {usage}"
+        );
+        return Failure::usage(format!("too many arguments for {word}")).hint(hint);
+    }
     Failure::usage(format!("wrong arguments for {word}")).hint(usage)
 }
 
@@ -401,6 +436,10 @@ mod tests {
         for (line, part) in [
             ("nonsense a", "isn't an operation"),
             ("put a", "hint: put K V"),
+            ("put a two words", "contains spaces"),
+            ("value a = two words", "contains spaces"),
+            ("put a b --ttl", "hint: put K V"),
+            ("put color #fff", "# begins a comment"),
             ("put a b --ttl 5", "a number and a unit"),
             ("expire a", "hint: expire K TIME"),
             ("deadline a < 5", "hint: deadline K = D"),
@@ -418,6 +457,34 @@ mod tests {
             let report = failure.report();
             assert!(report.starts_with("error[USAGE]: line 2: ") && report.contains(part), "{report}");
             assert_eq!(failure.exit(), Exit::Usage);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_line_that_is_probably_misread_gets_a_warning() {
+        for (text, part) in [
+            ("absent a\n\nput a 1\n\nput b 1\n\n", "line 5: this operation belongs to `then`"),
+            ("absent a\nput a 1\n \n# otherwise\nput b 1", "line 5: this operation belongs to `then`"),
+            ("absent a\n\n\nput b 1", "line 4: this operation belongs to `then`"),
+            ("put a {\"b\":1}", "line 1: quotes are removed from \"{b:1}\""),
+            ("get a\nput a C:\\temp", "line 2: backslashes are removed"),
+            ("del a #b", "# begins a comment"),
+            ("del --prefix a/", "not a flag"),
+            ("put a --keep-ttl", "not a flag"),
+            ("value a > 9.5", "compared as text"),
+            ("absent a; then: put a 1\ncompare: absent b; then: put b 1", "line 2: all comparisons"),
+        ] {
+            let warnings = parse(text).await.unwrap().warnings;
+            assert!(matches!(&warnings[..], [only] if only.contains(part)), "{text:?}: {warnings:?}");
+        }
+        for text in [
+            "\n\nabsent a\n\nput a 1\nput b 1\n\n",
+            "put a 1\n\nput b 1",
+            "absent a\nthen:\nput a 1\n\nput b 1",
+            "absent a\nput a 1\n\nput b 1\nelse:\nget a",
+            "value a > '9.5'; put a 1 --ttl 5s; cas --absent b '--x'",
+        ] {
+            assert_eq!(parse(text).await.unwrap().warnings, [""; 0], "{text:?}");
         }
     }
 

@@ -22,7 +22,6 @@ pub(crate) struct MirrorRole {
 #[derive(Default)]
 pub(crate) struct KnownRole {
     role: Mutex<Option<MirrorRole>>,
-    /// Not a `watch` channel: that wakes its receivers in random order, so a seed wouldn't determine a simulation.
     changed: Notify,
 }
 

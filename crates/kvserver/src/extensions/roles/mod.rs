@@ -61,7 +61,9 @@ pub(crate) fn check_call(caller: &Caller, id: u64, call: &mut Call<Machine>) -> 
         }
         Query::Get { key, .. } => caller.require(Right::Read(key), "get"),
         Query::Ttl { key, .. } => caller.require(Right::Read(key), "ttl"),
-        Query::Keys(keys) => keys.iter().try_for_each(|(_, key)| caller.require(Right::Read(key), "get")),
+        Query::Keys(keys) | Query::KeysWithoutValues(keys) => {
+            keys.iter().try_for_each(|(_, key)| caller.require(Right::Read(key), "get"))
+        }
         // A cursor can't lead outside the prefix.
         Query::Scan { prefix, .. } | Query::ScanTtls { prefix, .. } => {
             caller.require(Right::Read(prefix), "scan")

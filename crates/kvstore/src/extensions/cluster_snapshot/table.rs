@@ -51,6 +51,11 @@ impl<S> ClusterSnapshots<S> {
         self.states.get(&id).map(Arc::as_ref)
     }
 
+    /// Whether this replica has a state that a client reads. A mirror can do without its own.
+    pub(crate) fn has_state_for_client(&self) -> bool {
+        self.states.keys().any(|id| !id.is_of_mirror())
+    }
+
     /// The reply to a `Close` that has no effect. `None` if the group may close.
     pub(crate) fn check_close(&self, id: ClusterSnapshotId, after: u64) -> Option<ClusterSnapshotReply> {
         let ClusterSnapshotTable { count, closed, deadlines } = &self.table;

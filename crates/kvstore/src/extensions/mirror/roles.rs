@@ -136,8 +136,8 @@ fn refuse_waiters(copy: &mut ShardCopy, step: &mut Step<'_>) {
     for (number, record) in txns.records() {
         if let RecordState::Undecided(undecided) = &record.state {
             open.set_record(number, None);
-            for member in undecided.members.iter() {
-                step.reply_to(member, Reply::Refused(Refusal::Awaiting));
+            for bundled in undecided.txns.iter() {
+                step.reply_to(bundled, Reply::Refused(Refusal::Awaiting));
             }
         }
     }

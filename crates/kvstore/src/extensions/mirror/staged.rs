@@ -31,8 +31,12 @@ impl Mirrored {
         let summary =
             staged.as_ref().map(|staged| (staged.progress, staged.shard.digest_with_changelog().hash));
         let hash = hash_bytes(Table::Mirror, id, &codec::encode(&(state, summary)));
-        let bytes = summary.map_or(0, |(progress, _)| progress.bytes);
-        Arc::new(Mirrored { state, staged, digest: StateDigest { hash, bytes, ..StateDigest::default() } })
+        // Deletes count in the progress, but need no memory.
+        let bytes =
+            staged.as_ref().map_or(0, |it| it.progress.bytes.min(it.shard.digest_with_changelog().bytes));
+        // The round replaces data, so it counts as work in progress.
+        let digest = StateDigest { hash, bytes, txn_bytes: bytes, ..StateDigest::default() };
+        Arc::new(Mirrored { state, staged, digest })
     }
 }
 

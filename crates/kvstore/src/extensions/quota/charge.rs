@@ -8,7 +8,8 @@ use shardmaster::ids::ShardId;
 
 use super::accounts::{Allowance, Resource};
 use super::messages::{QuotaRefusal, RefusalReason};
-use crate::command::{Op, Refusal, Reply, Request, number};
+use crate::command::{Refusal, Reply, Request};
+use crate::growth::written_length;
 use crate::handoff::NotServing;
 use crate::key::shard_of;
 use crate::session::{Context, Head};
@@ -39,8 +40,7 @@ pub(crate) fn check_request(
         return Ok(None);
     }
     let present = shard.data().pairs.get(key).map(|value| value.as_bytes());
-    let length =
-        written_length(&request.op, present).filter(|length| *length as u64 <= limits.value_bytes_max);
+    let length = written_length(&request.op, present, limits.value_bytes_max);
     let growth = Usage::of(key, length) - Usage::of(key, present.map(<[u8]>::len));
     if let Err(refusal) = check(store, request.shard, tenant, growth) {
         if mutants::is_on(Mutant::QuotaRefusalRecorded) {
@@ -51,18 +51,6 @@ pub(crate) fn check_request(
         return Err(refusal);
     }
     Ok(Some(Charge { tenant, growth }))
-}
-
-/// The length of the value that an operation writes, if it writes one.
-fn written_length(op: &Op<&[u8]>, present: Option<&[u8]>) -> Option<usize> {
-    match *op {
-        Op::Put { value, .. } | Op::PutFor { value, .. } => Some(value.len()),
-        Op::Append { value, .. } => Some(present.map_or(0, <[u8]>::len) + value.len()),
-        Op::Cas { expected, value, .. } => (present == expected).then_some(value.len()),
-        Op::Claim { value, .. } => present.is_none().then_some(value.len()),
-        Op::Incr { by, .. } => Some(present.map_or(Some(0), number)?.checked_add(by)?.to_string().len()),
-        Op::Delete { .. } | Op::Expire { .. } | Op::Ack | Op::Txn(_) | Op::TxnSince(..) => None,
-    }
 }
 
 /// Charges all writes of a transaction, or none. `home` is the shard that decides it. `replaced` returns the length of

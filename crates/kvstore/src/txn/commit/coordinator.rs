@@ -1,5 +1,6 @@
 //! The coordinator of two-phase commit: begins an attempt, counts its votes, decides, and keeps the decision until all
-//! participants know it. Its state is a record in the attempt's home shard.
+//! participants know it. Its state is a record in the attempt's home shard. It takes steps 1, 3 and 5 of the example in
+//! the parent module.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,63 +9,88 @@ use paxos::ids::LogTime;
 use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
+use crate::limits::BUNDLE_TXNS_MAX;
 use crate::store::Store;
+use crate::txn::bundled::{Bundled, KeyUse, Wait, by_shard, keys_of, owned};
 use crate::txn::commit::participant::{apply_decision, prepare};
-use crate::txn::member::{Member, Wait, by_shard, keys_of, owned};
-use crate::txn::record::{ParticipantVote, RecordState, Undecided, attempt_in};
-use crate::txn::run::run_members;
+use crate::txn::record::{ParticipantVote, RecordState, Undecided};
+use crate::txn::run::run_attempt;
 use crate::txn::step::Response;
-use crate::txn::{Attempt, Conflict, Decision, PreparedVote, Record, Step, TxnAnswer, TxnCommand, TxnDuty};
+use crate::txn::{
+    Attempt, Conflict, Decision, PreparedVote, Record, Step, TxnAnswer, TxnCommand, TxnDuty, seeded,
+};
 
-/// The attempt that would begin now for this transaction.
-pub(in crate::txn) fn next_attempt(store: &Store, member: &Member) -> Attempt {
-    let home = member.home(store.shard_count());
+/// The attempt that would begin now, with this transaction as its oldest one.
+pub(in crate::txn) fn next_attempt(store: &Store, oldest: &Bundled) -> Attempt {
+    let home = oldest.home(store.shard_count());
     let tickets = store.shard(home).map_or(0, |tables| tables.txns().tickets());
-    Attempt { home, number: tickets + 1, age: member.age() }
+    Attempt { home, number: tickets + 1, age: oldest.age() }
 }
 
-/// Begins two-phase commit: locks the keys that are served here, and queues a Prepare for each other shard. The first
-/// member must be the oldest. The attempt gets its age and its home shard.
-pub(in crate::txn) fn begin(store: &mut Store, mut members: Vec<Member>, step: &mut Step<'_>) {
-    if let [single] = &mut members[..] {
+/// Begins two-phase commit: locks the keys that are served here, and queues a Prepare for each other shard. The attempt
+/// gets the age and the home shard of the first transaction.
+pub(in crate::txn) fn begin(store: &mut Store, mut txns: Vec<Bundled>, step: &mut Step<'_>) {
+    debug_assert!(txns.is_sorted_by_key(Bundled::age), "the oldest transaction comes first (P10)");
+    debug_assert!(txns.len() <= BUNDLE_TXNS_MAX, "participants reject a decision with more steps");
+    if let [single] = &mut txns[..] {
+        // The encoded record of a single transaction has no wait, and a restored replica must have the same state (P5).
         single.wait = Wait::default();
     }
-    let oldest = if mutants::is_on(Mutant::AgeOfYoungest) { members.last() } else { members.first() };
-    let Some(attempt) = oldest.map(|oldest| next_attempt(store, oldest)) else { return };
+    let Some(oldest) = txns.first() else { return };
+    let oldest = seeded::take_youngest(oldest, &txns);
+    let attempt = next_attempt(store, oldest);
     let counted =
-        store.open(attempt.home, |open| open.change_txns(|_, txns, _| txns.set_tickets(attempt.number)));
+        store.open(attempt.home, |open| open.change_txns(|_, table, _| table.set_tickets(attempt.number)));
     debug_assert!(counted.is_ok(), "an attempt begins in the group that serves its home shard");
-    let (members, shards) = (Arc::<[Member]>::from(members), store.shard_count());
-    let keys = keys_of(&members, shards);
+
+    let shards = store.shard_count();
+    let txns = Arc::<[Bundled]>::from(txns);
+    let keys = keys_of(&txns, shards);
     let votes = by_shard(&keys).map(|(shard, keys)| (shard, ParticipantVote::new(keys))).collect();
-    let mut undecided = Undecided { members: members.clone(), votes, refusals: BTreeMap::new() };
-    let (mut remote, mut bytes_left) = (Vec::new(), store.limits.txn_bytes);
-    for (shard, keys) in by_shard(&keys) {
-        let (attempt, keys) = (attempt_in(shard, attempt, &members, shards), owned(keys));
-        if store.shard(shard).is_err() {
-            remote.push(TxnDuty {
-                to: shard,
-                urgent: true,
-                command: TxnCommand::Prepare { attempt, shard, keys },
-            });
-        } else if undecided.refusals.is_empty() || undecided.is_bundle() {
-            match prepare(store, attempt, shard, keys, step) {
-                TxnAnswer::Granted(grant) => undecided.grant(shard, grant, &mut bytes_left),
-                TxnAnswer::Refused(conflict) => undecided.refuse(shard, conflict),
-                _ => {}
-            }
-        }
-    }
+    let mut undecided = Undecided { txns: txns.clone(), votes, refusals: BTreeMap::new() };
+    let remote = prepare_here(store, attempt, &keys, &mut undecided, step);
     if !undecided.is_complete(shards) {
         for duty in remote {
             store.due.push(duty);
         }
     } else if undecided.refusals.values().all(|conflict| *conflict != Conflict::TooLarge) {
-        // No other group knows of the attempt, so none needs the decision. Earlier releases send it anyway after
-        // `TooLarge`, and replicas must agree (P5).
+        // No other group knows of the attempt, so none needs the decision. After `TooLarge` they get it anyway, because
+        // all releases must reach the same state (P5).
         undecided.votes.retain(|shard, _| store.shard(*shard).is_ok());
     }
     decide_or_wait(store, attempt, store.log_time, undecided, step);
+}
+
+/// Prepares the participants that are served here, and records their answers. Returns the Prepares for the other ones.
+fn prepare_here(
+    store: &mut Store,
+    attempt: Attempt,
+    keys: &[KeyUse<'_>],
+    undecided: &mut Undecided,
+    step: &mut Step<'_>,
+) -> Vec<TxnDuty> {
+    let mut remote = Vec::new();
+    let mut bytes_left = store.limits.txn_bytes;
+    for (shard, keys) in by_shard(keys) {
+        let attempt = seeded::age_per_shard(attempt, shard, &undecided.txns, store.shard_count());
+        let keys = owned(keys);
+        if store.shard(shard).is_err() {
+            let command = TxnCommand::Prepare { attempt, shard, keys };
+            remote.push(TxnDuty { to: shard, urgent: true, command });
+            continue;
+        }
+        // One refusal aborts a single transaction. In a bundle, the other transactions may still need this shard.
+        if !undecided.is_bundle() && !undecided.refusals.is_empty() {
+            continue;
+        }
+        match prepare(store, attempt, shard, keys, step) {
+            TxnAnswer::Granted(grant) => undecided.add_vote(shard, grant, &mut bytes_left),
+            TxnAnswer::Refused(conflict) => undecided.add_refusal(shard, conflict),
+            // The attempt waits in the lock table. The shard votes when it grants the lock.
+            _ => {}
+        }
+    }
+    remote
 }
 
 /// Handles the vote of a participant that has locked its keys, or its question about the decision.
@@ -80,25 +106,26 @@ pub(super) fn vote(
         Err(not_serving) => return not_serving.txn_answer(),
     };
     if attempt.number > tickets {
+        // This shard hasn't begun such an attempt. An abort would be wrong if it did so later.
         return TxnAnswer::Later;
     }
     let lock = grant.lock;
     respond(store, attempt, shard, Response::Granted(grant), step);
-    // The home shard is served here and has no record of the attempt. A commit is remembered until all
-    // participants have acknowledged it, so the answer is an abort.
-    let unknown = TxnAnswer::Decided(Decision::Abort);
-    let Some(record) = store.record_of(attempt) else { return unknown };
+    // The record keeps a commit until its participant has acknowledged it. So if it has no commit for this lock, the
+    // answer is an abort.
+    let abort = TxnAnswer::Decided(Decision::Abort);
+    let Some(record) = store.record_of(attempt) else { return abort };
     match &record.state {
         RecordState::Undecided(undecided) if undecided.votes.contains_key(&shard) => TxnAnswer::Undecided,
-        RecordState::Undecided(_) => unknown,
+        RecordState::Undecided(_) => abort,
         RecordState::Decided { pending } => match pending.get(&shard) {
             Some(decision) if decision.lock() == Some(lock) => TxnAnswer::Decided(decision.clone()),
-            Some(_) | None => unknown,
+            Some(_) | None => abort,
         },
     }
 }
 
-/// Handles a participant's response, if the home shard is served here.
+/// Counts a participant's response, at once or at the end of the log entry. The home shard must be served here.
 pub(super) fn respond(
     store: &mut Store,
     attempt: &Attempt,
@@ -130,7 +157,8 @@ pub(super) fn expire(store: &mut Store, attempt: &Attempt, step: &mut Step<'_>) 
     TxnAnswer::Done
 }
 
-/// Writes responses to the record of their attempt. The last acknowledgement removes the record.
+/// Writes responses to the record of their attempt. Votes and refusals count only before the decision, and
+/// acknowledgements only after it. The last acknowledgement removes the record.
 pub(crate) fn count_responses(
     store: &mut Store,
     attempt: &Attempt,
@@ -144,25 +172,31 @@ pub(crate) fn count_responses(
             let mut bytes_left = store.limits.txn_bytes.saturating_sub(undecided.read_bytes());
             for (shard, response) in responses {
                 match response {
-                    Response::Granted(grant) => undecided.grant(shard, grant, &mut bytes_left),
-                    Response::Refused(conflict) => undecided.refuse(shard, conflict),
+                    Response::Granted(grant) => undecided.add_vote(shard, grant, &mut bytes_left),
+                    Response::Refused(conflict) => undecided.add_refusal(shard, conflict),
                     Response::Acked => {}
                 }
             }
-            if undecided.refusals != before.refusals || undecided.missing().ne(before.missing()) {
+            let has_changed =
+                undecided.refusals != before.refusals || undecided.missing().ne(before.missing());
+            if has_changed {
                 decide_or_wait(store, attempt, since, undecided, step);
             }
         }
         RecordState::Decided { pending: before } => {
-            let acked = responses.iter().filter(|(_, response)| matches!(response, Response::Acked));
-            let mut acked: Vec<_> = acked.map(|(shard, _)| shard).collect();
+            let acks = responses.iter().filter(|(_, response)| matches!(response, Response::Acked));
+            let mut acked: Vec<_> = acks.map(|(shard, _)| shard).collect();
             acked.sort_unstable();
-            if acked.iter().any(|shard| before.contains_key(shard)) {
-                let left = before.iter().filter(|(shard, _)| acked.binary_search(shard).is_err());
-                let pending: BTreeMap<_, _> =
-                    left.map(|(shard, decision)| (*shard, decision.clone())).collect();
-                let state = (!pending.is_empty()).then_some(RecordState::Decided { pending });
-                set_record(store, &attempt, state.map(|state| Record { attempt, since, state }));
+            if !acked.iter().any(|shard| before.contains_key(shard)) {
+                return;
+            }
+            let left = before.iter().filter(|(shard, _)| acked.binary_search(shard).is_err());
+            let pending: BTreeMap<_, _> = left.map(|(shard, decision)| (*shard, decision.clone())).collect();
+            if pending.is_empty() {
+                set_record(store, &attempt, None);
+            } else {
+                let state = RecordState::Decided { pending };
+                set_record(store, &attempt, Some(Record { attempt, since, state }));
             }
         }
     }
@@ -183,26 +217,27 @@ fn decide_or_wait(
     set_record(store, &attempt, Some(Record { attempt, since, state }));
 }
 
-/// Decides an attempt: runs its members, applies the decisions for shards that are served here, and keeps the others
+/// Decides an attempt: runs its transactions, applies the decisions for shards that are served here, and keeps the others
 /// until their participants know them.
 fn decide(store: &mut Store, attempt: Attempt, since: LogTime, undecided: &Undecided, step: &mut Step<'_>) {
-    let decisions = run_members(store, attempt.home, undecided, step);
+    let decisions = run_attempt(store, attempt.home, undecided, step);
     // A shard with locks can't move, so the shards that were locked here are still served here.
     let (here, pending): (Vec<_>, _) =
         decisions.into_iter().partition(|(shard, _)| store.shard(*shard).is_ok());
-    let is_over = pending.is_empty() || mutants::is_on(Mutant::DecisionNotLogged);
+    let keeps_record = !pending.is_empty() && !mutants::is_on(Mutant::DecisionNotLogged);
     let record =
         Record { attempt, since, state: RecordState::Decided { pending: BTreeMap::from_iter(pending) } };
     for duty in record.duties(store.shard_count()) {
         store.due.push(duty);
     }
-    set_record(store, &attempt, (!is_over).then_some(record));
+    set_record(store, &attempt, keeps_record.then_some(record));
     for (shard, decision) in here {
         apply_decision(store, &attempt, shard, &decision, step);
     }
     step.mark_unlocked(attempt.home);
 }
 
+/// Replaces the record of an attempt, or removes it.
 pub(in crate::txn) fn set_record(store: &mut Store, attempt: &Attempt, record: Option<Record>) {
     let stored = store.open(attempt.home, |open| open.set_record(attempt.number, record));
     debug_assert!(stored.is_ok(), "the shard of a record is served here");

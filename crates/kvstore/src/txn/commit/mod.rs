@@ -6,7 +6,44 @@
 //! Lamport, "Consensus on Transaction Commit", TODS 2006, §3; here the coordinator is a replicated state
 //! machine instead of a process).
 //!
-//! An attempt may have several transactions as its members. The protocol is the same for one and for many.
+//! # Example
+//!
+//! The transaction `incr ann -60, incr bob 60` has its first key in group 1, where `ann` is 100. Group 2 serves `bob`,
+//! which is 0. Each numbered step is one entry in the log of a group:
+//!
+//! ```text
+//! group 1: coordinator, and participant for ann         group 2: participant for bob
+//!
+//! 1. the client's request: `begin`
+//!    locks ann, stores an undecided record
+//!                           ------- Prepare bob ------->
+//!                                                       2. Prepare: `prepare`
+//!                                                          locks bob under number 1
+//!                           <-- Granted lock 1, bob=0 --
+//! 3. Vote: `vote`, `decide`
+//!    runs the transaction, replies to the client,
+//!    writes ann=40, unlocks ann,
+//!    keeps the decision in the record
+//!                           --- Decide lock 1, bob=60 ->
+//!                                                       4. Decide: `apply_decision`
+//!                                                          writes bob=60, unlocks bob
+//!                           <---------- Done -----------
+//! 5. Acked: `count_responses`
+//!    removes the record
+//! ```
+//!
+//! The transaction commits in step 3. Until step 4, linearizable reads and all writes of `bob` wait for the lock.
+//!
+//! # Failures
+//!
+//! - **A message is lost, or a leader crashes.** The leader derives its messages from the records and locks in the
+//!   state, and repeats them. A repeated command has no second effect.
+//! - **Group 2 refuses the Prepare.** Step 3 applies a `Refuse` instead. The decision is an abort, and the client retries.
+//! - **Group 2 doesn't answer.** The leader of group 1 proposes `Expire`, which counts as a refusal.
+//! - **The Prepare arrives after the attempt has ended.** Group 2 locks `bob`, and later asks for the decision. Group 1
+//!   has no record, so it answers with an abort, which unlocks `bob`.
+//!
+//! Several transactions can share one attempt. The protocol stays the same; `bundle` has an example.
 //!
 //! This file passes each command to the `coordinator` or to a `participant`. If one group has both roles, they call
 //! each other in the same step, without a message.
@@ -19,7 +56,7 @@ use shardmaster::ids::ShardId;
 use self::coordinator::{expire, is_over, respond, vote};
 use self::participant::{apply_decision, prepare};
 use crate::key::shard_of;
-use crate::limits::{BUNDLE_MEMBERS_MAX, KEY_BYTES_MAX};
+use crate::limits::{BUNDLE_TXNS_MAX, KEY_BYTES_MAX, LARGE_TXN_KEYS_FACTOR};
 use crate::store::Store;
 use crate::txn::messages::ChangesView;
 use crate::txn::step::Response;
@@ -44,7 +81,7 @@ pub(crate) fn apply_between(store: &mut Store, command: TxnCommand, step: &mut S
         }
         TxnCommand::Expire { attempt } => expire(store, &attempt, step),
         TxnCommand::Decide { attempt, shard, decision } => {
-            let decision = seeded::check_quota_again(store, shard, decision);
+            let decision = seeded::effects::check_quota_again(store, shard, decision);
             apply_decision(store, &attempt, shard, &decision, step)
         }
         TxnCommand::Acked { attempt, shard } => respond(store, &attempt, shard, Response::Acked, step),
@@ -61,8 +98,8 @@ fn send_vote(store: &mut Store, attempt: Attempt, shard: ShardId, grant: Prepare
     }
 }
 
-/// Like [`send_vote`], for an attempt that has lost its place among the waiters. Another group would also notice that
-/// at its next retry, but the message saves the wait.
+/// Like [`send_vote`], for an attempt that has lost its place among the waiters. The coordinator would also find
+/// that out when it repeats its Prepare, but the message saves the wait.
 fn send_refusal(
     store: &mut Store,
     attempt: Attempt,
@@ -78,24 +115,26 @@ fn send_refusal(
     }
 }
 
-/// Whether the keys are in order, in their shard and within the limits. Anything else must not get into the
-/// tables of a shard.
+/// Whether the keys of a command are in order, in their shard and within the limits. Any other command must not reach
+/// the tables of a shard.
 pub(crate) fn is_well_formed(store: &Store, command: &TxnCommand) -> bool {
     let shards = store.shard_count();
     let fits = |shard: ShardId, key: &[u8]| key.len() <= KEY_BYTES_MAX && shard_of(key, shards) == shard;
     match command {
         TxnCommand::Prepare { shard, keys, .. } => {
-            let few = (1..=store.limits.txn_keys_max()).contains(&(keys.len() as u64));
-            few && keys.is_sorted_by(|a, b| a.0 < b.0) && keys.iter().all(|(key, _)| fits(*shard, key))
+            let keys_max = store.limits.txn_keys_max() * LARGE_TXN_KEYS_FACTOR;
+            (1..=keys_max).contains(&(keys.len() as u64))
+                && keys.is_sorted_by(|a, b| a.0 < b.0)
+                && keys.iter().all(|(key, _)| fits(*shard, key))
         }
         TxnCommand::Decide { shard, decision, .. } => {
-            let small = |value: &Option<Vec<u8>>| {
+            let is_small = |value: &Option<Vec<u8>>| {
                 value.as_ref().is_none_or(|value| value.len() as u64 <= store.limits.value_bytes_max)
             };
-            decision.changes().count() <= BUNDLE_MEMBERS_MAX
+            decision.changes().count() <= BUNDLE_TXNS_MAX
                 && decision.changes().all(|ChangesView { writes, expiries }| {
                     writes.is_sorted_by(|a, b| a.0 < b.0)
-                        && writes.iter().all(|(key, value)| fits(*shard, key) && small(value))
+                        && writes.iter().all(|(key, value)| fits(*shard, key) && is_small(value))
                         && expiries.is_sorted_by(|a, b| a.0 < b.0)
                         && expiries.iter().all(|(key, _)| fits(*shard, key))
                 })

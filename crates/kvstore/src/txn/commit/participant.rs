@@ -1,5 +1,5 @@
 //! A participant of two-phase commit: locks keys and votes, applies the decision, and lets waiting attempts continue.
-//! Its state is a lock in its shard.
+//! Its state is a lock in its shard. It takes steps 2 and 4 of the example in the parent module.
 
 use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
@@ -8,9 +8,10 @@ use super::{send_refusal, send_vote};
 use crate::store::Store;
 use crate::txn::locks::Prepared;
 use crate::txn::run::install;
-use crate::txn::{Access, Attempt, Conflict, Decision, Step, TxnAnswer};
+use crate::txn::{Access, Attempt, Conflict, Decision, Step, TxnAnswer, seeded};
 
-/// Locks the keys of an attempt in a shard, either all or none.
+/// Locks the keys of an attempt in a shard, either all or none. Returns the vote, with the values that the attempt reads.
+/// A repeated Prepare finds the same lock.
 pub(super) fn prepare(
     store: &mut Store,
     attempt: Attempt,
@@ -18,17 +19,19 @@ pub(super) fn prepare(
     keys: Vec<(Vec<u8>, Access)>,
     step: &mut Step<'_>,
 ) -> TxnAnswer {
-    let (limits, now) = (store.limits.clone(), store.log_time);
+    let limits = store.limits.clone();
+    let now = store.log_time;
     let is_new = store.shard(shard).is_ok_and(|tables| tables.txns().locks().of_attempt(&attempt).is_none());
     let prepared = store.open(shard, |open| {
         let txns = open.shard().txns();
         if open.is_draining() && is_new {
             return (Prepared::Refused(Conflict::Moving), Vec::new());
         }
-        let values = keys.iter().filter(|(_, access)| access.reads);
+        let values = keys.iter().filter(|(_, access)| access.needs_value());
         let values = values.filter_map(|(key, _)| open.shard().data().pairs.get(&key[..]));
-        if values.map(|value| value.as_bytes().len() as u64).sum::<u64>() > limits.txn_bytes {
-            // A transaction that holds a lock may be about to make a value smaller.
+        let read_bytes: u64 = values.map(|value| value.as_bytes().len() as u64).sum();
+        if read_bytes > limits.txn_bytes {
+            // `TooLarge` is final. If a key is locked, its holder may be about to make the value smaller.
             let conflict = if txns.locks().allows(&keys) { Conflict::TooLarge } else { Conflict::Older };
             return (Prepared::Refused(conflict), Vec::new());
         }
@@ -48,12 +51,12 @@ pub(super) fn prepare(
     match prepared {
         Prepared::Granted(lock) => {
             if is_new {
-                store.last_batch.grant(shard, lock);
+                store.last_batch.note_grant(shard, lock);
             }
             store.grant(shard, lock).map_or(TxnAnswer::Later, TxnAnswer::Granted)
         }
         Prepared::Waiting => TxnAnswer::Waiting,
-        Prepared::Refused(why) => TxnAnswer::Refused(why),
+        Prepared::Refused(conflict) => TxnAnswer::Refused(conflict),
     }
 }
 
@@ -65,8 +68,6 @@ pub(super) fn apply_decision(
     decision: &Decision,
     step: &mut Step<'_>,
 ) -> TxnAnswer {
-    let is_series = matches!(decision, Decision::Series { .. });
-    let lock_mutant = if is_series { Mutant::SeriesLockIgnored } else { Mutant::LockNumberIgnored };
     let lock = match store.shard(shard) {
         Ok(tables) => tables.txns().locks().of_attempt(attempt),
         Err(_) if mutants::is_on(Mutant::StrangerAcknowledges) => return TxnAnswer::Done,
@@ -76,7 +77,7 @@ pub(super) fn apply_decision(
     if let Some(named) = decision.lock() {
         // The decision was already applied under the lock that it names. The present lock was made by a late
         // Prepare.
-        if named != lock && !mutants::is_on(lock_mutant) {
+        if named != lock && !seeded::ignores_lock_number(decision) {
             return TxnAnswer::Done;
         }
         let installed = install(store, shard, decision.changes());
@@ -88,25 +89,23 @@ pub(super) fn apply_decision(
     TxnAnswer::Done
 }
 
-/// Grants the waiting locks of a shard whose keys are free.
+/// Grants the waiting locks of a shard whose keys are free, oldest first.
 pub(crate) fn grant_locks(store: &mut Store, shard: ShardId, step: &mut Step<'_>) {
-    while store.shard(shard).is_ok_and(|tables| tables.txns().locks().has_waiters())
-        && let Ok(Some(lock)) =
-            store.open(shard, |open| open.change_txns(|id, txns, digest| txns.grant_next(id, digest)))
-    {
-        store.last_batch.grant(shard, lock);
+    while store.shard(shard).is_ok_and(|tables| tables.txns().locks().has_waiters()) {
+        let granted =
+            store.open(shard, |open| open.change_txns(|id, txns, digest| txns.grant_next(id, digest)));
+        let Ok(Some(lock)) = granted else { return };
+        store.last_batch.note_grant(shard, lock);
         deliver_grant(store, shard, lock, step);
     }
 }
 
-/// Delivers the vote for a lock that was granted after waiting.
+/// Delivers the vote for a lock that was granted after a wait.
 fn deliver_grant(store: &mut Store, shard: ShardId, number: u64, step: &mut Step<'_>) {
     let Some(grant) = store.grant(shard, number) else { return };
-    let Some(attempt) =
-        store.shard(shard).ok().and_then(|tables| tables.txns().locks().get(number)).map(|lock| lock.attempt)
-    else {
-        return;
-    };
+    let Ok(tables) = store.shard(shard) else { return };
+    let Some(lock) = tables.txns().locks().get(number) else { return };
+    let attempt = lock.attempt;
     send_vote(store, attempt, shard, grant, step);
 }
 

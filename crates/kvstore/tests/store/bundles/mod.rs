@@ -1,12 +1,13 @@
-//! Bundles of transactions: when they begin, their limits, and that no member fails because of another.
+//! Bundles of transactions: when they begin, their limits, and that no transaction fails because of another.
 
+mod large;
 mod serial;
 
 use std::ops::Range;
 
 use kvstore::command::{BusyReason, Op, Refusal, Reply, ShardId};
 use kvstore::entry::GroupCommand;
-use kvstore::limits::{BUNDLE_MEMBERS_MAX, BUNDLE_WAIT_MS, Limits};
+use kvstore::limits::{BUNDLE_TXNS_MAX, BUNDLE_WAIT_MS, Limits};
 use kvstore::mirror::{Action, Era, MirrorCommand, Pair, RoleChange, Side};
 use kvstore::query::{Answer, Query};
 use kvstore::quota::{GrantNumber, QuotaCommand};
@@ -115,11 +116,11 @@ impl Cluster {
         assert!((0..100).any(|_| !(self.exchange(0) | self.exchange(1))), "the messages end");
     }
 
-    /// The numbers of members in the undecided attempts of the first group.
+    /// The numbers of transactions in the undecided attempts of the first group.
     fn sizes(&self) -> Vec<usize> {
         let store = &self.groups[0].store;
         let undecided = store.txns().into_iter().filter(|txn| txn.state == TxnState::Undecided);
-        undecided.map(|txn| store.members(&txn.attempt).len()).collect()
+        undecided.map(|txn| store.bundled(&txn.attempt).len()).collect()
     }
 
     /// The clients whose comparisons held, in order.
@@ -174,7 +175,7 @@ fn a_silent_participant_delays_the_next_bundle_only_briefly() {
 }
 
 #[test]
-fn a_refusal_or_a_timeout_affects_only_the_members_that_need_the_shard() {
+fn a_refusal_or_a_timeout_affects_only_the_transactions_that_need_the_shard() {
     for (age, conflict) in [(1, Conflict::Older), (99, Conflict::TimedOut)] {
         let mut cluster = Cluster::new(&Limits::default());
         cluster.deliver(vec![prepare(stranger(age, 1), 1, 1)]);
@@ -200,10 +201,10 @@ fn transactions_on_a_stuck_key_time_out_and_leave_room_for_others() {
 }
 
 #[test]
-fn a_bundle_is_limited_in_members_keys_and_bytes() {
+fn a_bundle_is_limited_in_transactions_keys_and_bytes() {
     let few_keys = Limits { txn_keys: 3, ..Limits::default() };
     let few_bytes = Limits { txn_bytes: 250, ..Limits::default() };
-    for (limits, size) in [(Limits::default(), BUNDLE_MEMBERS_MAX), (few_keys, 3), (few_bytes, 2)] {
+    for (limits, size) in [(Limits::default(), BUNDLE_TXNS_MAX), (few_keys, 3), (few_bytes, 2)] {
         let mut cluster = Cluster::new(&limits);
         let clients = 1..size as u128 + 2;
         cluster.submit(clients.clone(), |n| {
@@ -216,7 +217,7 @@ fn a_bundle_is_limited_in_members_keys_and_bytes() {
 }
 
 #[test]
-fn only_the_member_that_reads_too_much_fails() {
+fn only_the_transaction_that_reads_too_much_fails() {
     for shard in [1, 2] {
         let mut cluster = Cluster::new(&Limits { txn_bytes: 100, ..Limits::default() });
         for n in 0..2 {
@@ -260,7 +261,7 @@ fn of_several_swaps_of_one_value_or_version_only_the_first_wins() {
 }
 
 #[test]
-fn members_that_each_need_the_last_version_stop_joining_every_bundle() {
+fn transactions_that_each_need_the_last_version_stop_joining_every_bundle() {
     let mut cluster = Cluster::new(&Limits::default());
     cluster.submit(1..7, |_| txn(vec![get(&key(0, 0)), incr(&key(0, 0), 1), incr(&key(2, 0), 1)]));
     for size in [6, 5, 1, 1, 1, 1] {
@@ -299,7 +300,7 @@ fn a_key_that_is_always_locked_still_gets_puts_and_expires() {
 }
 
 #[test]
-fn each_member_is_charged_and_refused_by_itself() {
+fn each_transaction_is_charged_and_refused_by_itself() {
     let mut cluster = Cluster::new(&Limits::default());
     let tenants =
         vec![Tenant { name: "t".into(), prefix: "k".into(), storage: [Some(2), None], rates: [None; 2] }];
@@ -317,7 +318,7 @@ fn each_member_is_charged_and_refused_by_itself() {
 }
 
 #[test]
-fn a_bundle_has_the_age_and_the_home_of_its_oldest_member() {
+fn a_bundle_has_the_age_and_the_home_of_its_oldest_transaction() {
     let mut cluster = Cluster::new(&Limits::default());
     cluster.log(0, &[entry(2, count(0, 2)), entry(1, count(1, 3))]);
     let attempts = cluster.groups[0].store.due().into_iter().map(|duty| duty.command.attempt());
@@ -338,7 +339,7 @@ fn a_series_is_installed_once_despite_a_late_prepare() {
 }
 
 #[test]
-fn a_paused_home_refuses_its_member_and_a_demoted_anchor_refuses_all() {
+fn a_paused_home_refuses_its_transaction_and_a_demoted_anchor_refuses_all() {
     let pair = RoleChange::Pair(Pair { id: 1, peer: 1, side: Side::Source }, Era::default().next());
     let changes = [pair, RoleChange::Pause(1000), RoleChange::Demote(0)];
     for (shard, changes, winners) in [(1, &changes[..2], vec![1]), (0, &changes, Vec::new())] {
@@ -354,7 +355,7 @@ fn a_paused_home_refuses_its_member_and_a_demoted_anchor_refuses_all() {
 }
 
 #[test]
-fn a_snapshot_has_the_value_of_one_member_and_the_deadline_of_another() {
+fn a_snapshot_has_the_value_of_one_transaction_and_the_deadline_of_another() {
     let compare = |key, condition| Compare { key, condition };
     let compares = vec![
         compare(key(1, 0), Condition::Present(false)),
@@ -400,20 +401,20 @@ fn a_stuck_key_does_not_starve_the_other_keys_of_its_shard() {
 }
 
 #[test]
-fn members_see_the_deadlines_that_earlier_members_leave() {
+fn transactions_see_the_deadlines_that_earlier_transactions_leave() {
     let far = key(2, 0);
     let set = Condition::ThenExpires { held: true, ttl_ms: Some(700) };
     for (first, expected) in [(KEEP, Some(500)), (set, Some(700)), (Condition::Present(true), None)] {
         let mut cluster = Cluster::new(&Limits::default());
         cluster.groups[1].ask(0, put_for(far.clone(), 500));
-        let member = |client, conditions: &[Condition]| {
+        let bundled = |client, conditions: &[Condition]| {
             let mut txn = when(&far, conditions, vec![put(&far, b"new"), put(&key(2, 1), b"other")]);
             txn.compares.insert(0, Compare { key: key(0, 0), condition: Condition::Deadline(None) });
             entry(client, Op::Txn(txn.into()))
         };
         let wrong = if expected == Some(500) { None } else { Some(500) };
         let [wrong, right] = [wrong, expected].map(|deadline| [Condition::Deadline(deadline), KEEP]);
-        cluster.log(0, &[member(1, &[first]), member(2, &wrong), member(3, &right)]);
+        cluster.log(0, &[bundled(1, &[first]), bundled(2, &wrong), bundled(3, &right)]);
         assert_eq!(cluster.sizes(), [3]);
         cluster.settle();
         assert_eq!((cluster.winners(), deadline(&cluster.groups[1], &far)), (vec![1, 3], expected));

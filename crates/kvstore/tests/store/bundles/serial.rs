@@ -69,8 +69,14 @@ fn any_txn() -> impl Strategy<Value = Txn> {
         prop::collection::vec(compare, 0..3),
         prop::collection::vec(op.clone(), 1..4),
         prop::collection::vec(op, 0..2),
+        prop::bool::weighted(0.3),
     )
-        .prop_map(|(compares, then, otherwise)| Txn { compares, then, otherwise })
+        .prop_map(|(mut compares, then, otherwise, is_large)| {
+            compares.extend(
+                is_large.then(|| Compare { key: then[0].key().to_vec(), condition: Condition::Large }),
+            );
+            Txn { compares, then, otherwise }
+        })
 }
 
 fn any_event() -> impl Strategy<Value = Event> {
@@ -102,8 +108,8 @@ fn history(store: &Store, key: &[u8]) -> Vec<Change> {
 
 impl World {
     fn new(limits: &Limits) -> World {
-        let (mut cluster, mut reference) =
-            (Cluster::new(limits), Group::new(crate::common::store(limits.clone())));
+        let mut cluster = Cluster::new(limits);
+        let mut reference = Group::new(crate::common::store(limits.clone()));
         let watch = GroupCommand::Watch { shards: (0..SHARDS).map(ShardId).collect(), previous: false };
         cluster.broadcast(&watch);
         reference.log(0, &[between_groups(watch)]);

@@ -33,7 +33,9 @@ impl World {
         let replies = self.apply(at, &requests.iter().map(paxos::codec::encode).collect::<Vec<_>>());
         for request in requests {
             let id = RequestId { client: request.client, sequence: request.sequence };
-            self.note(format!("{} {slot} <- {}", text::group(at), self.words_of(request)));
+            let from = text::client(request.client);
+            let what = self.words_of(request);
+            self.note(Fact::Requested.line(format!("{} {slot} <- {from} {what}", text::group(at))));
             if replies.iter().all(|(answered, _)| *answered != id) {
                 self.note(Fact::Waits.line("  waits"));
             }
@@ -50,7 +52,8 @@ impl World {
         let Some(group) = self.groups.get(&at) else { return };
         let name = text::group(at);
         if !group.up {
-            return self.note(format!("{name} <- StartBundles: down"));
+            let ordered = Fact::Ordered("StartBundles".to_string());
+            return self.note(ordered.line(format!("{name} <- StartBundles: down")));
         }
         self.note(format!("{name} {} <- StartBundles", group.end));
         let before = self.view(at);

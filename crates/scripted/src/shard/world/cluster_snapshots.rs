@@ -16,6 +16,7 @@ use super::{AGENT, Group, World};
 use crate::shard::cluster_snapshot::KeptClusterSnapshot;
 use crate::shard::follower::Follower;
 use crate::shard::moments::Values;
+use crate::shard::trace::{Fact, Line};
 use crate::shard::{language, text};
 use crate::violation::Violation;
 
@@ -162,7 +163,9 @@ impl World {
         let Some(Reply::ClusterSnapshot(reply)) = self.log(at, GroupCommand::ClusterSnapshot(command)) else {
             return Err("no answer".to_string());
         };
-        self.note(format!("{} {end} <- {}: {reply:?}", text::group(at), text::variant(&command)));
+        let name = text::variant(&command);
+        let text = format!("{} {end} <- {name}: {reply:?}", text::group(at));
+        self.note(Line { text, facts: vec![Fact::Ordered(name), Fact::Snapshot(command)] });
         self.cluster_snapshot.as_mut().ok_or(NOT_BEGUN)?.coordinator.on_reply(at, reply);
         self.act(at);
         self.check();

@@ -10,6 +10,7 @@ use shardmaster::master::Master;
 use super::{World, founders};
 use crate::shard::message::{Body, Message, Party};
 use crate::shard::text;
+use crate::shard::trace::Fact;
 use crate::violation::Violation;
 
 impl World {
@@ -64,7 +65,8 @@ impl World {
     /// snapshot.
     pub(in crate::shard) fn leader_dies(&mut self, party: Party) {
         for message in self.net.take(|message| message.from == party || message.to == party) {
-            self.note(format!("  lost {} {message}", message.link()));
+            let text = format!("  lost {} {message}", message.link());
+            self.note(Fact::Lost(Box::new(message)).line(text));
         }
         let shards = self.master.shard_count();
         let verdict = match party {

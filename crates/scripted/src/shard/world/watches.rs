@@ -10,6 +10,7 @@ use shardmaster::ids::GroupRef;
 use super::World;
 use crate::shard::follower::Follower;
 use crate::shard::text;
+use crate::shard::trace::Fact;
 use crate::violation::Violation;
 
 const NO_FOLLOWER: &str = "the group has no follower";
@@ -19,7 +20,9 @@ impl World {
     pub(in crate::shard) fn watch(&mut self, shard: ShardId, at: Option<GroupId>) -> Result<(), String> {
         let at = self.asked(shard, at)?;
         let end = self.groups.get(&at).map_or(Slot(0), |group| group.end);
-        self.note(format!("{} {end} <- watch {shard}", text::group(at)));
+        let words = format!("watch {shard}");
+        let text = format!("{} {end} <- {words}", text::group(at));
+        self.note(Fact::Ordered(words).line(text));
         self.log(at, GroupCommand::Watch { shards: vec![shard], previous: false });
         self.check();
         Ok(())

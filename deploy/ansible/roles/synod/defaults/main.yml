@@ -19,6 +19,8 @@ synod_files: {}
 synod_admin_env: {}
 synod_monitor_env: {}
 
+# Whether a new release keeps the formats of the previous one, until you run `kvctl upgrade finish`.
+synod_hold_upgrade: false
 # Whether to drain a node before a restart, and to run `kvmon check` after a change. Both need three nodes.
 synod_drain: "{{ groups.synod_nodes | length >= 3 }}"
 synod_check: "{{ synod_drain }}"

@@ -33,6 +33,14 @@
       ansible.builtin.import_tasks: install.yml
       vars: { synod_unit: kvserver.service }
 
+    - name: Hold the upgrade, if asked to
+      ansible.builtin.lineinfile:
+        path: /etc/synod/kvserver.env
+        regexp: ^KVSERVER_HOLD_UPGRADE=
+        line: KVSERVER_HOLD_UPGRADE={{ synod_hold_upgrade | bool | lower }}
+        create: true
+        mode: "0600"
+
     - name: Restart or reload the node
       ansible.builtin.systemd_service:
         name: kvserver

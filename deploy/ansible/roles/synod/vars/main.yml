@@ -13,7 +13,7 @@ synod_env: "{{ {'KVCTL_ENDPOINTS': synod_endpoints} | combine(synod_admin_env) }
 
 # Everything that a node reads only at its start. A running node learns the addresses of the others by itself.
 synod_start_inputs:
-  - "{{ [synod_release, synod_node_id | int, synod_zone | default(''), synod_data_dir] }}"
+  - "{{ [synod_release, synod_node_id | int, synod_zone | default(''), synod_data_dir, synod_hold_upgrade | bool] }}"
   - "{{ synod_addresses[inventory_hostname] }}"
   - "{{ lookup('file', 'systemd/kvserver.service') }}"
   - "{{ synod_config | dictsort | rejectattr(0, 'in', [] if synod_is_legacy else ['tls', 'auth']) }}"

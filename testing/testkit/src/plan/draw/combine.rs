@@ -6,14 +6,21 @@ use scripted::prng::Prng;
 
 use super::{Drawing, add_renewals, add_snapshots, add_watchers, holders, lender, step};
 use crate::features::Feature;
-use crate::plan::{Action, Plan, Step};
+use crate::plan::{Action, Plan, STATE_LIMIT, Step};
 
 /// Chooses the features, adds what the plan lacks of them, and removes all others.
 pub(super) fn combine(plan: &mut Plan, rng: &mut Prng) {
     let per_mille = *rng.pick(&[250, 500, 500, 850]);
-    let optional = Feature::ALL
-        .into_iter()
-        .filter(|feature| !matches!(feature, Feature::LargeValues | Feature::BatchCalls | Feature::Bundles));
+    let optional = Feature::ALL.into_iter().filter(|feature| {
+        !matches!(
+            feature,
+            Feature::LargeValues
+                | Feature::BatchCalls
+                | Feature::Bundles
+                | Feature::FullStore
+                | Feature::LargeTransactions
+        )
+    });
     let chosen: BTreeSet<Feature> = optional.filter(|_| rng.chance(per_mille)).collect();
     plan.events.retain(|event| match event.action {
         Action::Move { .. } | Action::Join(_) | Action::Leave(_) => chosen.contains(&Feature::Moves),
@@ -60,6 +67,8 @@ pub(super) fn add(feature: Feature, plan: &mut Plan, rng: &mut Prng) {
             plan.events.sort_by_key(|event| event.at_ms);
         }
         Feature::Bundles => add_bursts(plan, rng),
+        Feature::FullStore => limit_state(plan, rng),
+        Feature::LargeTransactions => add_large_transactions(plan),
         // All later seeds have such events.
         Feature::MemberChanges => {}
         // `constrain` adds them.
@@ -78,6 +87,32 @@ fn add_bursts(plan: &mut Plan, rng: &mut Prng) {
         [Step::Wait(rng.between(1, pause_ms)), Step::Burst(*rng.pick(&[6, 8, 10]), rng.below(1_000_000))]
     });
     plan.clients.insert(80, steps.collect());
+}
+
+/// Sets a limit that a run reaches, and fits the large values to it.
+fn limit_state(plan: &mut Plan, rng: &mut Prng) {
+    plan.resources
+        .settings
+        .insert(STATE_LIMIT.to_owned(), rng.pick(&["384KiB", "512KiB", "1MiB"]).to_string());
+    plan.load = None;
+    let Some(limit) = plan.resources.state_limit() else { return };
+    for step in plan.clients.values_mut().flatten() {
+        if let Step::PutLarge(_, bytes) = step {
+            *bytes = limit.write_bytes().min(*bytes);
+        }
+    }
+    // A burst of copies sends three times the limit between groups, and back.
+    plan.resources.grace_ms += plan.resources.write_time(96, limit.write_bytes()).as_millis() as u64;
+}
+
+fn add_large_transactions(plan: &mut Plan) {
+    // The stored reply of one of them would fill half of a smaller store.
+    if plan.resources.state_limit().is_some_and(|limit| limit.bytes < 1 << 20) {
+        return;
+    }
+    plan.has_large_transactions = true;
+    // Elections begin up to 3 s later after one of them. Its request, Prepares, votes and decisions have up to 128 KiB each.
+    plan.resources.grace_ms += 3_000 + plan.resources.write_time(8, 128 << 10).as_millis() as u64;
 }
 
 /// Repeats a random choice until it adds a client.

@@ -39,7 +39,7 @@ fn resources(rng: &mut Prng) -> Resources {
         let mut resources = Resources { speeds, ..Resources::default() };
         for key in KEYS.iter().filter(|key| key.name.starts_with("limits.")) {
             let value = match key.name {
-                // A full node refuses writes for good, so P10 doesn't hold for it.
+                // It is a feature of its own, with a client that fills the store.
                 "limits.state" => continue,
                 "limits.segment" => limit(key, SEGMENT_BYTES_MAX, rng),
                 _ if rng.chance(per_mille) => limit(key, key.max, rng),

@@ -60,6 +60,7 @@ impl Dial for Internet {
 pub(super) fn target_plan(source: &Plan) -> Plan {
     let mut plan = Plan {
         is_mirrored: true,
+        is_held: source.is_held,
         keys_max: source.keys_max,
         rate: source.rate,
         resources: source.resources.clone(),

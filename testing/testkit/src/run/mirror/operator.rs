@@ -14,9 +14,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{Site, wall_ms};
 use crate::observer::RunObserver;
+use crate::plan::Step;
 
 /// Timeout of a command while there are no faults.
 const TIMEOUT: Duration = Duration::from_secs(120);
+/// Pause after a command has found the secondary full.
+const FULL_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Clone)]
 pub(super) struct Operator {
@@ -25,6 +28,8 @@ pub(super) struct Operator {
     rng: Arc<Mutex<Prng>>,
     began: Instant,
     round_done: Arc<Notify>,
+    /// Whether a round may be too large for the secondary, until the primary has trimmed its changelogs.
+    may_be_full: bool,
 }
 
 impl Operator {
@@ -41,6 +46,8 @@ impl Operator {
             rng: Arc::new(Mutex::new(Prng::new(!sites[0].plan.seed))),
             began: Instant::now(),
             round_done: Arc::default(),
+            may_be_full: sites[0].plan.resources.state_limit().is_some()
+                && sites[0].plan.has_step(|step| matches!(step, Step::Watch(_))),
         }
     }
 
@@ -167,9 +174,17 @@ impl Operator {
         what: &str,
         command: impl AsyncFn(&mut Mirror) -> Result<T, Error>,
     ) -> Result<T, String> {
-        let twice = async {
+        let with_room = async || loop {
             match command(&mut self.process()).await {
-                Err(error) if error.is_temporary() => command(&mut self.process()).await,
+                Err(Error::Call(_, error)) if self.may_be_full && error.is_state_full() => {
+                    sleep(FULL_PAUSE).await
+                }
+                result => return result,
+            }
+        };
+        let twice = async {
+            match with_room().await {
+                Err(error) if error.is_temporary() => with_room().await,
                 result => result,
             }
         };

@@ -150,13 +150,13 @@ fn transactions(store: &Store) -> Vec<String> {
     let mut facts = Vec::new();
     for txn in store.txns() {
         let name = format!("{} {}", text::client(txn.attempt.age.client), txn.attempt.age.sequence);
-        let members: Vec<String> = store.members(&txn.attempt).into_iter().map(text::request).collect();
+        let bundled: Vec<String> = store.bundled(&txn.attempt).into_iter().map(text::request).collect();
         let keys = txn.keys.iter().map(|key| text::name(key)).collect::<Vec<_>>().join(", ");
         facts.push(match txn.state {
             TxnState::Prepared => format!("{name} locks {keys}"),
             TxnState::Waiting => format!("{name} waits for {keys}"),
-            TxnState::Undecided if members.len() > 1 => {
-                format!("the bundle of {} is undecided", members.join(", "))
+            TxnState::Undecided if bundled.len() > 1 => {
+                format!("the bundle of {} is undecided", bundled.join(", "))
             }
             TxnState::Undecided | TxnState::Committed | TxnState::Aborted => {
                 format!("{name} is {}", txn.state.word())

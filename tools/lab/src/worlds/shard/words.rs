@@ -1,5 +1,6 @@
 //! Plain words for the messages and events of the world of shards.
 
+use kvstore::cluster_snapshot::ClusterSnapshotCommand;
 use kvstore::command::{Refusal, Reply};
 use kvstore::handoff::{Chunk, CopyPhase, HandoffCommand, Item};
 use kvstore::txn::{Decision, TxnAnswer, TxnCommand, TxnState};
@@ -103,117 +104,114 @@ fn decision(decision: &Decision) -> String {
 
 /// Returns the events of a step. The trace has no lines for clients, and none for changes of leaders.
 pub(super) fn events(words: &[&str], lines: &[String], facts: &[Vec<Fact>]) -> Vec<Event> {
-    let own = |row: &str, text: &str| Event::new(row, Input::Other(text.to_string()));
+    let fault = |row: &str, text: &str| Event {
+        facts: vec![Fact::LeaderFault],
+        ..Event::new(row, Input::Other(text.to_string()))
+    };
     let mut events = match words {
         ["leader", row, "dies"] => {
-            lines.iter().filter_map(|line| lost(line)).chain([own(row, "leader crashes")]).collect()
+            facts.iter().flatten().filter_map(lost).chain([fault(row, "leader crashes")]).collect()
         }
-        ["pause", row] if *row != "moves" => vec![own(row, "leader pauses")],
-        ["resume", row] if *row != "moves" => vec![own(row, "leader wakes up")],
+        ["pause", row] if *row != "moves" => vec![fault(row, "leader pauses")],
+        ["resume", row] if *row != "moves" => vec![fault(row, "leader wakes up")],
         ["show" | "queue" | "duties" | "migrations" | "help", ..] => return Vec::new(),
         _ => Vec::new(),
     };
     for mut event in trace::events(lines, facts) {
-        if let Input::Received { from, message } = event.input.clone() {
-            let undelivered =
-                message.strip_suffix(": down").or(message.strip_suffix(": no such group any more"));
-            let message = undelivered.unwrap_or(&message).to_string();
-            if is_client(&from) {
-                let sends = vec![(event.row.clone(), message.clone())];
-                events.push(Event { sends, ..Event::new(&from, Input::Sent) });
+        match (&event.input, &event.facts[..]) {
+            // The sender has no row, so there is no arrow.
+            (_, [Fact::Ordered(text), ..]) => event.input = Input::Other(text.clone()),
+            (
+                Input::Received { from, .. },
+                [Fact::Undelivered(text), ..] | [_, Fact::Undelivered(text), ..],
+            ) => {
+                event.input = Input::Lost { from: from.clone(), message: text.clone() };
             }
-            if !(is_client(&from) || from == "m" || from.starts_with('g')) {
-                event.input = Input::Other(format!("<- {from} {message}"));
-            } else if undelivered.is_some() {
-                event.input = Input::Lost { from, message };
-            }
+            _ => {}
         }
-        let facts = event.facts.iter().filter(|fact| matches!(fact, Fact::Replied(_)));
-        let replies = event.sends.iter().filter(|(to, _)| is_client(to)).zip(facts);
-        let replies = replies.map(|((to, message), fact)| {
-            let (from, message) = (event.row.clone(), message.clone());
-            let is_lost = message.ends_with(": lost");
-            let input =
-                if is_lost { Input::Lost { from, message } } else { Input::Received { from, message } };
-            Event { facts: vec![fact.clone()], ..Event::new(to, input) }
-        });
-        let replies: Vec<Event> = replies.collect();
+        let replies: Vec<Event> = event.facts.iter().filter_map(|fact| replied(&event.row, fact)).collect();
+        events.extend(requested(&event));
         events.push(event);
         events.extend(replies);
     }
     events
 }
 
-/// Reads a line such as `lost g2->g1 Granted`, which reports a message of a leader that has crashed.
-fn lost(line: &str) -> Option<Event> {
-    let (link, message) = line.strip_prefix("  lost ")?.split_once(' ')?;
-    let (from, to) = link.split_once("->")?;
-    Some(Event::new(to, Input::Lost { from: from.to_string(), message: message.to_string() }))
+/// The event of the client that has sent a request to a group.
+fn requested(at_group: &Event) -> Option<Event> {
+    let [Fact::Requested, ..] = at_group.facts[..] else { return None };
+    let (Input::Received { from, message } | Input::Lost { from, message }) = &at_group.input else {
+        return None;
+    };
+    let sends = vec![(at_group.row.clone(), message.clone())];
+    Some(Event { sends, facts: vec![Fact::Requested], ..Event::new(from, Input::Sent) })
 }
 
-fn is_client(name: &str) -> bool {
-    name.strip_prefix('c').is_some_and(|number| number.parse::<u128>().is_ok())
+/// The event of the client to which a group has replied.
+fn replied(group: &str, fact: &Fact) -> Option<Event> {
+    let Fact::Replied { to, text, is_lost, .. } = fact else { return None };
+    let from = group.to_string();
+    let message = text.clone();
+    let input = if *is_lost { Input::Lost { from, message } } else { Input::Received { from, message } };
+    Some(Event { facts: vec![fact.clone()], ..Event::new(to, input) })
 }
 
+/// The event of a message that is lost with a leader.
+fn lost(fact: &Fact) -> Option<Event> {
+    let Fact::Lost(message) = fact else { return None };
+    let input = Input::Lost { from: message.from.to_string(), message: message.to_string() };
+    Some(Event::new(&message.to.to_string(), input))
+}
+
+/// The caption of an event. Its first fact says which kind of event it is.
 pub(super) fn caption(event: &Event) -> Option<Caption> {
     let dot = |colour, text: &str| Some(Caption::new(Shape::Dot, colour, text));
-    match &event.input {
-        Input::Sent if is_client(&event.row) => {
+    match (&event.input, &event.facts[..]) {
+        (Input::Sent, [Fact::Requested]) => {
+            // There is room only for the sequence and the verb.
             let request = event.sends.first().map_or("", |(_, request)| request);
-            dot(
-                Colour::Client,
-                &request.split(' ').take(2).collect::<Vec<_>>().join(" ").replace("txn", "transaction"),
-            )
+            let words: Vec<&str> = request.split(' ').take(2).collect();
+            dot(Colour::Client, &words.join(" ").replace("txn", "transaction"))
         }
-        Input::Sent => dot(Colour::Group, ""),
-        Input::Received { .. } if is_client(&event.row) => {
-            let failure = event.facts.iter().find_map(failure);
-            let (colour, text) = failure.map_or((Colour::Good, "done"), |text| (Colour::Bad, text));
-            Some(Caption::new(Shape::Answer, colour, text))
-        }
-        Input::Received { from, .. } if is_client(from) => {
+        (Input::Sent, _) => dot(Colour::Group, ""),
+        (Input::Received { .. }, [Fact::Replied { reply, .. }]) => Some(match failure(reply) {
+            Some(text) => Caption::new(Shape::Answer, Colour::Bad, text),
+            None => Caption::new(Shape::Answer, Colour::Good, "done"),
+        }),
+        (Input::Received { .. }, [Fact::Requested, effects @ ..]) => {
             let texts =
                 [(Fact::Txn(TxnState::Prepared), "locks"), (Fact::Queued, "queues"), (Fact::Waits, "waits")];
-            let text = texts.into_iter().find(|(fact, _)| event.facts.contains(fact));
+            let text = texts.into_iter().find(|(fact, _)| effects.contains(fact));
             dot(Colour::Group, text.map_or("", |(_, text)| text))
         }
-        Input::Received { .. } => reaction(&event.facts).or_else(|| dot(Colour::Group, "")),
-        Input::Lost { .. } => dot(Colour::Bad, "lost"),
-        Input::Crashed => Some(Caption::new(Shape::Cross, Colour::Bad, "loses its majority")),
-        Input::Recovered => dot(Colour::Good, "has a majority"),
-        Input::Other(text) if text.starts_with("leader ") => {
-            Some(Caption::new(Shape::Cross, Colour::Bad, text))
-        }
-        Input::Other(_) if event.facts.contains(&Fact::KeysExpired) => {
-            Some(Caption::new(Shape::Clock, Colour::Election, "keys expire"))
-        }
-        Input::Other(_) if event.facts.contains(&Fact::WaitIsOver) => {
-            Some(Caption::new(Shape::Clock, Colour::Group, "stops waiting"))
-        }
-        Input::Other(text) => match text.strip_prefix("<- ") {
-            Some(command) => match command.split(':').next().unwrap_or(command) {
-                "Close" => dot(Colour::Client, "closes, takes a snapshot"),
-                "Open" => dot(Colour::Client, "opens"),
-                other => dot(Colour::Client, other),
-            },
-            // A read, such as `0/a: x v1`.
-            None if text.split(' ').next().is_some_and(|key| key.contains('/')) => {
-                dot(Colour::Client, &format!("read {text}"))
+        (Input::Received { .. }, facts) => reaction(facts).or_else(|| dot(Colour::Group, "")),
+        (Input::Lost { .. }, _) => dot(Colour::Bad, "lost"),
+        (Input::Crashed, _) => Some(Caption::new(Shape::Cross, Colour::Bad, "loses its majority")),
+        (Input::Recovered, _) => dot(Colour::Good, "has a majority"),
+        (Input::Other(text), facts) => match facts {
+            [Fact::LeaderFault] => Some(Caption::new(Shape::Cross, Colour::Bad, text)),
+            [Fact::KeysExpired, ..] => Some(Caption::new(Shape::Clock, Colour::Election, "keys expire")),
+            [Fact::WaitIsOver, ..] => Some(Caption::new(Shape::Clock, Colour::Group, "stops waiting")),
+            [_, Fact::Snapshot(ClusterSnapshotCommand::Close { .. }), ..] => {
+                dot(Colour::Client, "closes, takes a snapshot")
             }
-            None => None,
+            [_, Fact::Snapshot(ClusterSnapshotCommand::Open(_)), ..] => dot(Colour::Client, "opens"),
+            [Fact::Ordered(_), ..] => dot(Colour::Client, text),
+            [Fact::Read, ..] => dot(Colour::Client, &format!("read {text}")),
+            _ => None,
         },
     }
 }
 
 /// The caption of a reply that isn't a success.
-fn failure(fact: &Fact) -> Option<&'static str> {
-    match fact {
-        Fact::Replied(Reply::Expires { exists: false }) => Some("key is gone"),
-        Fact::Replied(Reply::Refused(Refusal::Conflict(_))) => Some("aborted"),
-        Fact::Replied(Reply::Refused(_)) => Some("refused"),
-        Fact::Replied(Reply::Txn(reply)) if !reply.held => Some("condition failed"),
-        Fact::Replied(Reply::Mismatch { .. }) => Some("condition failed"),
-        Fact::Replied(Reply::TxnFailed { .. } | Reply::NotANumber) => Some("failed"),
+fn failure(reply: &Reply) -> Option<&'static str> {
+    match reply {
+        Reply::Expires { exists: false } => Some("key is gone"),
+        Reply::Refused(Refusal::Conflict(_)) => Some("aborted"),
+        Reply::Refused(_) => Some("refused"),
+        Reply::Txn(reply) if !reply.held => Some("condition failed"),
+        Reply::Mismatch { .. } => Some("condition failed"),
+        Reply::TxnFailed { .. } | Reply::NotANumber => Some("failed"),
         _ => None,
     }
 }
@@ -224,7 +222,7 @@ fn reaction(facts: &[Fact]) -> Option<Caption> {
         matches!(
             fact,
             Fact::Answered(TxnAnswer::WrongGroup(_))
-                | Fact::Replied(Reply::Refused(Refusal::WrongGroup { .. }))
+                | Fact::Replied { reply: Reply::Refused(Refusal::WrongGroup { .. }), .. }
         )
     };
     let (shape, colour, text) = match facts.first()? {

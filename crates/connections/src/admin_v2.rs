@@ -1,0 +1,47 @@
+//! Sends the admin calls of the package `synod.v2` to all nodes in parallel.
+
+use client::Authorized;
+use cmdline::failure::{Exit, Failure};
+use tonic::{Code, Response, Status};
+use wire::v2::admin_client::AdminClient;
+use wire::v2::{SetHoldRequest, StatusRequest, StatusResponse, Upgrade};
+
+use crate::nodes::{CallOptions, Node};
+
+/// The answer of a node. It is `None` if the node's release doesn't know the call.
+pub type Answer<T> = Result<Option<T>, Failure>;
+
+/// Returns the status of each of these nodes.
+pub async fn statuses(nodes: &[Node], reach: &CallOptions) -> Vec<Answer<StatusResponse>> {
+    on_all(nodes, reach, |mut node| async move { node.status(StatusRequest {}).await }).await
+}
+
+/// Sends a decision about the upgrade to each of these nodes.
+pub async fn set_hold(nodes: &[Node], reach: &CallOptions, request: SetHoldRequest) -> Vec<Answer<Upgrade>> {
+    on_all(nodes, reach, move |mut node| async move { node.set_hold(request).await }).await
+}
+
+async fn on_all<T, F, Answering>(nodes: &[Node], reach: &CallOptions, ask: F) -> Vec<Answer<T>>
+where
+    T: Send + 'static,
+    F: Fn(AdminClient<Authorized>) -> Answering + Copy + Send + Sync + 'static,
+    Answering: Future<Output = Result<Response<T>, Status>> + Send + 'static,
+{
+    let call = move |node: Node, reach: CallOptions| async move {
+        let answered = reach.limit(async {
+            match ask(reach.admin_v2(&node).await?).await {
+                Ok(response) => Ok(Some(response.into_inner())),
+                Err(status) if status.code() == Code::Unimplemented => Ok(None),
+                Err(status) => Err(Failure::of_call(&node.address, &reach.access, status)),
+            }
+        });
+        answered.await
+    };
+    let asked: Vec<_> = nodes.iter().map(|node| tokio::spawn(call(node.clone(), reach.clone()))).collect();
+    let mut answers = Vec::with_capacity(asked.len());
+    for answer in asked {
+        answers
+            .push(answer.await.unwrap_or_else(|e| Err(Failure::new(Exit::Failed, "FAILED", e.to_string()))));
+    }
+    answers
+}

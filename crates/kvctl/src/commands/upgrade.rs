@@ -1,0 +1,167 @@
+//! `upgrade`: shows the releases of the nodes, and decides when the cluster may begin to use new formats. It needs no
+//! quorum.
+
+use connections::admin_v2::{self, Answer};
+use connections::context::Context;
+use connections::nodes::{self, Node};
+use serde_json::{Value as Json, json};
+use wire::v1::StatusResponse;
+use wire::v2::{SetHoldRequest, Upgrade};
+
+use crate::admin::releases::{self, Releases};
+use crate::failure::{Exit, Failure};
+use crate::output;
+
+/// The subcommands of `upgrade`.
+#[derive(clap::Subcommand, Clone, Copy, Debug)]
+pub(crate) enum UpgradeCommand {
+    /// Show the release of each node, and whether the cluster can go back to the previous one
+    #[command(after_help = "Example:\n  kvctl upgrade status")]
+    Status,
+    /// Keep the formats in use, so that every node can go back to the previous release
+    #[command(
+        after_help = "Example:\n  kvctl upgrade hold\n\nRun it after the first node is upgraded, and before the last. The \
+        hold survives restarts. Features that need new formats wait for `kvctl upgrade finish`."
+    )]
+    Hold,
+    /// End a hold, so that the cluster may use the formats of the new release
+    #[command(
+        after_help = "Example:\n  kvctl upgrade finish\n\nThe new formats begin once all nodes are upgraded and a write \
+        needs them. From then on, the previous release refuses the data directories."
+    )]
+    Finish,
+}
+
+pub(crate) async fn run(command: UpgradeCommand, context: &Context) -> Result<(), Failure> {
+    let mut cluster = Reports::take(context).await?;
+    let already = match command {
+        UpgradeCommand::Status => None,
+        UpgradeCommand::Hold => Some(cluster.decide(Decision::Hold, context).await?),
+        UpgradeCommand::Finish => Some(cluster.decide(Decision::Finish, context).await?),
+    };
+    if !context.is_json() {
+        return output::data(cluster.text().as_bytes());
+    }
+    let mut json = cluster.json();
+    if let Some(already) = already {
+        json["already"] = already.into();
+    }
+    output::object(json)
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Decision {
+    Hold,
+    Finish,
+}
+
+/// The reports of all nodes. The lists have the same order.
+struct Reports {
+    nodes: Vec<Node>,
+    statuses: Vec<Result<StatusResponse, Failure>>,
+    upgrades: Vec<Answer<Upgrade>>,
+}
+
+impl Reports {
+    async fn take(context: &Context) -> Result<Reports, Failure> {
+        let (all, _) = nodes::discover_all(context).await?;
+        let reach = nodes::reach(context);
+        let (statuses, details) =
+            tokio::join!(nodes::statuses(&all, &reach), admin_v2::statuses(&all, &reach));
+        if statuses.iter().all(Result::is_err) {
+            return Err(nodes::nobody(&all, nodes::reason(&statuses)));
+        }
+        let upgrades =
+            details.into_iter().map(|answer| Ok(answer?.and_then(|status| status.upgrade))).collect();
+        Ok(Reports { nodes: all, statuses, upgrades })
+    }
+
+    fn releases(&self) -> Releases {
+        Releases::new(self.statuses.iter().flatten(), self.upgrades.iter().flatten().flatten())
+    }
+
+    /// Sends a decision to all nodes. One is enough, because it passes the decision on. Returns whether it was in force
+    /// already.
+    async fn decide(&mut self, decision: Decision, context: &Context) -> Result<bool, Failure> {
+        let held = decision == Decision::Hold;
+        let Some(before) = self.releases().upgrade else { return Err(self.no_node_decides()) };
+        // A node that doesn't answer may know a decision with the present number.
+        let request = SetHoldRequest { held, decision: before.decision.saturating_add(1) };
+        self.upgrades = admin_v2::set_hold(&self.nodes, &nodes::reach(context), request).await;
+        match self.releases().upgrade {
+            Some(after) if after.held == held => Ok(before.held == held),
+            Some(_) => Err(Failure::new(
+                Exit::Precondition,
+                "SUPERSEDED",
+                "another command has decided the opposite meanwhile",
+            )
+            .hint("see `kvctl upgrade status`, and run the command again")),
+            None => {
+                let failure = self.no_node_decides();
+                Err(if failure.exit() == Exit::NotAllowed { failure } else { failure.unknown() })
+            }
+        }
+    }
+
+    fn no_node_decides(&self) -> Failure {
+        let reason = nodes::reason(&self.upgrades);
+        let has_old_node = self.upgrades.iter().any(|answer| matches!(answer, Ok(None)));
+        if !has_old_node || reason.is_some_and(|failure| failure.exit() == Exit::NotAllowed) {
+            return nodes::nobody(&self.nodes, reason);
+        }
+        Failure::new(Exit::Precondition, "OLD_RELEASE", "no node that answers runs 0.5.0 or later")
+            .hint("upgrade one node, and run the command again. No new formats begin before the last node is upgraded")
+            .not_executed()
+    }
+
+    fn rows(&self) -> impl Iterator<Item = (&Node, Option<&StatusResponse>, Option<&Upgrade>)> {
+        let statuses = self.statuses.iter().map(|status| status.as_ref().ok());
+        let upgrades = self.upgrades.iter().map(|upgrade| upgrade.as_ref().ok()?.as_ref());
+        self.nodes.iter().zip(statuses).zip(upgrades).map(|((node, status), upgrade)| (node, status, upgrade))
+    }
+
+    fn text(&self) -> String {
+        let mut table =
+            output::table(["node", "address", "release", "reads formats", "uses formats", "hold"]);
+        for (node, status, upgrade) in self.rows() {
+            let mut row =
+                vec![node.name(), node.address.clone(), status.map_or("down".to_owned(), releases::of)];
+            if let Some(upgrade) = upgrade {
+                let hold = if upgrade.held { "yes" } else { "no" };
+                row.extend([
+                    upgrade.formats.to_string(),
+                    upgrade.formats_in_use.to_string(),
+                    hold.to_owned(),
+                ]);
+            }
+            table.add_row(row);
+        }
+        let releases = self.releases();
+        let unknown = "only nodes of 0.5.0 or later know whether the cluster can go back";
+        let mut lines = vec![table.to_string(), String::new()];
+        lines.extend(releases.warning());
+        lines.push(releases.way_back().unwrap_or_else(|| unknown.to_owned()));
+        let down = self.rows().filter(|(_, status, _)| status.is_none());
+        lines.extend(down.map(|(node, ..)| {
+            format!("{} is down; if it had a hold, new formats wait until it is back or removed", node.name())
+        }));
+        lines.join("\n") + "\n"
+    }
+
+    fn json(&self) -> Json {
+        let nodes = self.rows().map(|(node, status, upgrade)| {
+            json!({
+                "id": node.id,
+                "address": node.address,
+                "up": status.is_some(),
+                "version": status.map(|it| &it.version),
+                "formats": upgrade.map(|it| it.formats),
+                "formats_in_use": upgrade.map(|it| it.formats_in_use),
+                "held": upgrade.map(|it| it.held),
+            })
+        });
+        let mut json = self.releases().json();
+        json["nodes"] = nodes.collect();
+        json
+    }
+}

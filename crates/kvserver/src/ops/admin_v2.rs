@@ -1,0 +1,55 @@
+//! The admin service of the package `synod.v2`: the state of the upgrade, and overloads. It never needs a quorum.
+
+use std::sync::Arc;
+
+use runtime::api::ReplicaStatus;
+use runtime::upgrade::{Hold, Upgrade};
+use tonic::{Request, Response, Status};
+use wire::v2;
+
+use crate::node::context::NodeContext;
+
+/// The release that reads [`Formats::PREVIOUS`](paxos::rsm::formats::Formats::PREVIOUS).
+const PREVIOUS_RELEASE: &str = "0.4.0";
+/// Minimum number of refused writes that counts as an overload. Single writes also expire after a pause or an election.
+const OVERLOAD_WRITES_MIN: u64 = 10;
+
+/// The service.
+pub(crate) struct AdministrationV2(pub(crate) Arc<NodeContext>);
+
+#[tonic::async_trait]
+impl v2::admin_server::Admin for AdministrationV2 {
+    async fn status(&self, _: Request<v2::StatusRequest>) -> Result<Response<v2::StatusResponse>, Status> {
+        let status = self.0.status().await.ok_or_else(|| Status::unavailable("the node doesn't answer"))?;
+        Ok(Response::new(v2::StatusResponse {
+            upgrade: Some(encode(&self.0.node.handle().upgrade())),
+            overloads: status.replicas.iter().filter_map(overload_of).collect(),
+        }))
+    }
+
+    async fn set_hold(&self, request: Request<v2::SetHoldRequest>) -> Result<Response<v2::Upgrade>, Status> {
+        let v2::SetHoldRequest { held, decision } = request.into_inner();
+        // Otherwise a single call could take the last number, and no later decision would count.
+        if decision > u64::from(u32::MAX).saturating_add(self.0.node.handle().upgrade().hold.number) {
+            return Err(Status::invalid_argument("the number of the decision is far above the last one"));
+        }
+        let saved = self.0.node.handle().set_hold(Hold { number: decision, is_held: held }).await;
+        Ok(Response::new(encode(&saved.map_err(Status::unavailable)?)))
+    }
+}
+
+fn overload_of(replica: &ReplicaStatus) -> Option<v2::Overload> {
+    let refused_writes = replica.refusals.recent;
+    (refused_writes >= OVERLOAD_WRITES_MIN).then_some(v2::Overload { group: replica.group.0, refused_writes })
+}
+
+fn encode(upgrade: &Upgrade) -> v2::Upgrade {
+    v2::Upgrade {
+        formats: upgrade.readable.0.into(),
+        formats_in_use: upgrade.in_use.0.into(),
+        previous_release: PREVIOUS_RELEASE.to_owned(),
+        can_go_back: upgrade.can_go_back(),
+        held: upgrade.hold.is_held,
+        decision: upgrade.hold.number,
+    }
+}

@@ -1,0 +1,121 @@
+//! The growth that a group charges against the room of a batch (P19, P20).
+
+use kvstore::command::{Op, Refusal, Reply};
+use kvstore::limits::Limits;
+use kvstore::store::Store;
+use kvstore::txn::TxnOp;
+use paxos::codec;
+use paxos::ids::LogTime;
+use paxos::rsm::batch::BatchBuilder;
+use paxos::rsm::room::{Room, Shortage};
+use paxos::rsm::state_machine::StateMachine;
+
+use crate::common::{append, apply, apply_bytes, cas, incr, put, request, store};
+use crate::transactions::{self, get, txn};
+
+const FULL: Reply = Reply::Refused(Refusal::NoRoom(Shortage::Memory));
+
+fn room(bytes: u64) -> Room {
+    let mut room = Room::default();
+    room.bytes = bytes;
+    room.share_bytes = bytes;
+    room
+}
+
+/// A store with a value of 5,000 bytes and a counter.
+fn filled() -> Store {
+    let mut store = store(Limits::default());
+    apply(&mut store, 0, &request(9, 1, 0, 0, put("large", &"x".repeat(5_000))));
+    apply(&mut store, 0, &request(9, 2, 0, 0, put("count", "8")));
+    store
+}
+
+/// Applies the operations in one batch. The leader must foresee the refusal of the first one.
+fn replies(store: &mut Store, room: Room, ops: &[Op]) -> Vec<Reply> {
+    let requests: Vec<_> =
+        (1..).zip(ops).map(|(number, op)| codec::encode(&request(1, number, 0, 0, op.clone()))).collect();
+    let is_foreseen = store.exceeds_room(&requests[0], &room);
+    let mut batch = BatchBuilder::default();
+    for request in &requests {
+        batch.push(request);
+    }
+    batch.limit(room);
+    let replies: Vec<_> =
+        apply_bytes(store, &batch.finish(LogTime(0))).into_iter().map(|(_, reply)| reply).collect();
+    assert_eq!(is_foreseen, replies[0] == FULL, "{:?}", ops[0]);
+    replies
+}
+
+fn delete(key: &str) -> TxnOp {
+    TxnOp::Delete { key: key.into() }
+}
+
+fn copy(key: &str) -> TxnOp {
+    TxnOp::Copy { key: key.into(), from: "large".into() }
+}
+
+#[test]
+fn a_full_store_runs_every_write_that_adds_nothing() {
+    let ops = [
+        put("large", "gone"),
+        put("large", &"y".repeat(5_000)),
+        cas("large", None, &"y".repeat(9_000)),
+        incr("count", 1),
+        Op::Claim { key: "count".into(), value: vec![0; 100], ttl_ms: 1_000 },
+        txn(vec![delete("large"), transactions::incr(b"removed", 1)]),
+        txn(vec![get(b"large"), delete("large"), transactions::put(b"offset", b"17")]),
+        txn(vec![copy("other"), delete("large")]),
+        txn(vec![get(b"large")]),
+    ];
+    for op in ops {
+        let reply = replies(&mut filled(), room(0), std::slice::from_ref(&op)).remove(0);
+        assert!(!matches!(reply, Reply::Refused(_)), "{op:?}: {reply:?}");
+    }
+}
+
+#[test]
+fn a_write_that_exceeds_the_room_leaves_no_trace_however_small_its_request() {
+    let ops = [
+        put("new", &"y".repeat(1_000)),
+        append("large", &"y".repeat(1_001)),
+        txn(vec![copy("other")]),
+        txn(vec![copy("one"), copy("two"), delete("large")]),
+        txn(vec![get(b"large"), delete("count")]),
+    ];
+    for op in ops {
+        let mut store = filled();
+        assert_eq!(replies(&mut store, room(1_000), std::slice::from_ref(&op)), [FULL], "{op:?}");
+        assert_eq!(store.state_hash(), filled().state_hash());
+    }
+}
+
+#[test]
+fn the_writes_of_a_batch_share_its_room() {
+    let copies = ["a", "b", "c"].map(|key| txn(vec![copy(key)]));
+    let replies = replies(&mut filled(), room(11_000), &copies);
+    assert!(matches!(replies[1], Reply::Txn(_)));
+    assert_eq!(replies[2], Reply::Refused(Refusal::NoRoom(Shortage::Share)));
+}
+
+#[test]
+fn the_reserve_is_for_small_changes_without_new_keys() {
+    let mut reserve = room(4_000);
+    reserve.reserve_bytes = 4_000;
+    let reply = |op| replies(&mut filled(), reserve, &[op]).remove(0);
+    assert!(matches!(reply(incr("count", 1_000)), Reply::Number { .. }));
+    assert!(matches!(
+        reply(txn(vec![delete("count"), transactions::put(b"progress/consumer", b"1")])),
+        Reply::Txn(_)
+    ));
+    assert_eq!(reply(put("new", "")), FULL);
+    assert_eq!(reply(append("count", &"y".repeat(2_000))), FULL);
+}
+
+#[test]
+fn the_retry_of_the_write_that_filled_the_store_gets_its_reply() {
+    for op in [append("large", &"y".repeat(100)), txn(vec![copy("other"), get(b"large")])] {
+        let (mut store, ops) = (filled(), [op]);
+        let first = replies(&mut store, room(20_000), &ops);
+        assert_eq!(replies(&mut store, room(0), &ops), first);
+    }
+}

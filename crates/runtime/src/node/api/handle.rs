@@ -1,0 +1,328 @@
+//! The [`Handle`] with which other threads use a node.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use paxos::ids::{Generation, GroupId, Incarnation, NodeId, Slot};
+use paxos::quorum::DesiredMembers;
+use paxos::rsm::formats::Formats;
+use paxos::rsm::state_machine::StateMachine;
+use tokio::sync::{Notify, oneshot};
+use wire::ordered_watch;
+
+use crate::genesis::Genesis;
+use crate::hosting::{
+    Dismissal, HostError, HostSpec, JoinSpec, MembersError, MembersReport, Peer, TransferError,
+};
+use crate::node::api::inbox::{Inbox, Submitted};
+use crate::node::api::status::{Counters, LogView, NodeStatus};
+use crate::node::api::trace::{Trace, TraceReader};
+use crate::node::api::{Call, Sink};
+use crate::peers::{LinkFaults, Network};
+use crate::record::GroupInstance;
+use crate::upgrade::{Hold, Upgrade};
+
+/// Queue of tasks that state machines created in groups led by this node.
+pub(crate) struct Dues<S: StateMachine> {
+    queue: Mutex<Vec<(GroupId, S::Due)>>,
+    changed: Notify,
+}
+
+/// Maximum number of queued tasks: those of four queues of the default length. Further ones are dropped, since all
+/// tasks can also be derived from the state.
+const DUES_MAX: usize = 65_536;
+
+impl<S: StateMachine> Default for Dues<S> {
+    fn default() -> Self {
+        Dues { queue: Mutex::default(), changed: Notify::new() }
+    }
+}
+
+impl<S: StateMachine> Dues<S> {
+    pub(crate) fn push(&self, group: GroupId, due: Vec<S::Due>) {
+        let mut queue = self.queue.lock();
+        let room = DUES_MAX.saturating_sub(queue.len());
+        queue.extend(due.into_iter().take(room).map(|due| (group, due)));
+        drop(queue);
+        self.changed.notify_one();
+    }
+}
+
+/// Access to a node. Cheap to clone, and usable from any thread.
+pub struct Handle<S: StateMachine> {
+    pub(crate) inbox: Arc<Inbox<S>>,
+    pub(crate) dues: Arc<Dues<S>>,
+    pub(crate) shared: Arc<Shared>,
+}
+
+/// Data that the node shares with its handles.
+pub(crate) struct Shared {
+    pub(crate) counters: Counters,
+    pub(crate) trace: Trace,
+    pub(crate) leaders: Mutex<Vec<(GroupInstance, Option<NodeId>)>>,
+    /// Notified when a state or `leaders` changed.
+    pub(crate) updates: ordered_watch::Sender<()>,
+    pub(crate) identity: (NodeId, Incarnation),
+    pub(crate) genesis: ordered_watch::Sender<Option<Arc<Genesis>>>,
+    pub(crate) faults: Mutex<LinkFaults>,
+    pub(crate) network: Arc<Network>,
+}
+
+impl<S: StateMachine> Clone for Handle<S> {
+    fn clone(&self) -> Self {
+        Handle { inbox: self.inbox.clone(), dues: self.dues.clone(), shared: self.shared.clone() }
+    }
+}
+
+impl<S: StateMachine> Handle<S> {
+    /// Submits a call. `sink` receives exactly one answer, with this `number`.
+    pub fn call(&self, group: GroupId, call: Call<S>, number: u64, sink: &Arc<dyn Sink<S>>) {
+        self.call_many([(group, call, number)], sink);
+    }
+
+    /// Submits many calls of one stream at once.
+    pub fn call_many(
+        &self,
+        calls: impl IntoIterator<Item = (GroupId, Call<S>, u64)>,
+        sink: &Arc<dyn Sink<S>>,
+    ) {
+        let submitted = calls.into_iter().map(|(group, call, number)| Submitted {
+            group,
+            call,
+            number,
+            sink: sink.clone(),
+        });
+        self.inbox.submit(submitted);
+    }
+
+    /// Waits until [`Handle::take_due`] may return tasks. Only one task should use it, because each entry is
+    /// returned once.
+    pub async fn due(&self) {
+        self.dues.changed.notified().await;
+    }
+
+    /// Returns the tasks that state machines created since the last call, in groups led by this node, oldest
+    /// first. This only avoids delays: the queue is limited in size and is lost in a crash.
+    pub fn take_due(&self) -> Vec<(GroupId, S::Due)> {
+        std::mem::take(&mut *self.dues.queue.lock())
+    }
+
+    /// The status of the node; `None` once it has stopped. Doesn't wait for a quorum.
+    pub async fn status(&self) -> Option<NodeStatus> {
+        self.inbox.ask(|node| node.status()).await
+    }
+
+    /// The slots `from..to` (at most 1,000) of a group's log on this node; `None` if it has no replica of the
+    /// group.
+    pub async fn log(&self, group: GroupId, from: Slot, to: Slot, with_batches: bool) -> Option<LogView> {
+        self.inbox.ask(move |node| node.log_view(group, from, to, with_batches)).await.flatten()
+    }
+
+    /// Asks this node, if it leads the group, to transfer leadership to `to`, or to the most advanced
+    /// follower.
+    ///
+    /// # Errors
+    /// [`TransferError`].
+    pub async fn transfer(&self, group: GroupId, to: Option<NodeId>) -> Result<(), TransferError> {
+        let started = self.inbox.ask(move |node| node.transfer(group, to)).await;
+        started.unwrap_or(Err(TransferError::Stopped))
+    }
+
+    /// The leader of each group on this node, if known.
+    pub fn leaders(&self) -> Vec<(GroupId, Option<NodeId>)> {
+        self.shared.leaders.lock().iter().map(|((group, _), leader)| (*group, *leader)).collect()
+    }
+
+    /// Notifies when a state on this node changed, or when a group's known leader changed.
+    pub fn updates(&self) -> ordered_watch::Receiver<()> {
+        self.shared.updates.subscribe()
+    }
+
+    /// The groups that have a replica on this node, with their generations.
+    pub fn hosted(&self) -> Vec<(GroupId, Generation)> {
+        self.shared.leaders.lock().iter().map(|(instance, _)| *instance).collect()
+    }
+
+    /// Reads the trace from now on: all lines, or the sample.
+    pub fn trace(&self, sampled: bool) -> TraceReader {
+        self.shared.trace.read(sampled)
+    }
+
+    /// Counters of this node.
+    pub fn counters(&self) -> &Counters {
+        &self.shared.counters
+    }
+
+    /// Replaces the injected network faults of this node.
+    pub fn set_faults(&self, faults: LinkFaults) {
+        *self.shared.faults.lock() = faults.clone();
+        self.inbox.run(|node| {
+            node.links.has_faults = faults != LinkFaults::default();
+            *node.network.faults.lock() = faults;
+        });
+    }
+
+    /// The injected network faults of this node.
+    pub fn faults(&self) -> LinkFaults {
+        self.shared.faults.lock().clone()
+    }
+
+    /// Stops the node: transfers leadership where possible, rejects new calls, and syncs the log.
+    pub async fn stop(&self) {
+        let (answer, wait) = oneshot::channel();
+        self.inbox.run(|node| node.begin_stop(answer));
+        let _stopped = wait.await;
+    }
+
+    /// Creates a replica with an empty log and the initial state of the group. The node keeps it across
+    /// restarts until it is dropped. Returns `Ok` if the replica exists already. Otherwise returns once the
+    /// change is durable and the replica is running.
+    ///
+    /// # Errors
+    /// [`HostError`].
+    pub async fn host(&self, spec: HostSpec) -> Result<(), HostError> {
+        let (answer, wait) = oneshot::channel();
+        self.inbox.run(|node| node.host(spec, answer));
+        wait.await.unwrap_or(Err(HostError::Stopping))
+    }
+
+    /// Permanently drops this node's replica of the group in `generation` or an earlier one, with its votes
+    /// and its state. This node never hosts any of these generations again, even if it never had a replica of
+    /// them. Pending calls to the replica fail. Returns once the change is durable.
+    ///
+    /// # Errors
+    /// [`HostError::NoGenesis`] or [`HostError::Stopping`].
+    pub async fn unhost(&self, group: GroupId, generation: Generation) -> Result<(), HostError> {
+        let (answer, wait) = oneshot::channel();
+        self.inbox.run(move |node| node.unhost((group, generation), answer));
+        wait.await.unwrap_or(Err(HostError::Stopping))
+    }
+
+    /// Creates a replica that joins an existing group. It has no state, and fetches a snapshot. Otherwise like
+    /// [`Handle::host`].
+    ///
+    /// # Errors
+    /// [`HostError`].
+    pub async fn join(&self, spec: JoinSpec) -> Result<(), HostError> {
+        let (answer, wait) = oneshot::channel();
+        self.inbox.run(|node| node.join(spec, answer));
+        wait.await.unwrap_or(Err(HostError::Stopping))
+    }
+
+    /// Drops this node's replica of a group that it doesn't belong to any more. Only the promise remains, so
+    /// the node can join again. Returns `Ok` if there is no such replica. Otherwise returns once the change is
+    /// durable.
+    ///
+    /// # Errors
+    /// [`HostError::StillNeeded`] or [`HostError::Stopping`].
+    pub async fn leave(&self, dismissal: Dismissal) -> Result<(), HostError> {
+        let (answer, wait) = oneshot::channel();
+        self.inbox.run(move |node| node.leave(dismissal, answer));
+        wait.await.unwrap_or(Err(HostError::Stopping))
+    }
+
+    /// Asks this node, if it leads the group, to bring the group one step closer to these members. With `None`,
+    /// only returns the present ones. Must be repeated until the progress is `Done`: the node remembers no
+    /// request.
+    ///
+    /// # Errors
+    /// [`MembersError`].
+    pub async fn change_members(
+        &self,
+        group: GroupId,
+        desired: Option<DesiredMembers>,
+    ) -> Result<MembersReport, MembersError> {
+        let asked = self.inbox.ask(move |node| node.change_members(group, desired)).await;
+        asked.unwrap_or(Err(MembersError::NotLeader(None)))
+    }
+
+    /// Starts a checkpoint, if the one on disk doesn't contain the present members of the group yet. They must
+    /// be on the disks of a majority before nodes that left the group drop their replicas.
+    pub fn save_members(&self, group: GroupId) {
+        self.inbox.run(move |node| node.save_members(group));
+    }
+
+    /// Sets identities and addresses of peers. The node connects to new peers and admits them, and updates
+    /// the addresses of known ones. Peers that aren't in the list stay unchanged. The list is kept only in
+    /// memory, so it must be set again after a restart.
+    pub fn set_peers(&self, peers: Vec<Peer>) {
+        self.inbox.run(|node| node.set_peers(peers));
+    }
+
+    /// Sets the number of groups in the cluster. Their leaders may all use the room of the same node.
+    pub fn set_group_count(&self, count: usize) {
+        self.shared.network.rooms.set_groups(count as u64);
+    }
+
+    /// Sets the nodes that are being replaced by others. The formats that they can read count only while they are
+    /// connected.
+    pub fn set_replaced(&self, nodes: Vec<NodeId>) {
+        *self.shared.network.replaced.lock() = nodes;
+    }
+
+    /// Disconnects from a node that is gone for good.
+    pub fn remove_peer(&self, peer: NodeId) {
+        self.inbox.run(move |node| node.remove_peer(peer));
+    }
+
+    /// The other nodes whose addresses are known.
+    pub fn peers(&self) -> Vec<NodeId> {
+        self.shared.network.addresses.nodes()
+    }
+
+    /// `host:port` of a peer's port: the address where it last answered, otherwise the newest known one.
+    /// `None` if no address is known.
+    pub fn address_of(&self, peer: NodeId) -> Option<String> {
+        self.shared.network.addresses.of(peer).into_iter().next()
+    }
+
+    /// Whether `peer`, or any peer if `None`, runs a release whose messages don't name their cluster. This is
+    /// known once the peer has connected to this node.
+    pub fn omits_cluster(&self, peer: Option<NodeId>) -> bool {
+        self.shared.network.memory.lock().is_older(peer)
+    }
+
+    /// The log entry formats that `peer` can read. Only the oldest ones if it has never connected.
+    pub fn formats_of(&self, peer: NodeId) -> Formats {
+        self.shared.network.formats_of(peer)
+    }
+
+    /// The state of the cluster's upgrade, as far as this node knows.
+    pub fn upgrade(&self) -> Upgrade {
+        self.shared.network.upgrade()
+    }
+
+    /// Holds or releases the formats in use, unless the node knows a later decision. Returns the new state once it is
+    /// durable.
+    ///
+    /// # Errors
+    /// The reason why the decision couldn't be saved.
+    pub async fn set_hold(&self, hold: Hold) -> Result<Upgrade, String> {
+        let saved = self.inbox.ask(move |node| node.set_hold(hold)).await;
+        saved.ok_or("the node has stopped")?.map_err(|error| error.to_string())
+    }
+
+    /// The node's id and the incarnation of its data directory, with which it becomes a member of groups.
+    pub fn identity(&self) -> (NodeId, Incarnation) {
+        self.shared.identity
+    }
+
+    /// The Genesis of the cluster, or `None` if this node doesn't have it yet.
+    pub fn genesis(&self) -> Option<Arc<Genesis>> {
+        self.shared.genesis.borrow().clone()
+    }
+
+    /// Waits until this node has the Genesis of its cluster. This never happens if the cluster doesn't accept
+    /// the node, see the node's status.
+    pub async fn known_genesis(&self) -> Arc<Genesis> {
+        let mut genesis = self.shared.genesis.subscribe();
+        loop {
+            if let Some(known) = genesis.borrow_and_update().clone() {
+                return known;
+            }
+            if genesis.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! The calls that a replica has accepted and not answered yet. Each call gets exactly one answer.
+
+pub(super) mod caller;
+mod lanes;
+pub(super) mod lease;
+pub(super) mod queue;
+pub(super) mod reads;
+mod retries;
+mod waiters;
+pub(super) mod writes;

@@ -1,0 +1,224 @@
+//! Answers reads: under a lease, after a round of heartbeats, or from the current state without confirmation.
+//!
+//! For example, two quorum reads arrive at a leader that has applied the slots below 7, while slot 7 is in flight:
+//!
+//! 1. Both are *waiting*. At the end of the turn, [`Reads::begin_round`] starts one round of heartbeats for both.
+//! 2. A majority answers, so this replica still led after the reads had arrived. The replica names the slots that the
+//!    reads must see, and [`ReadHandler::end_round`] records them. The reads are now *confirmed*.
+//! 3. Once those slots are applied, [`ReadHandler::serve_confirmed`] answers the first read.
+//! 4. A transaction has locked the key of the second one, so it is *blocked*. [`ReadHandler::serve_unblocked`] checks it
+//!    after each batch, and answers it when the lock is gone.
+//!
+//! A read under a lease skips all four steps. If the lease has ended or the key is locked, it becomes a quorum read.
+
+use std::sync::atomic::AtomicU64;
+
+use paxos::ids::{LogTime, NodeId, Slot};
+use paxos::io::ReadId;
+use paxos::message::Payload;
+use paxos::replica::Replica;
+use paxos::rsm::assembled::BatchedStateMachine;
+use paxos::rsm::state_machine::StateMachine;
+
+use crate::env::Env;
+use crate::node::api::{CallResult, Counters, Refused, RefusedReason};
+use crate::node::calls::caller::Caller;
+use crate::node::calls::lease::Lease;
+use crate::node::clock::Clock;
+
+/// Maximum number of rounds of heartbeats in progress. With a second round, a new read needn't wait for the end of the
+/// first. More rounds would only split the same reads over more messages.
+const ROUNDS_MAX: usize = 2;
+
+/// A read that hasn't been answered yet.
+pub(crate) struct PendingRead<S: StateMachine> {
+    pub(crate) query: S::Query,
+    pub(crate) caller: Caller<S>,
+}
+
+/// The unanswered reads of a replica, in the order of their stages.
+pub(crate) struct Reads<S: StateMachine> {
+    /// Reads that wait for the next round of heartbeats.
+    waiting: Vec<PendingRead<S>>,
+    /// The rounds in progress.
+    rounds: Vec<(ReadId, Vec<PendingRead<S>>)>,
+    /// Confirmed reads that wait until the slots below this end are applied.
+    confirmed: Vec<(Slot, Vec<PendingRead<S>>)>,
+    /// Confirmed reads that wait for locks.
+    blocked: Vec<PendingRead<S>>,
+    last_round: u64,
+}
+
+impl<S: StateMachine> Default for Reads<S> {
+    fn default() -> Self {
+        Reads {
+            waiting: Vec::new(),
+            rounds: Vec::new(),
+            confirmed: Vec::new(),
+            blocked: Vec::new(),
+            last_round: 0,
+        }
+    }
+}
+
+impl<S: StateMachine> Reads<S> {
+    /// Adds a read to the next round. Returns the read if `waiting_max` others are waiting already.
+    pub(crate) fn push(&mut self, read: PendingRead<S>, waiting_max: usize) -> Result<(), PendingRead<S>> {
+        if self.waiting.len() >= waiting_max {
+            return Err(read);
+        }
+        self.waiting.push(read);
+        Ok(())
+    }
+
+    /// Starts a round of heartbeats for the waiting reads, unless too many rounds are in progress.
+    pub(crate) fn begin_round(&mut self) -> Option<ReadId> {
+        if self.waiting.is_empty() || self.rounds.len() >= ROUNDS_MAX {
+            return None;
+        }
+        self.last_round += 1;
+        let id = ReadId(self.last_round);
+        self.rounds.push((id, std::mem::take(&mut self.waiting)));
+        Some(id)
+    }
+
+    fn take_round(&mut self, id: ReadId) -> Option<Vec<PendingRead<S>>> {
+        let at = self.rounds.iter().position(|(round, _)| *round == id)?;
+        Some(self.rounds.swap_remove(at).1)
+    }
+
+    /// Whether a read waits for something that only a leader can provide.
+    pub(crate) fn needs_leader(&self) -> bool {
+        !self.waiting.is_empty() || !self.blocked.is_empty()
+    }
+
+    /// Rejects the reads that need a leader. The replica itself ends the rounds in progress.
+    pub(crate) fn refuse_waiting(&mut self, refused: Refused, time: LogTime) {
+        let waiting = std::mem::take(&mut self.waiting);
+        let blocked = std::mem::take(&mut self.blocked);
+        for read in waiting.into_iter().chain(blocked) {
+            read.caller.refuse(refused, time);
+        }
+    }
+
+    /// Rejects the reads whose rounds have begun or ended, because the replica will make no further step.
+    pub(crate) fn refuse_begun(&mut self, refused: Refused, time: LogTime) {
+        let in_rounds = std::mem::take(&mut self.rounds).into_iter().flat_map(|(_, reads)| reads);
+        let confirmed = std::mem::take(&mut self.confirmed).into_iter().flat_map(|(_, reads)| reads);
+        for read in in_rounds.chain(confirmed) {
+            read.caller.refuse(refused, time);
+        }
+    }
+}
+
+/// Borrows the reads of a replica, and the parts that it needs to answer them.
+pub(crate) struct ReadHandler<'a, S: StateMachine> {
+    pub(crate) reads: &'a mut Reads<S>,
+    pub(crate) env: &'a Env,
+    pub(crate) replica: &'a Replica<Payload>,
+    pub(crate) machine: &'a BatchedStateMachine<S>,
+    pub(crate) clock: &'a Clock,
+    pub(crate) lease: &'a Lease,
+}
+
+impl<S: StateMachine> ReadHandler<'_, S> {
+    /// Answers a read under the leader's lease. Reads the state first and the clock afterwards: the answer is
+    /// valid only if the lease still holds then. Returns the read if there is no lease or if it is blocked.
+    /// It then waits for a round of heartbeats.
+    pub(crate) fn serve_by_lease(&self, read: PendingRead<S>) -> Result<(), PendingRead<S>> {
+        let Some(until) = self.lease.until(self.replica) else { return Err(read) };
+        if self.machine.is_blocked(&read.query, false) {
+            return Err(read);
+        }
+        let is_long = S::is_long(&read.query);
+        let found = (!is_long).then(|| self.machine.query(&read.query));
+        if self.env.now() >= until {
+            return Err(read);
+        }
+        match found {
+            Some(mut found) => {
+                S::age(&mut found, self.unapplied_ms());
+                read.caller.answer(CallResult::Found(found), self.machine.log_time());
+            }
+            // The read uses a clone of the current state.
+            None => self.answer(read),
+        }
+        Ok(())
+    }
+
+    /// Ends a round that a majority has answered. Its reads may run once the slots below `needs` are applied.
+    pub(crate) fn end_round(&mut self, id: ReadId, needs: Slot) {
+        if let Some(reads) = self.reads.take_round(id) {
+            self.reads.confirmed.push((needs, reads));
+        }
+    }
+
+    /// Ends a round that has failed, because the replica doesn't lead.
+    pub(crate) fn refuse_round(&mut self, id: ReadId, leader: Option<NodeId>) {
+        let refused = Refused::not_executed(RefusedReason::NotLeader, leader);
+        for read in self.reads.take_round(id).into_iter().flatten() {
+            read.caller.refuse(refused, self.machine.log_time());
+        }
+    }
+
+    /// Answers confirmed reads whose required state has been applied, and counts them. Blocked reads wait, at
+    /// most `blocked_max` of them, and are checked again after each batch.
+    ///
+    /// A delayed answer is still linearizable. A confirmed read may be answered from any chosen prefix of the
+    /// log that reaches `needs`, at any time. `needs` covers everything that was acknowledged before the read
+    /// was called. Everything that this replica has applied is chosen, so every later read sees it as well.
+    /// It doesn't matter which replica leads at that time.
+    pub(crate) fn serve_confirmed(&mut self, blocked_max: usize, counter: &AtomicU64) {
+        let end = self.replica.applied_end();
+        let mut ready = Vec::new();
+        for (_, mut reads) in self.reads.confirmed.extract_if(.., |(needs, _)| *needs <= end) {
+            ready.append(&mut reads);
+        }
+        for read in ready {
+            if !self.machine.is_blocked(&read.query, false) {
+                Counters::add(counter, 1);
+                self.answer(read);
+            } else if self.reads.blocked.len() < blocked_max {
+                self.reads.blocked.push(read);
+            } else {
+                read.caller.refuse(Refused::not_executed(RefusedReason::Busy, None), self.machine.log_time());
+            }
+        }
+    }
+
+    /// Answers the blocked reads whose locks a batch has released. Returns their number.
+    pub(crate) fn serve_unblocked(&mut self) -> u64 {
+        if self.reads.blocked.is_empty() {
+            return 0;
+        }
+        let is_free = |read: &mut PendingRead<S>| !self.machine.is_blocked(&read.query, true);
+        let free: Vec<_> = self.reads.blocked.extract_if(.., is_free).collect();
+        let answered = free.len() as u64;
+        for read in free {
+            self.answer(read);
+        }
+        answered
+    }
+
+    /// Answers from the current state, either immediately or from a clone on another thread. Ignores locks.
+    pub(crate) fn answer(&self, read: PendingRead<S>) {
+        let unapplied_ms = self.unapplied_ms();
+        if S::is_long(&read.query) {
+            let machine = self.machine.machine().clone();
+            self.env.spawn_blocking(move || answer_from(&machine, &read, unapplied_ms));
+        } else {
+            answer_from(self.machine.machine(), &read, unapplied_ms);
+        }
+    }
+
+    fn unapplied_ms(&self) -> u64 {
+        self.clock.unapplied_ms(self.replica, || self.env.now())
+    }
+}
+
+/// Answers a read. Times to live are reduced by `unapplied_ms`, which has passed but isn't in the state yet.
+fn answer_from<S: StateMachine>(machine: &S, read: &PendingRead<S>, unapplied_ms: u64) {
+    let mut found = machine.query(&read.query);
+    S::age(&mut found, unapplied_ms);
+    read.caller.answer(CallResult::Found(found), machine.log_time());
+}

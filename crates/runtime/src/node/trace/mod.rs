@@ -1,0 +1,6 @@
+//! Records what the replicas of a node do, for `kvctl trace`, `kvctl explain` and the console. Nothing here influences a
+//! replica.
+
+mod sampler;
+pub(super) mod slot_events;
+pub(super) mod steps;

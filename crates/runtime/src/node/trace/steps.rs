@@ -1,0 +1,120 @@
+//! Reports the inputs and outputs of the replicas' steps to the live trace.
+
+use std::sync::Arc;
+
+use paxos::ids::NodeId;
+use paxos::io::{Input, Output};
+use paxos::message::{Command, Envelope, Payload};
+use paxos::replica::RoleKind;
+use paxos::rsm::state_machine::StateMachine;
+use paxos::trace::{Event, Topic, Writer};
+
+use crate::env::Env;
+use crate::node::api::{Shared, TraceLine};
+use crate::node::group_replica::GroupReplica;
+use crate::node::trace::sampler::Sampler;
+
+/// Maximum number of requests that are described for a proposed batch. A batch may have thousands, and a reader
+/// looks at a few.
+const REQUESTS_MAX: usize = 16;
+
+/// Describes the steps of a node.
+pub(crate) struct StepTracer {
+    env: Env,
+    node: NodeId,
+    shared: Arc<Shared>,
+    /// Chooses what readers of a sample of the trace get.
+    sampler: Sampler,
+}
+
+impl StepTracer {
+    pub(crate) fn new(env: Env, node: NodeId, shared: Arc<Shared>) -> StepTracer {
+        StepTracer { env, node, shared, sampler: Sampler::default() }
+    }
+
+    /// Reports the input of a step. Returns the replica's role before the step, or `None` if
+    /// nobody reads the trace.
+    pub(crate) fn on_input(
+        &mut self,
+        hosted: &GroupReplica<impl StateMachine>,
+        input: &Input<Payload>,
+    ) -> Option<RoleKind> {
+        if !self.shared.trace.is_read() {
+            return None;
+        }
+        self.sampler.on_time(self.env.unix_us());
+        let GroupReplica { replica, machine, .. } = hosted;
+        self.report(hosted, Topic::of_input(input, replica.next_slot()), |writer| {
+            let mut event = writer.input(input);
+            if let (Input::Propose(batch), Event::Proposed { requests, more_requests, fields, .. }) =
+                (input, &mut event)
+            {
+                (*requests, *more_requests) = machine.describe_requests(&batch.0, REQUESTS_MAX);
+                *fields = machine.describe_fields(&batch.0, REQUESTS_MAX);
+            }
+            event
+        });
+        Some(replica.role_kind())
+    }
+
+    /// Reports the output of a step, except the messages that wait for the disk. `role_before` is the result
+    /// of [`StepTracer::on_input`].
+    pub(crate) fn on_output(
+        &mut self,
+        hosted: &GroupReplica<impl StateMachine>,
+        role_before: RoleKind,
+        out: &Output<Payload>,
+    ) {
+        let replica = &hosted.replica;
+        let name = replica.role_name();
+        let ballot = replica.promised();
+        if replica.role_kind() != role_before {
+            self.report(hosted, Topic::Other, |_| Event::Role { name, ballot });
+        }
+        for envelope in &out.sends {
+            self.report(hosted, Topic::of_message(&envelope.message), |writer| writer.sent(envelope, false));
+        }
+        for write in &out.writes {
+            self.report(hosted, Topic::of_write(write), |writer| writer.write(write));
+        }
+        for (slot, entry) in &out.chosen {
+            self.report(hosted, Topic::Slot(*slot), |writer| writer.chosen(*slot, entry));
+            self.sampler.on_applied();
+        }
+        for reply in &out.replies {
+            self.report(hosted, Topic::of_reply(reply), |writer| writer.reply(reply));
+        }
+    }
+
+    /// Reports messages that had to wait for the disk, and are sent now.
+    pub(crate) fn on_released(
+        &self,
+        hosted: &GroupReplica<impl StateMachine>,
+        envelopes: &[Envelope<Payload>],
+    ) {
+        if self.shared.trace.is_read() {
+            for envelope in envelopes {
+                let topic = Topic::of_message(&envelope.message);
+                self.report(hosted, topic, |writer| writer.sent(envelope, true));
+            }
+        }
+    }
+
+    fn report(
+        &self,
+        hosted: &GroupReplica<impl StateMachine>,
+        topic: Topic,
+        event: impl FnOnce(&Writer<'_, Payload>) -> Event,
+    ) {
+        let GroupReplica { instance, machine, .. } = hosted;
+        let batch = |batch: &Payload| machine.describe(&batch.0).unwrap_or_else(|| batch.summary());
+        self.shared.trace.send(self.sampler.includes(topic), || TraceLine {
+            unix_us: self.env.unix_us(),
+            group: instance.0,
+            node: self.node,
+            topic,
+            event: Arc::new(event(&Writer(&batch))),
+            slot_divisor: self.sampler.divisor,
+        });
+    }
+}

@@ -1,0 +1,47 @@
+{{- /* The gateways for Redis clients. After --reuse-values from an older chart, their values are missing. */}}
+{{- $gateway := .Values.gateway | default dict }}
+{{- if gt (int $gateway.replicas) 0 }}
+{{- $gateway = merge (dict) $gateway (dict "flags" list "env" dict "resources" dict) }}
+{{- if not (or (has "--allow-plaintext" $gateway.flags) (hasKey $gateway.env "KVREDIS_TLS_CERT")) }}
+{{- fail "gateways need KVREDIS_TLS_CERT and KVREDIS_TLS_KEY in gateway.env, or --allow-plaintext in gateway.flags" }}
+{{- end }}
+{{- $name := print (include "synod.name" .) "-redis" }}
+{{- $labels := printf "{ %s, app.kubernetes.io/component: gateway }" (include "synod.labels" .) }}
+apiVersion: v1
+kind: Service
+metadata: { name: {{ $name }}, labels: {{ $labels }} }
+spec:
+  selector: {{ $labels }}
+  ports: [{ name: redis, port: 6379 }]
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: { name: {{ $name }}, labels: {{ $labels }} }
+spec:
+  replicas: {{ int $gateway.replicas }}
+  selector: { matchLabels: {{ $labels }} }
+  template:
+    metadata: { labels: {{ $labels }} }
+    spec:
+      {{- include "synod.pod" . | nindent 6 }}
+      automountServiceAccountToken: false
+      securityContext: {{ toJson .Values.podSecurityContext }}
+      nodeSelector: {{ toJson .Values.nodeSelector }}
+      containers:
+        - name: kvredis
+          image: {{ include "synod.image" . | quote }}
+          {{- include "synod.container" . | nindent 10 }}
+          command: {{ concat (list "kvredis") (toStrings $gateway.flags) | toJson }}
+          {{- $endpoints := printf "%s:7101" (include "synod.name" .) }}
+          {{- $defaults := dict "KVCTL_ENDPOINTS" $endpoints "KVREDIS_LISTEN" "0.0.0.0:6379" "KVREDIS_METRICS" "0.0.0.0:7601" }}
+          env:
+            {{- range $key, $value := merge (dict) $gateway.env $defaults }}
+            - { name: {{ quote $key }}, value: {{ quote $value }} }
+            {{- end }}
+          ports: [{ name: redis, containerPort: 6379 }, { name: http, containerPort: 7601 }]
+          resources: {{ toJson $gateway.resources }}
+      {{- if or $gateway.secret $gateway.secrets }}
+          volumeMounts: {{- include "synod.secretMounts" $gateway | nindent 12 }}
+      volumes: {{- include "synod.secretVolumes" $gateway | nindent 8 }}
+      {{- end }}
+{{- end }}

@@ -1,0 +1,68 @@
+//! Finds out whether the cluster answers, and how full it is. `INFO`, the metrics and the log report that.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{Error, ScanOptions, v1};
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use crate::gateway::{ClusterMemory, Health};
+use crate::logins::{Background, Logins, is_refusal};
+use crate::user::User;
+
+/// Time between two checks.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Time after which refused credentials are tried again. Each refusal is a line in the audit log of a node.
+const REFUSED_PAUSE: Duration = Duration::from_secs(600);
+
+/// Runs until it is dropped.
+pub(crate) async fn watch(logins: Arc<Logins>) {
+    let mut background = Background::new(logins.clone(), logins.main_root().to_owned(), REFUSED_PAUSE);
+    let mut logged = None;
+    loop {
+        let connected = background.connect().await;
+        let (checked, memory) = match background.engines().first() {
+            Some(engine) if background.has_own_login() => {
+                tokio::join!(read_all_groups(&engine.user), fullest_node(&logins, &engine.user))
+            }
+            Some(engine) => (read_all_groups(&engine.user).await, None),
+            None => (connected, None),
+        };
+        // A node that refuses a call has answered it.
+        let error = checked.err().filter(|error| !is_refusal(error) && !error.is_throttled());
+        let problem = error.map(|error| format!("cannot connect: {error}"));
+        match (&problem, logged.is_some()) {
+            (Some(problem), false) => tracing::warn!("{problem}; check --endpoints and `kvctl status`"),
+            (None, true) => tracing::info!("the cluster answers again"),
+            _ => {}
+        }
+        logged.clone_from(&problem);
+        *logins.gateway.health.lock() = Health { problem, memory };
+        sleep(INTERVAL).await;
+    }
+}
+
+/// A scan asks every group. This one finds no key.
+async fn read_all_groups(user: &User) -> Result<(), Error> {
+    let options =
+        ScanOptions { keys_only: true, consistency: user.consistency, page: 1, ..ScanOptions::default() };
+    let result = user.client.scan(format!("{}/health", user.root).as_bytes(), options).next_page().await;
+    result.map(drop).inspect_err(|error| _ = user.on_error(error.clone()))
+}
+
+/// `None` if no node has a limit, or the gateway's own credentials may not monitor the cluster.
+async fn fullest_node(logins: &Logins, user: &User) -> Option<ClusterMemory> {
+    let routing = user.client.routing().await;
+    let members = routing.groups.iter().flat_map(|group| &group.members);
+    let addresses = BTreeSet::from_iter(members.map(|member| &member.address));
+    let ask = async |address: &String| {
+        let mut node = client::admin(address, INTERVAL, &logins.own_access()).await.ok()?;
+        let usage = node.usage(v1::UsageRequest::default()).await.ok()?.into_inner();
+        let used = usage.replicas.iter().map(|replica| replica.state_bytes).sum();
+        (usage.state_bytes_max > 0).then_some(ClusterMemory { used, limit: usage.state_bytes_max })
+    };
+    let nodes = join_all(addresses.into_iter().map(ask)).await;
+    nodes.into_iter().flatten().min_by_key(|node| node.limit.saturating_sub(node.used))
+}

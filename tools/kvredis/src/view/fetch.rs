@@ -1,0 +1,187 @@
+//! Fetches the keys of a view. The values that commands only delete or count stay in the store, unless they are few.
+//!
+//! A script names its keys one by one, and thousands of queries would take too long. So after the first ones, the view *assumes*
+//! that further keys are absent, and the round checks them all at its end. A script that adds jobs is then done. One that
+//! deletes cached items has taken a wrong path, but has named their keys. The next round fetches them in advance.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{Deadline, KeyState};
+use redis_layout::keys::PageKey;
+
+use super::{Value, View};
+use crate::abort::Abort;
+use crate::limits::KEYS_MAX;
+use crate::reader::Reader;
+use crate::user::User;
+
+/// Number of keys that are read with their values in any case. A later command often needs them, and nodes of all releases
+/// answer such a query.
+pub(crate) const FEW_KEYS: usize = 16;
+/// Size of the fetched values from which on no further ones are fetched on a guess.
+pub(super) const GUESSED_BYTES_MAX: usize = 16 << 20;
+/// Number of fetches after which a view assumes that keys are absent. Tests reach it with small scripts.
+const FETCHES_MAX: usize = if cfg!(test) { 2 } else { 32 };
+
+/// The version and the deadline of a key. Every change of the key changes one of them.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    pub(super) version: u64,
+    pub(super) deadline: Option<Deadline>,
+}
+
+impl Stamp {
+    fn of(state: Option<&KeyState>) -> Stamp {
+        state.map(|state| Stamp { version: state.version, deadline: state.deadline }).unwrap_or_default()
+    }
+
+    /// Returns the stamps of keys, and whether they held at one moment.
+    pub(crate) async fn read<K: AsRef<[u8]> + Sync>(
+        user: &User,
+        keys: &[K],
+    ) -> Result<(Vec<Stamp>, bool), Abort> {
+        let mut reader = Reader::new(user, keys);
+        reader.wants_values = keys.len() <= FEW_KEYS;
+        let mut stamps = Vec::with_capacity(keys.len());
+        while let Some(part) = reader.next().await? {
+            stamps.extend(part.states.iter().map(|state| Stamp::of(state.as_ref())));
+        }
+        Ok((stamps, reader.is_atomic))
+    }
+}
+
+pub(super) struct Fetched {
+    pub(super) content: Content,
+    pub(super) ttl: Option<Duration>,
+    pub(super) stamp: Stamp,
+    pub(super) observed: Observed,
+}
+
+pub(super) enum Content {
+    Absent,
+    /// The key exists, but its value wasn't fetched.
+    Skipped,
+    Present(Value),
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Observed {
+    pub(super) presence: bool,
+    pub(super) value: bool,
+    pub(super) deadline: bool,
+}
+
+impl Fetched {
+    pub(super) fn exists(&self) -> bool {
+        !matches!(self.content, Content::Absent)
+    }
+}
+
+impl View {
+    /// Fetches the `needed` keys with their values, and the `guessed` ones with values until these are too large.
+    pub(crate) async fn fetch(&mut self, needed: Vec<Vec<u8>>, guessed: Vec<Vec<u8>>) -> Result<(), Abort> {
+        self.fetch_within(needed, guessed, GUESSED_BYTES_MAX).await
+    }
+
+    /// Fetches keys whose values aren't needed.
+    pub(crate) async fn fetch_presence(&mut self, keys: Vec<Vec<u8>>) -> Result<(), Abort> {
+        let guessed_bytes_max = if keys.len() <= FEW_KEYS { GUESSED_BYTES_MAX } else { 0 };
+        self.fetch_within(Vec::new(), keys, guessed_bytes_max).await
+    }
+
+    async fn fetch_within(
+        &mut self,
+        mut keys: Vec<Vec<u8>>,
+        mut guessed: Vec<Vec<u8>>,
+        guessed_bytes_max: usize,
+    ) -> Result<(), Abort> {
+        keys.retain(|key| self.fetched.get(key).is_none_or(|it| matches!(it.content, Content::Skipped)));
+        keys.sort_unstable();
+        keys.dedup();
+        guessed.retain(|key| !self.fetched.contains_key(key) && keys.binary_search(key).is_err());
+        guessed.sort_unstable();
+        guessed.dedup();
+        let guesses = guessed.len();
+        keys.append(&mut guessed);
+        if keys.is_empty() {
+            return Ok(());
+        }
+        if self.fetched.len() + keys.iter().filter(|key| !self.fetched.contains_key(*key)).count() > KEYS_MAX
+        {
+            return Err(Abort::too_many_keys());
+        }
+        let is_unknown = |key: &Vec<u8>| !self.fetched.contains_key(key);
+        if self.may_assume
+            && self.fetches >= FETCHES_MAX
+            && keys.len() <= FEW_KEYS
+            && keys.iter().all(is_unknown)
+        {
+            return self.assume_absent(keys);
+        }
+        self.fetches += 1;
+        let (user, is_first) = (self.user.clone(), self.fetched.is_empty());
+        let mut reader = Reader::new(&user, &keys);
+        loop {
+            reader.wants_values = reader.unread() > guesses || self.fetched_bytes < guessed_bytes_max;
+            let Some(part) = reader.next().await? else { break };
+            self.is_time_outdated |= self.time.is_some() && part.states.iter().any(Option::is_some);
+            for (key, state) in part.keys.iter().zip(part.states) {
+                self.store(key, state, part.has_values)?;
+            }
+            self.check_size()?;
+        }
+        self.is_atomic = reader.is_atomic && is_first;
+        Ok(())
+    }
+
+    fn assume_absent(&mut self, keys: Vec<Vec<u8>>) -> Result<(), Abort> {
+        self.is_atomic = false;
+        for key in keys {
+            self.store(&key, None, true)?;
+            self.assumed.push(key);
+        }
+        self.check_size()
+    }
+
+    pub(crate) fn has_assumed(&self) -> bool {
+        !self.assumed.is_empty()
+    }
+
+    /// Fails with a conflict unless all keys that were assumed to be absent are. No reply and no error is valid before that.
+    pub(crate) async fn check_assumptions(&self) -> Result<(), Abort> {
+        match Stamp::read(&self.user, &self.assumed).await {
+            Ok((stamps, _)) if stamps.iter().all(|stamp| *stamp == Stamp::default()) => Ok(()),
+            // A wrong path may lead to a key that the user may not read.
+            Ok(_) | Err(Abort::Refused(_)) => Err(Abort::Conflict),
+            Err(abort) => Err(abort),
+        }
+    }
+
+    fn store(&mut self, key: &[u8], state: Option<KeyState>, has_value: bool) -> Result<(), Abort> {
+        let stamp = Stamp::of(state.as_ref());
+        let mut ttl = state.as_ref().and_then(|state| state.ttl);
+        let value = state.map(|state| Bytes::from(state.value));
+        if PageKey::of_collection(key).is_some() {
+            if has_value {
+                self.pager.lock().remember(key, &value.unwrap_or_default());
+            }
+            return Ok(());
+        }
+        let mut observed = Observed::default();
+        match self.fetched.get(key) {
+            // The commands have seen an earlier state of the key.
+            Some(earlier) if earlier.stamp != stamp => return Err(Abort::Conflict),
+            Some(earlier) => (ttl, observed) = (earlier.ttl, earlier.observed),
+            None => self.fetched_key_bytes += key.len(),
+        }
+        self.fetched_bytes += value.as_ref().map_or(0, Bytes::len);
+        let content = match value {
+            None => Content::Absent,
+            Some(value) if has_value => Content::Present(Value::Stored(value)),
+            Some(_) => Content::Skipped,
+        };
+        self.fetched.insert(key.to_vec(), Fetched { content, ttl, stamp, observed });
+        Ok(())
+    }
+}

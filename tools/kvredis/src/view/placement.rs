@@ -1,0 +1,214 @@
+//! Decides how the changed pages of a round reach the store: in its transaction, or staged ahead of it.
+//!
+//! A usual transaction holds 4,096 keys and 8 MiB. A large one pauses the nodes, so it is only for rounds that need it even
+//! without their pages. If the pages exceed the limits, the largest collections are staged until the rest
+//! fits. For a staged collection, the transaction has only the head and the marker, whatever its size.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use client::Transaction;
+use redis_layout::keys::page_key;
+use redis_layout::stage::{self, Stage};
+
+use super::View;
+use super::changes::{Change, Value};
+use crate::abort::Abort;
+use crate::collection::{Collection, Encoded};
+use crate::limits::{
+    LARGE_TXN_BYTES_MAX, LARGE_TXN_ITEM_BYTES, LARGE_TXN_KEYS_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX,
+};
+use crate::user::User;
+
+/// Tests stage most collections of a few pages.
+const PAGES_MAX: usize = if cfg!(test) { 12 } else { LARGE_TXN_KEYS_MAX };
+/// Maximum number of times that a transaction names a key: to compare its version and its deadline, to write it, and to
+/// set its time to live.
+const USES_PER_KEY: usize = 4;
+
+/// The keys, pages and bytes that count toward the limits of a transaction.
+#[derive(Clone, Copy, Default)]
+struct Load {
+    keys: usize,
+    pages: usize,
+    request_bytes: usize,
+    /// The values of compared and deleted keys count as read.
+    read_bytes: usize,
+}
+
+impl Load {
+    fn plus(self, other: Load) -> Load {
+        Load {
+            keys: self.keys + other.keys,
+            pages: self.pages + other.pages,
+            request_bytes: self.request_bytes + other.request_bytes,
+            read_bytes: self.read_bytes + other.read_bytes,
+        }
+    }
+
+    fn fits(self, is_large: bool) -> bool {
+        let (keys_max, fits_bytes) = if is_large {
+            let items = USES_PER_KEY * self.keys + self.pages;
+            (LARGE_TXN_KEYS_MAX, self.request_bytes + items * LARGE_TXN_ITEM_BYTES <= LARGE_TXN_BYTES_MAX)
+        } else {
+            (TXN_KEYS_MAX, self.request_bytes.max(self.read_bytes) <= TXN_BYTES_MAX)
+        };
+        self.keys + self.pages <= keys_max && self.pages <= PAGES_MAX && fits_bytes
+    }
+
+    fn of_deletes(view: &View, pages: &[Vec<u8>]) -> Load {
+        let pager = view.pager.lock();
+        let read_bytes = pages.iter().map(|key| pager.size_of(key)).sum();
+        Load { keys: 0, pages: pages.len(), request_bytes: pages.iter().map(Vec::len).sum(), read_bytes }
+    }
+}
+
+/// The writes for the collections of a round. Dropping it abandons the stages that haven't committed.
+pub(super) struct Placed {
+    user: Arc<User>,
+    pub(super) heads: Vec<(Vec<u8>, Bytes)>,
+    /// The pages that the transaction writes and deletes.
+    pub(super) pages: Vec<(Vec<u8>, Bytes)>,
+    pub(super) freed: Vec<Vec<u8>>,
+    /// Each with the numbers of the pages that its commit turns into garbage.
+    pub(super) stages: Vec<(Stage, Vec<u64>)>,
+    /// Number of the pages that didn't exist before.
+    pub(super) new_pages: usize,
+}
+
+/// A changed collection, encoded for the transaction.
+struct Candidate<'a> {
+    collection: &'a Collection,
+    encoded: Encoded,
+    freed: Vec<Vec<u8>>,
+    load: Load,
+}
+
+impl Placed {
+    pub(super) async fn of(view: &View) -> Result<Placed, Abort> {
+        let (heads, pages, freed, stages) = Default::default();
+        let mut placed = Placed { user: view.user.clone(), heads, pages, freed, stages, new_pages: 0 };
+        let mut candidates = Vec::from_iter(changed_collections(view).map(|it| Candidate::of(view, it)));
+        let mut load = load_without_pages(view, &candidates);
+        let is_large = !load.fits(false);
+        candidates.sort_by_key(|candidate| candidate.load.request_bytes + candidate.load.read_bytes);
+        for Candidate { collection, encoded, freed, load: own } in candidates {
+            // A stage takes a key for its marker.
+            if own.pages == 0 || load.plus(own).fits(is_large) {
+                load = load.plus(own);
+                placed.add(collection, encoded, freed);
+            } else {
+                load.keys += 1;
+                drop(encoded);
+                placed.stage(view, collection).await?;
+            }
+        }
+        if load.keys + load.pages > LARGE_TXN_KEYS_MAX {
+            return Err(Abort::too_many_keys());
+        }
+        placed.free_pages_of_removed(view, load, is_large);
+        Ok(placed)
+    }
+
+    fn add(&mut self, collection: &Collection, encoded: Encoded, freed: Vec<Vec<u8>>) {
+        self.heads.push((collection.key().to_vec(), encoded.head));
+        self.pages.extend(encoded.pages);
+        self.freed.extend(freed);
+        self.new_pages += encoded.new_pages;
+    }
+
+    /// Writes the pages of a collection under unused numbers. A failure has no effect that a client could see.
+    async fn stage(&mut self, view: &View, collection: &Collection) -> Result<(), Abort> {
+        let (key, user) = (collection.key(), &view.user);
+        let (id, first_page) = collection.place_for_stage();
+        let Encoded { head, pages, mut replaced, .. } = collection.encode_staged(id, first_page);
+        replaced.extend(view.changes.freed_pages(key, id));
+        let guard = match view.fetched.get(key).filter(|_| id == collection.id()) {
+            Some(fetched) => Transaction::new().when_version(key, fetched.stamp.version),
+            None => Transaction::new(),
+        };
+        self.heads.push((key.to_vec(), head));
+        self.stages.push((Stage::new(key, id, first_page), replaced));
+        let (stage, _) = self.stages.last().expect("it was just added");
+        let check = |is_open: Result<bool, client::Error>| match is_open.map_err(|error| user.on_error(error))
+        {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(Abort::Conflict),
+            Err(Abort::Unknown(reason)) => Err(Abort::TryAgain(reason)),
+            Err(abort) => Err(abort),
+        };
+        check(stage.open(&user.client, guard).await)?;
+        for batch in stage::batches(&pages) {
+            check(stage.write(&user.client, batch).await)?;
+        }
+        self.new_pages += pages.len();
+        Ok(())
+    }
+
+    /// Deletes the freed pages of collections that have lost their keys too, if that fits. Otherwise a sweeper does.
+    fn free_pages_of_removed(&mut self, view: &View, load: Load, is_large: bool) {
+        let is_removed = |key: &[u8], id| changed_collection(view, key).is_none_or(|it| it.id() != id);
+        let freed =
+            view.changes.freed.iter().flat_map(|(key, pages)| pages.iter().map(move |page| (key, page)));
+        let removed = freed.filter(|(key, (id, _))| is_removed(key, *id));
+        let keys = Vec::from_iter(removed.map(|(key, (id, number))| page_key(key, *id, *number)));
+        if load.plus(Load::of_deletes(view, &keys)).fits(is_large) {
+            self.freed.extend(keys);
+        }
+    }
+}
+
+impl Drop for Placed {
+    fn drop(&mut self) {
+        for (stage, _) in self.stages.drain(..) {
+            let user = self.user.clone();
+            tokio::spawn(async move {
+                // Otherwise a sweeper finds out later.
+                let _abandoned = stage.abandon(&user.client).await;
+                user.demand.wake();
+            });
+        }
+    }
+}
+
+impl Candidate<'_> {
+    fn of<'a>(view: &View, collection: &'a Collection) -> Candidate<'a> {
+        let (key, id) = (collection.key(), collection.id());
+        let encoded = collection.encode();
+        let freed = Vec::from_iter(view.changes.freed_pages(key, id).map(|number| page_key(key, id, number)));
+        let request_bytes = encoded.pages.iter().map(|(key, page)| key.len() + page.len()).sum();
+        let puts = Load { pages: encoded.pages.len(), request_bytes, ..Load::default() };
+        Candidate { collection, load: puts.plus(Load::of_deletes(view, &freed)), encoded, freed }
+    }
+}
+
+fn changed_collection<'a>(view: &'a View, key: &[u8]) -> Option<&'a Collection> {
+    match view.changes.by_key.get(key)? {
+        Change::Put(Value::Collection(collection), _) => Some(collection),
+        _ => None,
+    }
+}
+
+fn changed_collections(view: &View) -> impl Iterator<Item = &Collection> {
+    view.changes.by_key.keys().filter_map(|key| changed_collection(view, key))
+}
+
+fn load_without_pages(view: &View, collections: &[Candidate<'_>]) -> Load {
+    let changes = &view.changes;
+    let only_read = view.observed().map(|(key, _)| key).filter(|key| !changes.by_key.contains_key(*key));
+    let (keys, key_bytes) =
+        only_read.chain(changes.by_key.keys()).fold((0, 0), |(n, bytes), key| (n + 1, bytes + key.len()));
+    let strings = changes.by_key.values().map(|change| match change {
+        Change::Put(Value::Stored(stored), _) => stored.len(),
+        _ => 0,
+    });
+    let heads = collections.iter().map(|candidate| candidate.encoded.head.len());
+    Load {
+        keys: keys + usize::from(!changes.messages.is_empty()),
+        pages: 0,
+        request_bytes: USES_PER_KEY * key_bytes
+            + strings.chain(heads).sum::<usize>()
+            + changes.messages.len(),
+        read_bytes: view.fetched_bytes,
+    }
+}
