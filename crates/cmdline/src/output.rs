@@ -121,7 +121,7 @@ pub async fn message_in_background(text: String) {
 /// Whether a user can type commands. This is false for a background job, because the terminal would stop it.
 pub fn has_terminal() -> bool {
     let foreground = rustix::termios::tcgetpgrp(io::stdin());
-    io::stdout().is_terminal() && foreground.is_ok_and(|group| group == rustix::process::getpgrp())
+    io::stdout().is_terminal() && foreground.is_ok_and(|group| Some(group) == crate::job_control::own_group())
 }
 
 /// Whether a user would see a progress bar.

@@ -3,8 +3,9 @@
 use std::fs::File;
 use std::io;
 
+use cmdline::job_control::own_group;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
-use rustix::process::{Pid, getpgrp};
+use rustix::process::Pid;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetpgrp, tcsetattr, tcsetpgrp};
 
 use crate::output;
@@ -40,7 +41,7 @@ fn controlling() -> io::Result<File> {
 
 /// Whether the keys of the terminal reach this process. This is false for a background job.
 pub(crate) fn is_ours() -> bool {
-    foreground() == Some(getpgrp())
+    own_group().is_some_and(|group| foreground() == Some(group))
 }
 
 /// Returns the process group that has the terminal.

@@ -4,4 +4,5 @@ mod full;
 mod memory;
 mod no_proc;
 mod packets;
+mod pid_namespace;
 mod syncs;

@@ -7,8 +7,9 @@
 use std::io;
 use std::os::fd::{AsFd as _, BorrowedFd};
 
+use cmdline::job_control::{own_group, own_job};
 use rustix::fs::{FileType, fstat};
-use rustix::process::{Pid, getpgrp, getpid, getsid};
+use rustix::process::{Pid, getpid};
 
 use super::descendants;
 use crate::terminal::{self, SavedTerminal};
@@ -45,7 +46,7 @@ impl Loan {
 
 impl Drop for Loan {
     fn drop(&mut self) {
-        let is_back = self.is_current() && terminal::give_to(getpgrp()).is_ok();
+        let is_back = self.is_current() && own_group().is_some_and(|group| terminal::give_to(group).is_ok());
         if !is_back && let Some(settings) = self.settings.take() {
             settings.discard();
         }
@@ -54,19 +55,20 @@ impl Drop for Loan {
 
 /// Whether `kvctl` is the only process of its group: it leads the group, and doesn't begin a pipeline.
 pub(super) fn is_alone() -> bool {
-    getpgrp() == getpid() && !is_pipe(io::stdout().as_fd()) && !is_pipe(io::stderr().as_fd())
+    own_group() == Some(getpid()) && !is_pipe(io::stdout().as_fd()) && !is_pipe(io::stderr().as_fd())
 }
 
 /// Whether a shell could continue `kvctl` after a stop. There is none under `ssh -t` or `docker run -t`, for example.
 pub(super) fn has_job_control() -> bool {
-    getsid(None).is_ok_and(|session| session != getpgrp()) && !descendants::is_orphaned(getpgrp())
+    own_job().is_some_and(|group| !descendants::is_orphaned(group))
 }
 
-/// Whether `kvctl` is in the background for good, because its shell has forgotten it, as after `(kvctl ... &)`.
+/// Whether `kvctl` can never lend the terminal. Either its shell has forgotten it, as after `(kvctl ... &)`, or it couldn't
+/// take the terminal back, because its group is outside its pid namespace.
 pub(super) fn is_abandoned() -> bool {
-    terminal::foreground().is_some_and(|group| group != getpgrp())
-        && getsid(None).is_ok_and(|session| session != getpgrp())
-        && descendants::is_orphaned(getpgrp())
+    let Some(own) = own_group() else { return true };
+    terminal::foreground().is_some_and(|group| group != own)
+        && own_job().is_some_and(descendants::is_orphaned)
 }
 
 /// Whether a descriptor leads to another process. Some shells build pipelines from sockets.

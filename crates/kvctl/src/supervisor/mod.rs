@@ -25,11 +25,10 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use client::Claim;
+use cmdline::job_control::own_group;
 use launcher::process::exit_code;
 use launcher::shutdown::{self, ShutdownSignals};
-use rustix::process::{
-    Pid, Signal, getpgrp, getpid, kill_current_process_group, kill_process, kill_process_group,
-};
+use rustix::process::{Pid, Signal, getpid, kill_current_process_group, kill_process, kill_process_group};
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep, sleep_until};
 
 use crate::failure::{Exit, Failure};
@@ -242,7 +241,7 @@ impl Supervisor<'_> {
             // The terminal has sent it to the group of the command, but not to `kvctl`.
             Some(signal @ (Signal::INT | Signal::QUIT)) if had_terminal => {
                 shutdown::record(signal);
-                self.must_forward_interrupt = signal == Signal::INT && getpgrp() != getpid();
+                self.must_forward_interrupt = signal == Signal::INT && own_group() != Some(getpid());
                 self.interrupt(Order::SignalOthers(signal.as_raw())).await;
             }
             Some(signal) if self.passed.contains(&signal) => {
