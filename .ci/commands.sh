@@ -242,6 +242,18 @@ seeded_bugs() {
   cargo test "${OPTIMIZED[@]}" "${SEEDED_BUG_TESTS[@]}"
 }
 
+# Shows that each deep model finds a seeded bug that all models of `check all` miss.
+deep_bugs() {
+  local pair code
+  for pair in five:votes-of-other-slots candidates:rounds-compared members:last-change-recovered groups:first-vote-decides; do
+    code=0
+    target/sim/model check "deep-${pair%:*}" --mutant "${pair#*:}" >"$scratch/deep-bug" || code=$?
+    [ "$code" = 9 ]
+    grep VIOLATED "$scratch/deep-bug"
+    target/sim/model check all --budget 60m --mutant "${pair#*:}"
+  done
+}
+
 # Runs half of the schedules of one group on each core, and then the random scripts of shard moves and transactions.
 random_schedules() {
   local seeds=target/sim/examples/seeds

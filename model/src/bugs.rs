@@ -12,6 +12,8 @@ pub enum Bug {
     PromisesForgetEntries,
     /// Replicas: the network returns Accepts to the leader that sent them.
     AcceptsComeBack,
+    /// Replicas: a promise for an earlier ballot of a candidate counts for its present one.
+    OldPromisesCount,
     /// Replicas: a restart loses the votes on disk, but not the promise.
     VotesLostAtRestart,
     /// Replicas: a restart loses the promise on disk, but not the votes.

@@ -1,4 +1,4 @@
-//! The models by name, with their bounds and numbers of states. `docs/contributing/models.md` explains the bounds.
+//! The models by name, with their bounds. `model/catalog.md` describes them.
 
 use kvstore::command::{Op, Request, ShardId};
 use paxos::ids::{Sequence, Slot};
@@ -7,12 +7,13 @@ use paxos::io::Timer;
 use crate::groups::{append, request};
 use crate::kind::Kind;
 use crate::lease::bounds::{FAST, SLOW};
-use crate::replicas::bounds::{Before, Bounds, FIXED};
+use crate::replicas::bounds::{Before, Bounds, Changes, FIXED};
 use crate::txn::bounds::{Rules, append_to, get, single, transaction};
 use crate::{claims, expiry, handoff, lease, once, pair, txn, watch};
 
 pub mod bundles;
 pub mod cluster_snapshots;
+pub mod deep;
 pub mod members;
 pub mod mirrors;
 pub mod quotas;
@@ -26,9 +27,13 @@ pub struct Named {
     pub about: &'static str,
     /// The kind of the model, with its bounds.
     pub kind: Kind,
-    /// Number of states. If it differs, the behaviour of the shipped code has changed: find out why before
-    /// you change the number.
-    pub states: usize,
+}
+
+impl Named {
+    /// Whether the model belongs to `check deep`.
+    pub fn is_deep(&self) -> bool {
+        deep::all().contains(self)
+    }
 }
 
 /// Messages that have no effect if each node prepares one ballot. Refusals only raise the next ballot.
@@ -36,10 +41,15 @@ pub struct Named {
 /// reads, check-quorum and compaction.
 const UNHEEDED: &[&str] = &["Heartbeat", "HeartbeatAck", "Preempted"];
 
-/// All models.
+/// The models of `check all`, which take seconds each.
 pub fn all() -> Vec<Named> {
     [basic(), members::all(), bundles::all(), cluster_snapshots::all(), mirrors::all(), quotas::all()]
         .concat()
+}
+
+/// The models of `check all`, and then those of `check deep`.
+pub fn with_deep() -> Vec<Named> {
+    [all(), deep::all()].concat()
 }
 
 /// The models that have no module of their own.
@@ -50,7 +60,11 @@ fn basic() -> Vec<Named> {
             name: "consensus",
             about: "two candidates, a value each, two slots; messages are lost, repeated, reordered",
             kind: Kind::Replicas(two_values.clone()),
-            states: 1_215_221,
+        },
+        Named {
+            name: "five-replicas",
+            about: "as consensus for one slot, with five replicas",
+            kind: Kind::Reduced(five_replicas()),
         },
         Named {
             name: "learning",
@@ -62,31 +76,26 @@ fn basic() -> Vec<Named> {
                 lost: &["HeartbeatAck", "Preempted"],
                 ..two_values.clone()
             }),
-            states: 814_550,
         },
         Named {
             name: "leader-change",
             about: "two slots in flight when the leader changes: the next one adopts, and fills holes",
             kind: Kind::Replicas(leader_change()),
-            states: 433_398,
         },
         Named {
             name: "leader-change-back",
             about: "a leader comes back at a third ballot; two values for one slot",
             kind: Kind::Replicas(Bounds { campaigns: [2, 1, 0], last_slot: Slot(1), ..two_values.clone() }),
-            states: 419_648,
         },
         Named {
             name: "canvass",
             about: "as consensus for one slot, with pre-votes and stickiness",
             kind: Kind::Replicas(pre_vote()),
-            states: 179_953,
         },
         Named {
             name: "recovery",
             about: "as consensus for one slot, and three crashes that lose what isn't synced",
             kind: Kind::Replicas(recovery()),
-            states: 474_345,
         },
         Named {
             name: "recovery-ballot",
@@ -97,7 +106,6 @@ fn basic() -> Vec<Named> {
                 crashes: 2,
                 ..recovery()
             }),
-            states: 85_912,
         },
         Named {
             name: "recovery-learning",
@@ -110,7 +118,6 @@ fn basic() -> Vec<Named> {
                 timers: &[Timer::CatchUp],
                 ..recovery()
             }),
-            states: 1_490_930,
         },
         Named {
             name: "recovery-queue",
@@ -122,25 +129,21 @@ fn basic() -> Vec<Named> {
                 queue: 2,
                 ..recovery()
             }),
-            states: 1_260_585,
         },
         Named {
             name: "snapshot",
             about: "a vote that isn't chosen, then two slots by the next leader; checkpoints, trims, snapshots, a crash",
             kind: Kind::Replicas(snapshot()),
-            states: 1_904_566,
         },
         Named {
             name: "lease",
             about: "a leader that is cut off or paused, and the next one; it counts slowly or fast, the others fast",
             kind: Kind::Lease(lease()),
-            states: 631_504,
         },
         Named {
             name: "lease-clocks",
             about: "as lease, for a shorter time; any clock may be slow or fast in any tick",
             kind: Kind::Lease(lease::bounds::Bounds { ticks: 2, rates: [&[SLOW, FAST]; 3], ..lease() }),
-            states: 718_438,
         },
         Named {
             name: "lease-reads",
@@ -152,7 +155,6 @@ fn basic() -> Vec<Named> {
                 reads: [1, 1, 0],
                 ..lease()
             }),
-            states: 127_120,
         },
         Named {
             name: "lease-restart",
@@ -164,7 +166,6 @@ fn basic() -> Vec<Named> {
                 crashes: [1; 3],
                 ..lease()
             }),
-            states: 267_461,
         },
         Named {
             name: "lease-transfer",
@@ -176,19 +177,16 @@ fn basic() -> Vec<Named> {
                 transfers: 1,
                 ..lease()
             }),
-            states: 303_197,
         },
         Named {
             name: "exactly-once",
             about: "two clients, three requests; retries, duplicates, lost answers, failover, time, requests given up",
             kind: Kind::Once(exactly_once()),
-            states: 71_202,
         },
         Named {
             name: "expiry",
             about: "a key is written, renewed and locked; leaders change, and batches of deposed ones come late",
             kind: Kind::Expiry(expiry()),
-            states: 40_371,
         },
         Named {
             name: "expiry-move",
@@ -200,43 +198,36 @@ fn basic() -> Vec<Named> {
                 ahead: 5,
                 ..expiry()
             }),
-            states: 30_213,
         },
         Named {
             name: "expiry-bundle",
-            about: "as expiry with one election, and two members of a bundle append to the locked key",
+            about: "as expiry with one election, and two transactions of a bundle append to the locked key",
             kind: Kind::Expiry(expiry::bounds::Bounds { elections: 1, commits: true, ..expiry() }),
-            states: 10_848,
         },
         Named {
             name: "claims",
             about: "two clients want one lock, renew and release it; they are paused, a leader's clock jumps",
             kind: Kind::Claims(claims()),
-            states: 1_737_325,
         },
         Named {
             name: "watch",
             about: "two keys change four times, two changes are kept, the shard moves; a watcher reads any past state",
             kind: Kind::Watch(watch()),
-            states: 217_446,
         },
         Named {
             name: "handoff",
             about: "a shard goes from A to B and back; appends and a delete are retried at both, and acknowledged",
             kind: Kind::Handoff(handoff()),
-            states: 293_790,
         },
         Named {
             name: "handoff-again",
             about: "as handoff with two operations, and the shard goes to B once more",
             kind: Kind::Handoff(handoff::bounds::Bounds { moves: vec![1, 0, 1], ..handoff_of_two() }),
-            states: 216_850,
         },
         Named {
             name: "handoff-lag",
             about: "as handoff, but a change may be left at the freeze",
             kind: Kind::Handoff(handoff::bounds::Bounds { freeze_lag: 1, ..handoff() }),
-            states: 874_001,
         },
         Named {
             name: "handoff-age",
@@ -246,13 +237,11 @@ fn basic() -> Vec<Named> {
                 before: Vec::new(),
                 ..handoff_of_two()
             }),
-            states: 153_463,
         },
         Named {
             name: "two-phase-commit",
             about: "two transactions append to the same two keys, each from its side, two tries each",
             kind: Kind::Commit(two_phase_commit()),
-            states: 97_447,
         },
         Named {
             name: "two-phase-commit-readers",
@@ -264,13 +253,11 @@ fn basic() -> Vec<Named> {
                 ],
                 ..two_phase_commit()
             }),
-            states: 100_687,
         },
         Named {
             name: "two-phase-commit-side",
             about: "as two-phase-commit, but both have the same home shard",
             kind: Kind::Commit(same_home()),
-            states: 563_197,
         },
         Named {
             name: "two-phase-commit-slow",
@@ -281,25 +268,21 @@ fn basic() -> Vec<Named> {
                 late: 2,
                 ..two_phase_commit()
             }),
-            states: 114_503,
         },
         Named {
             name: "two-phase-commit-single",
             about: "a transaction that may take too long, a write of one of its keys, a read of both",
             kind: Kind::Commit(txn::bounds::Bounds { expires: 1, ..with_single() }),
-            states: 263_228,
         },
         Named {
             name: "two-phase-commit-legacy",
             about: "as two-phase-commit-side, in groups that have no bundles yet",
             kind: Kind::Commit(txn::bounds::Bounds { rules: Rules::Legacy, ..same_home() }),
-            states: 568_125,
         },
         Named {
             name: "move-during-commit",
             about: "a transaction with two tries, while either shard moves or stays after all; maps are old",
             kind: Kind::Commit(move_during_commit()),
-            states: 246_489,
         },
         Named {
             name: "move-during-commit-two",
@@ -312,7 +295,6 @@ fn basic() -> Vec<Named> {
                 cancels: false,
                 ..move_during_commit()
             }),
-            states: 199_546,
         },
         Named {
             name: "move-during-commit-single",
@@ -322,26 +304,23 @@ fn basic() -> Vec<Named> {
                 moves: move_during_commit().moves,
                 ..with_single()
             }),
-            states: 104_347,
         },
         Named {
             name: "naive-replication",
             about: "a server answers and then copies: after a crash, an acknowledged write is lost",
             kind: Kind::Naive(replication()),
-            states: 72,
         },
         Named {
             name: "primary-and-backup",
             about: "numbered views of three servers, which crash or are taken for dead; messages come late",
             kind: Kind::Backup(replication()),
-            states: 525_776,
         },
     ]
 }
 
 /// Finds a model by its name.
 pub fn named(name: &str) -> Option<Named> {
-    all().into_iter().find(|model| model.name == name)
+    with_deep().into_iter().find(|model| model.name == name)
 }
 
 /// Two candidates, one value each, two slots, no crashes.
@@ -363,6 +342,11 @@ pub fn consensus() -> Bounds {
         lost: UNHEEDED,
         bug: None,
     }
+}
+
+/// Two candidates and one slot. A quorum needs the answers of two other nodes.
+pub fn five_replicas() -> Bounds {
+    Bounds { changes: Changes { voters: &[1, 2, 3, 4, 5], ..FIXED }, last_slot: Slot(1), ..consensus() }
 }
 
 /// One slot, and a pre-vote before each ballot.

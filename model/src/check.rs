@@ -1,24 +1,49 @@
-//! Runs a search until it is complete or its time is up, and reports the result.
+//! Runs a search until it is complete or reaches a limit, and reports the result.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
-use crate::search::{Run, Search, World};
-use crate::steps::{POLL_INTERVAL, Panics, record_panics};
+use crate::search::{RUNNING, Run, Search, World};
+
+/// Interval between two checks of the limits. The smallest searches take about this long.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Maximum wait for the threads of a stopped search. A thread never ends if the shipped code has an endless loop.
+const STOP_GRACE: Duration = Duration::from_secs(10);
 
 /// Options of a search.
-#[derive(Clone, Copy, Debug)]
-pub struct Options {
+#[derive(Clone, Copy)]
+pub struct Options<'a> {
     /// Maximum duration.
     pub budget: Duration,
     /// Number of threads.
     pub threads: usize,
     /// The property whose violation ends the search. If `None`, any violation does.
     pub sought: Option<&'static str>,
+    /// Called many times a second with the number of states so far. Its result may stop the search.
+    pub on_progress: &'a dyn Fn(usize) -> Option<Stop>,
+}
+
+impl Options<'_> {
+    /// A search that ends at the first violation, or after an hour.
+    pub fn new(threads: usize) -> Self {
+        Options { budget: Duration::from_secs(3600), threads, sought: None, on_progress: &|_| None }
+    }
+}
+
+/// The reason why a search was stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    /// Its time was up.
+    Budget,
+    /// It reached the memory limit.
+    Memory,
+    /// The process received a signal.
+    Signal,
 }
 
 /// The result for one property.
@@ -49,6 +74,10 @@ pub struct Outcome {
     pub time: Duration,
     /// Whether all states were visited.
     pub exhausted: bool,
+    /// The reason why the search was stopped, if it was.
+    pub stop: Option<Stop>,
+    /// The reason why the search had to start again with fewer reductions, if it had to.
+    pub restart: Option<String>,
     /// The verdicts, in the order of the properties.
     pub verdicts: Vec<(&'static str, Verdict)>,
     /// A run that violates the first violated property, as trace lines.
@@ -59,6 +88,12 @@ impl Outcome {
     /// The verdict of a property.
     pub fn verdict(&self, property: &str) -> Option<Verdict> {
         self.verdicts.iter().find(|(name, _)| *name == property).map(|(_, verdict)| *verdict)
+    }
+
+    /// The probability that two states had the same 64-bit fingerprint, so that the search skipped one of them.
+    pub fn collision_probability(&self) -> f64 {
+        let pairs = (self.states as f64).powi(2) / 2.0;
+        pairs / 2.0_f64.powi(64)
     }
 
     /// The first property that failed.
@@ -78,62 +113,29 @@ pub fn run<W: World>(bounds: &W::Bounds, options: Options) -> Outcome {
 
 /// Like [`run`], but also returns the actions of the counterexample.
 pub fn search<W: World>(bounds: &W::Bounds, options: Options) -> (Outcome, Option<Violation<W>>) {
-    record_panics();
-    let began = Instant::now();
-    let panics = Arc::default();
-    let mut threads = options.threads;
-    loop {
-        if let Some(outcome) = attempt::<W>(bounds, &panics, threads, options, began) {
-            return outcome;
-        }
-        // A step broke an assertion and is recorded as such. One thread meets it again on a shortest path.
-        threads = 1;
-    }
+    search_in(Arc::new(W::new(bounds.clone())), options)
 }
 
 /// Shows a model in the browser, until the process ends.
 pub fn explore<W: World>(bounds: &W::Bounds, address: SocketAddr) {
-    let world = W::new(bounds.clone(), &Arc::default());
+    let world = Arc::new(W::new(bounds.clone()));
     drop(Search::new(world, true).checker().serve(address));
 }
 
-/// One search; `None` if a step broke an assertion that wasn't recorded before.
-fn attempt<W: World>(
-    bounds: &W::Bounds,
-    panics: &Arc<Panics>,
-    threads: usize,
-    options: Options,
-    began: Instant,
-) -> Option<(Outcome, Option<Violation<W>>)> {
-    let recorded = panics.count();
+/// Like [`search`], for a model that the caller still needs afterwards.
+pub(crate) fn search_in<W: World>(world: Arc<W>, options: Options) -> (Outcome, Option<Violation<W>>) {
+    let began = Instant::now();
     let until = match options.sought {
-        Some(property) => HasDiscoveries::AllOf([property].into_iter().collect()),
+        Some(property) => HasDiscoveries::AnyOf([property, RUNNING].into()),
         None => HasDiscoveries::AnyFailures,
     };
-    let search = Search::new(W::new(bounds.clone(), panics), false);
-    let mut checker = search.checker().threads(threads).finish_when(until).spawn_bfs();
-    let handles = checker.handles();
+    let mut checker =
+        Search::new(world, false).checker().threads(options.threads).finish_when(until).spawn_bfs();
+    let stop = supervise(checker.handles(), &checker, options);
     let search = checker.model();
-    while !handles.iter().all(|handle| handle.is_finished()) {
-        std::thread::sleep(POLL_INTERVAL);
-        if cfg!(not(panic = "unwind")) && panics.count() > recorded {
-            // The thread that did it sleeps forever; the others run out of work.
-            search.stop.store(true, Ordering::Relaxed);
-            return None;
-        }
-        if began.elapsed() > options.budget {
-            search.stop.store(true, Ordering::Relaxed);
-        }
-    }
-    for handle in handles {
-        if let Err(panic) = handle.join() {
-            std::panic::resume_unwind(panic);
-        }
-    }
-    // The runs that decide properties are repeated below.
-    let in_time = !search.stop.swap(false, Ordering::Relaxed);
     let discoveries = checker.discoveries();
     let verdicts: Vec<_> = search
+        .world
         .properties()
         .iter()
         .map(|property| {
@@ -166,9 +168,38 @@ fn attempt<W: World>(
         depth: checker.max_depth().saturating_sub(1),
         steps: search.steps_taken(),
         time: began.elapsed(),
-        exhausted: in_time && violated.count() == 0,
+        exhausted: stop.is_none() && violated.count() == 0,
+        stop,
+        restart: None,
         verdicts,
         counterexample,
     };
-    Some((outcome, violation))
+    (outcome, violation)
+}
+
+/// Waits for the threads of a search, and stops them at a limit.
+fn supervise<W: World>(
+    threads: Vec<JoinHandle<()>>,
+    checker: &impl Checker<Search<W>>,
+    options: Options,
+) -> Option<Stop> {
+    let is_running = || !threads.iter().all(JoinHandle::is_finished);
+    let began = Instant::now();
+    let mut stop = None;
+    while stop.is_none() && is_running() {
+        let overtime = (began.elapsed() > options.budget).then_some(Stop::Budget);
+        stop = (options.on_progress)(checker.unique_state_count()).or(overtime);
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    checker.model().stop.store(true, Ordering::Relaxed);
+    let stopped = Instant::now();
+    while is_running() && stopped.elapsed() < STOP_GRACE {
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    for thread in threads.into_iter().filter(JoinHandle::is_finished) {
+        if let Err(panic) = thread.join() {
+            std::panic::resume_unwind(panic);
+        }
+    }
+    stop
 }

@@ -8,17 +8,16 @@ mod lease;
 mod recorder;
 mod replicas;
 
-use std::sync::Arc;
-
 use paxos::mutants::Mutant;
 
 use crate::catalog::Named;
 use crate::check::{self, Options, Outcome};
 use crate::kind::Kind;
 use crate::lease::Lease;
+use crate::reduced::{self, Reductions};
 use crate::replicas::Replicas;
+use crate::replicas::properties::{P4, P6};
 use crate::search::Run;
-use crate::steps::{Panics, despite_panics};
 pub use recorder::Ending;
 use recorder::Recorder;
 
@@ -33,15 +32,34 @@ pub struct Recording {
 
 /// Whether the actions of a model can be written as a script.
 pub fn is_supported(kind: &Kind) -> bool {
-    matches!(kind, Kind::Replicas(_) | Kind::Lease(_))
+    matches!(kind, Kind::Replicas(_) | Kind::Reduced(_) | Kind::Lease(_))
 }
 
 /// Searches all states of a model. Also returns the counterexample, if there is one and the model
 /// [is supported](is_supported). `bug` is the seeded bug that the caller has switched on.
 pub fn check(model: &Named, bug: Option<Mutant>, options: Options) -> (Outcome, Option<Recording>) {
+    let (outcome, recording) = search_and_record(model, bug, options);
+    let is_unnoticed = recording.as_ref().is_some_and(|it| it.ending == Ending::Unnoticed);
+    if is_unnoticed && options.sought.is_none() && outcome.failed() == Some(P6) {
+        // The model notices the first overwritten vote. A script notices the second chosen entry, a few steps later.
+        let budget = options.budget.saturating_sub(outcome.time);
+        if let (later, Some(recording)) =
+            search_and_record(model, bug, Options { sought: Some(P4), budget, ..options })
+        {
+            return (later, Some(recording));
+        }
+    }
+    (outcome, recording)
+}
+
+fn search_and_record(model: &Named, bug: Option<Mutant>, options: Options) -> (Outcome, Option<Recording>) {
     let (outcome, recording) = match &model.kind {
         Kind::Replicas(bounds) => {
             let (outcome, run) = check::search::<Replicas>(bounds, options);
+            (outcome, run.map(|(property, run)| (property, of_replicas(bounds, bug, run))))
+        }
+        Kind::Reduced(bounds) => {
+            let (outcome, run) = reduced::search(bounds, Reductions::ALL, options);
             (outcome, run.map(|(property, run)| (property, of_replicas(bounds, bug, run))))
         }
         Kind::Lease(bounds) => {
@@ -62,27 +80,18 @@ pub fn of_replicas(
     bug: Option<Mutant>,
     run: Run<Replicas>,
 ) -> Recording {
-    let bounds = bounds.clone();
-    despite_panics(move |panics| {
-        let record =
-            |loopback| record(bug, panics, |recorder| replicas::translate(recorder, &bounds, &run, loopback));
-        let plain = record(false);
-        if matches!(plain.ending, Ending::Diverged(_)) { record(true) } else { plain }
-    })
+    let record = |loopback| record(bug, |recorder| replicas::translate(recorder, bounds, &run, loopback));
+    let plain = record(false);
+    if matches!(plain.ending, Ending::Diverged(_)) { record(true) } else { plain }
 }
 
 /// Translates any run of a model of leases.
 pub fn of_lease(bounds: &crate::lease::bounds::Bounds, bug: Option<Mutant>, run: Run<Lease>) -> Recording {
-    let bounds = bounds.clone();
-    despite_panics(move |panics| record(bug, panics, |recorder| lease::translate(recorder, &bounds, &run)))
+    record(bug, |recorder| lease::translate(recorder, bounds, &run))
 }
 
-fn record(
-    bug: Option<Mutant>,
-    panics: &Arc<Panics>,
-    translate: impl FnOnce(&mut Recorder) -> Result<(), Ending>,
-) -> Recording {
-    let mut recorder = Recorder::new(bug, panics);
+fn record(bug: Option<Mutant>, translate: impl FnOnce(&mut Recorder) -> Result<(), Ending>) -> Recording {
+    let mut recorder = Recorder::new(bug);
     let ending = translate(&mut recorder).err().unwrap_or(Ending::Unnoticed);
     Recording { text: recorder.into_text(), ending }
 }

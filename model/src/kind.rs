@@ -13,6 +13,7 @@ use crate::mirror::{self, Mirror};
 use crate::once::{self, Once};
 use crate::pair::{self, backup::Backup, naive::Naive};
 use crate::quota::{self, Quota};
+use crate::reduced::{self, Reductions};
 use crate::replicas::{self, Replicas};
 use crate::txn::{self, Commit};
 use crate::watch::{self, Watch};
@@ -22,6 +23,8 @@ use crate::watch::{self, Watch};
 pub enum Kind {
     /// Replicas of one group.
     Replicas(replicas::bounds::Bounds),
+    /// The same, searched with [reductions](crate::reduced).
+    Reduced(replicas::bounds::Bounds),
     /// Replicas of one group, with clocks.
     Lease(lease::bounds::Bounds),
     /// One group and its clients.
@@ -36,7 +39,7 @@ pub enum Kind {
     Handoff(handoff::bounds::Bounds),
     /// Two groups and transactions over them.
     Commit(txn::bounds::Bounds),
-    /// Two groups, and transactions in bundles.
+    /// Two or three groups, and transactions in bundles.
     Bundles(bundle::bounds::Bounds),
     /// Two groups, and cluster snapshots of them.
     ClusterSnapshot(cluster_snapshot::bounds::Bounds),
@@ -55,6 +58,7 @@ impl Kind {
     pub fn check(&self, options: Options) -> Outcome {
         match self {
             Kind::Replicas(bounds) => check::run::<Replicas>(bounds, options),
+            Kind::Reduced(bounds) => reduced::search(bounds, Reductions::ALL, options).0,
             Kind::Lease(bounds) => check::run::<Lease>(bounds, options),
             Kind::Once(bounds) => check::run::<Once>(bounds, options),
             Kind::Expiry(bounds) => check::run::<Expiry>(bounds, options),
@@ -74,7 +78,7 @@ impl Kind {
     /// Shows the model in the browser, until the process ends.
     pub fn explore(&self, address: SocketAddr) {
         match self {
-            Kind::Replicas(bounds) => check::explore::<Replicas>(bounds, address),
+            Kind::Replicas(bounds) | Kind::Reduced(bounds) => check::explore::<Replicas>(bounds, address),
             Kind::Lease(bounds) => check::explore::<Lease>(bounds, address),
             Kind::Once(bounds) => check::explore::<Once>(bounds, address),
             Kind::Expiry(bounds) => check::explore::<Expiry>(bounds, address),
@@ -94,7 +98,7 @@ impl Kind {
     /// The bounds of a model of replicas without clocks.
     pub fn replicas(self) -> Option<replicas::bounds::Bounds> {
         match self {
-            Kind::Replicas(bounds) => Some(bounds),
+            Kind::Replicas(bounds) | Kind::Reduced(bounds) => Some(bounds),
             Kind::Lease(_)
             | Kind::Once(_)
             | Kind::Expiry(_)

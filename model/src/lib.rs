@@ -1,6 +1,7 @@
 //! Models of the shipped code. A model checker visits all their states.
 //!
 //! - [`replicas`] has the replicas of one group, and [`lease`] the same with clocks;
+//! - [`reduced`] has the runs of [`replicas`] in far fewer states, which makes five replicas affordable;
 //! - [`once`] has one group and its clients, and [`claims`] the same with a lock;
 //! - [`expiry`] has a key that expires, while leaders change and its shard moves;
 //! - [`watch`] has a client that follows the changes of a shard;
@@ -12,7 +13,7 @@
 //! - [`pair`] has the two small protocols of the crate `replication`, which aren't shipped.
 //!
 //! Each is a [`search::World`], which says what a state is and what can happen in it, and has a file with its
-//! bounds and one with its properties. [`catalog`] names the models and their sizes, and [`check`] searches
+//! bounds and one with its properties. [`catalog`] names the models, and [`check`] searches
 //! one. [`counterexample`] writes a violation as a golden script. [`hashed`], [`memo`], [`network`] and [`steps`]
 //! keep the search fast: states share their parts, and each step of the shipped code runs once.
 //!
@@ -41,6 +42,7 @@ pub mod network;
 pub mod once;
 pub mod pair;
 pub mod quota;
+pub mod reduced;
 pub mod reference;
 pub mod replicas;
 pub mod search;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use stateright::{Expectation, Model, Property};
 
-use crate::steps::{Checked, Panics};
+use crate::steps::Checked;
 
 /// A model: shipped code, and everything that may happen to it within bounds.
 pub trait World: Send + Sync + Sized + 'static {
@@ -20,7 +20,7 @@ pub trait World: Send + Sync + Sized + 'static {
     type Action: Clone + PartialEq + fmt::Debug + Send + Sync;
 
     /// The model within these bounds.
-    fn new(bounds: Self::Bounds, panics: &Arc<Panics>) -> Self;
+    fn new(bounds: Self::Bounds) -> Self;
 
     /// The first state.
     fn start(&self) -> Self::State;
@@ -75,6 +75,11 @@ pub struct Reached<S> {
 }
 
 impl<S> Reached<S> {
+    /// A state without a fault.
+    pub(crate) fn new(state: S) -> Reached<S> {
+        Reached { state, fault: None }
+    }
+
     /// Whether the step after this state violates the property with this id. Like assertions, faults begin
     /// with the id.
     pub fn violates(&self, property: &str) -> bool {
@@ -97,14 +102,17 @@ impl<S: fmt::Debug> fmt::Debug for Reached<S> {
     }
 }
 
+/// A property that fails when [`Search::stop`] is set. The checker has no other way to end a search from outside.
+pub(crate) const RUNNING: &str = "the search isn't stopped";
+
 /// One search of a model.
 pub struct Search<W: World> {
     /// The model.
-    pub world: W,
+    pub world: Arc<W>,
     properties: Vec<Property<Search<W>>>,
     /// Whether each property is decided. `None` in the browser, where each state is checked by itself.
     decided: Option<Vec<AtomicBool>>,
-    /// Set to end the search: from then on nothing happens in any state.
+    /// Set to end the search early.
     pub stop: AtomicBool,
 }
 
@@ -118,7 +126,7 @@ impl<W: World> Deref for Search<W> {
 
 impl<W: World> Search<W> {
     /// A search of all states, or a walk in the browser.
-    pub fn new(world: W, by_hand: bool) -> Search<W> {
+    pub fn new(world: Arc<W>, by_hand: bool) -> Search<W> {
         let properties = world.properties();
         let decided = (!by_hand).then(|| properties.iter().map(|_| AtomicBool::default()).collect());
         Search { world, properties, decided, stop: AtomicBool::default() }
@@ -161,18 +169,18 @@ impl<W: World> Model for Search<W> {
     type Action = W::Action;
 
     fn init_states(&self) -> Vec<Self::State> {
-        vec![Reached { state: self.start(), fault: None }]
+        vec![Reached::new(self.start())]
     }
 
     fn actions(&self, state: &Self::State, actions: &mut Vec<Self::Action>) {
-        if state.fault.is_none() && !self.stop.load(Ordering::Relaxed) {
+        if state.fault.is_none() {
             self.world.actions(state, actions);
         }
     }
 
     fn next_state(&self, last: &Self::State, action: Self::Action) -> Option<Self::State> {
         match self.after(last, &action) {
-            Ok(next) => next.filter(|next| *next != last.state).map(|state| Reached { state, fault: None }),
+            Ok(next) => next.filter(|next| *next != last.state).map(Reached::new),
             Err(fault) => Some(Reached { state: last.state.clone(), fault: Some(fault) }),
         }
     }
@@ -190,11 +198,12 @@ impl<W: World> Model for Search<W> {
         let conditions = conditions![0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23];
         assert!(self.properties.len() <= conditions.len(), "there are more properties than conditions");
         let all = self.properties.iter().zip(conditions);
-        all.map(|(Property { expectation, name, .. }, condition)| Property {
+        let all = all.map(|(Property { expectation, name, .. }, condition)| Property {
             expectation: expectation.clone(),
             name,
             condition,
-        })
-        .collect()
+        });
+        let running = Property::always(RUNNING, |search: &Self, _| !search.stop.load(Ordering::Relaxed));
+        all.chain(self.decided.is_some().then_some(running)).collect()
     }
 }

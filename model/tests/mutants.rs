@@ -4,13 +4,17 @@
 use std::path::Path;
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
+use model::bugs::Bug;
 use model::catalog;
 use model::check::{Options, Verdict};
 use model::counterexample::{self, Ending, Recording};
 use model::kind::Kind;
+use model::reduced::{self, Reductions};
+use model::replicas::bounds::Bounds;
 use model::{cluster_snapshot, lease, replicas, watch};
+use paxos::ids::Slot;
+use paxos::io::Timer;
 use paxos::mutants::{Mutant, switch_on};
 use scripted::golden::replay;
 use scripted::script::Script;
@@ -70,7 +74,7 @@ fn every_bug_is_caught() {
         .filter(|row| row["name"].is_null() != row["caught"].as_array().is_none_or(Vec::is_empty))
         .collect();
     assert!(missed.is_empty(), "false alarms, or not caught: {missed:#?}");
-    assert_eq!((output["caught"].as_u64(), output["of"].as_u64(), code), (Some(113), Some(113), Some(0)));
+    assert_eq!((output["caught"].as_u64(), output["of"].as_u64(), code), (Some(118), Some(118), Some(0)));
 
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../model/mutants.md");
     let recorded = std::fs::read_to_string(&path).expect("model/mutants.md");
@@ -94,7 +98,7 @@ fn alone() -> MutexGuard<'static, ()> {
 /// Searches until the bug violates the property. Returns the script, if the model writes one.
 fn found(mutant: Mutant, name: &str, property: &'static str) -> Option<Recording> {
     let _on = switch_on(mutant);
-    let options = Options { budget: Duration::from_secs(300), threads: 1, sought: Some(property) };
+    let options = Options { sought: Some(property), ..Options::new(1) };
     let model = catalog::named(name).expect("a model of the catalog");
     let (outcome, recording) = counterexample::check(&model, Some(mutant), options);
     assert_eq!(outcome.verdict(property), Some(Verdict::Violated), "{mutant} in {name}: {property}");
@@ -192,6 +196,92 @@ fn counterexamples_of_consensus_violate_a_property_only_with_their_bug() {
     for (mutant, name, property) in cases {
         assert_needs_its_bug(mutant, &found(mutant, name, property).expect("a script"));
     }
+}
+
+#[test]
+fn counterexamples_of_reduced_models_violate_a_property_in_a_script() {
+    let _alone = alone();
+    for (mutant, model) in catalog::deep::excerpts() {
+        let on = switch_on(mutant);
+        let (outcome, recording) = counterexample::check(&model, Some(mutant), Options::new(1));
+        drop(on);
+        assert!(outcome.counterexample.is_some(), "{mutant}");
+        if counterexample::is_supported(&model.kind) {
+            assert_needs_its_bug(mutant, &recording.expect("a script"));
+        }
+    }
+}
+
+/// Searches small models to their end, also past violations, with each set of reductions and without. Returns whether a
+/// property is violated.
+fn compare_verdicts(bug: Option<Bug>) -> bool {
+    let rivals = Bounds { last_slot: Slot(1), bug, ..catalog::consensus() };
+    let single = Bounds { campaigns: [1, 0, 0], proposals: [1, 0, 0], ..rivals.clone() };
+    let growing = Bounds { prompt: false, fetching: &[], before: &[], bug, ..catalog::members::grow() };
+    let models = [
+        Bounds { crashes: 1, queue: 1, ..single.clone() },
+        Bounds { campaigns: [2, 0, 0], ..single.clone() },
+        Bounds { proposals: [2, 0, 0], last_slot: Slot(2), ..single.clone() },
+        Bounds { timers: &[Timer::Heartbeat, Timer::CatchUp], lost: &["HeartbeatAck"], ..single.clone() },
+        Bounds { changes: catalog::five_replicas().changes, ..single },
+        Bounds { campaigns: [2, 0, 0], last_slot: Slot(2), ..growing },
+        rivals,
+    ];
+    let options = Options { sought: Some("no property"), ..Options::new(2) };
+    let mut is_violated = false;
+    for bounds in models {
+        let plain = Kind::Replicas(bounds.clone()).check(options);
+        assert_eq!(plain.stop, None);
+        println!("{:?} {bug:?} {} {:?}", paxos::mutants::present(), plain.states, plain.time);
+        for (partial_order, drops_obsolete) in [(true, true), (true, false), (false, true)] {
+            let reductions = Reductions { partial_order, drops_obsolete };
+            let (outcome, _) = reduced::search(&bounds, reductions, options);
+            assert_eq!(
+                outcome.verdicts,
+                plain.verdicts,
+                "{:?}, {reductions:?}, {bounds:?}",
+                paxos::mutants::present()
+            );
+        }
+        is_violated |= plain.verdicts.iter().any(|(_, verdict)| *verdict == Verdict::Violated);
+    }
+    is_violated
+}
+
+#[test]
+fn reductions_change_no_verdict_with_any_seeded_bug() {
+    let _alone = alone();
+    assert!(!compare_verdicts(None));
+    for bug in [
+        Bug::SendsBeforeSync,
+        Bug::PromisesForgetEntries,
+        Bug::AcceptsComeBack,
+        Bug::VotesLostAtRestart,
+        Bug::PromiseLostAtRestart,
+    ] {
+        assert!(compare_verdicts(Some(bug)), "{bug:?}");
+    }
+    // These models run no other package. With the canary, they don't even have a first state.
+    let is_reached =
+        |mutant: &&Mutant| mutant.place().starts_with("crates/paxos/") && **mutant != Mutant::Canary;
+    let mut caught = Vec::new();
+    for mutant in Mutant::ALL.iter().filter(is_reached) {
+        let _on = switch_on(*mutant);
+        caught.extend(compare_verdicts(None).then_some(mutant.name()));
+    }
+    println!("caught: {caught:?}");
+    assert!(caught.len() >= 10, "most comparisons are trivial: only {caught:?} violate a property");
+}
+
+#[test]
+fn a_violation_outweighs_other_results_in_json_and_in_the_exit_code() {
+    let arguments = "check five-replicas naive-replication --budget 1h --mutant duplicate-promises -o json";
+    let output = Command::new(env!("CARGO_BIN_EXE_model")).args(arguments.split(' ')).output().unwrap();
+    let json: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(output.status.code(), Some(9));
+    assert_eq!(json["status"], "violated");
+    assert!(json["models"][0]["counterexample"].to_string().contains("Promise"), "{json}");
+    assert_eq!(json["models"][1]["status"], "passed");
 }
 
 #[test]

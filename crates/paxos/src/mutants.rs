@@ -280,6 +280,16 @@ seeded! {
         "A vote doesn't say how much room its group has." against "P19: a transaction is charged for its growth in every group";
     113 RequestCharged "request-charged" in "crates/runtime/src/node/write_path/growth.rs":
         "The leader charges a write the size of its request." against "P19: a write is charged what it adds";
+    114 DuplicatePromises "duplicate-promises" in "crates/paxos/src/replica/seeded.rs":
+        "A promise of another node that comes twice counts twice." against "P4: a quorum is a set of members";
+    115 VotesOfOtherSlots "votes-of-other-slots" in "crates/paxos/src/replica/seeded.rs":
+        "When a vote arrives, the leader also counts the voters that have answered for other slots." against "P4: each slot has its own quorum";
+    116 RoundsCompared "rounds-compared" in "crates/paxos/src/replica/seeded.rs":
+        "A new leader compares only the rounds of ballots, and adopts the last vote of the highest round." against "P4: ballots are totally ordered";
+    117 LastChangeRecovered "last-change-recovered" in "crates/paxos/src/replica/seeded.rs":
+        "After a restart, the last chosen change gives the members, even if it had no effect." against "P4: a change names the membership that it replaces";
+    118 FirstVoteDecides "first-vote-decides" in "crates/kvstore/src/txn/seeded.rs":
+        "A transaction runs when its home shard and one other shard have voted." against "P17: a transaction needs the votes of all its shards";
     0 Canary "canary" in "crates/paxos/src/replica.rs":
         "Every step of a replica fails." against "whoever runs the suite notices failures";
 }
@@ -362,7 +372,7 @@ mod tests {
         assert_eq!(numbers.pop(), Some(0));
         assert!(numbers.is_sorted());
         numbers.dedup();
-        assert_eq!(numbers, (1..=113).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=118).collect::<Vec<_>>());
         for mutant in Mutant::ALL {
             assert_eq!(Mutant::named(mutant.name()), Some(*mutant), "names are unique");
         }

@@ -14,6 +14,7 @@ mod leader;
 mod learner;
 mod membership;
 mod reader;
+mod seeded;
 mod transfer;
 
 use std::sync::Arc;
@@ -202,6 +203,7 @@ impl<C: Command> Replica<C> {
             hold_bytes: 0,
         };
         replica.skip_chosen();
+        seeded::take_last_change(&mut replica);
         replica
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Parses a whole number with a unit: `500ms`, `60s`, `5m`.
+/// Parses a whole number with a unit: `500ms`, `60s`, `5m`, `1h`.
 ///
 /// # Errors
 /// A description of the expected format.
@@ -14,7 +14,8 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         "ms" => Ok(Duration::from_millis(number)),
         "s" => Ok(Duration::from_secs(number)),
         "m" => Ok(Duration::from_secs(number.saturating_mul(60))),
-        unit => Err(format!("{unit:?} isn't a unit of time: ms, s or m")),
+        "h" => Ok(Duration::from_secs(number.saturating_mul(3600))),
+        unit => Err(format!("{unit:?} isn't a unit of time: ms, s, m or h")),
     }
 }
 
@@ -26,7 +27,8 @@ mod tests {
     fn a_number_needs_its_unit() {
         assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(duration("5m"), Ok(Duration::from_secs(300)));
-        for wrong in ["", "s", "5", "5h", "-5s", "1.5s"] {
+        assert_eq!(duration("2h"), Ok(Duration::from_secs(7200)));
+        for wrong in ["", "s", "5", "5d", "-5s", "1.5s"] {
             assert!(duration(wrong).is_err(), "{wrong}");
         }
     }

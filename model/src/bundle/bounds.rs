@@ -5,16 +5,18 @@ use kvstore::key::shard_of;
 
 use crate::groups;
 
-/// Number of shards, two per group.
+/// Number of shards.
 pub const SHARDS: u16 = 4;
 /// The prefix of the tenant that has all keys.
 pub(super) const PREFIX: &str = "t/";
-/// The names of the keys. Group 1 has `a` and `b`, and group 2 the others. Only `d` and `e` share a shard.
+/// The names of the keys. Only `d` and `e` share a shard.
 pub(super) const NAMES: [char; 5] = ['a', 'b', 'c', 'd', 'e'];
 
 /// The size of a model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bounds {
+    /// Number of groups: 2 or 3. The first has the keys `a` and `b`, the second `c`, and the last `d` and `e`.
+    pub groups: usize,
     /// Operations within one group that run before the search.
     pub before: Vec<Op>,
     /// The operations of clients, oldest first. Any of them may arrive in one batch.
@@ -23,7 +25,7 @@ pub struct Bounds {
     pub age_ms: u64,
     /// Maximum number of times that each fault happens.
     pub faults: Faults,
-    /// The key whose shard may move to the other group.
+    /// The key whose shard may move to the next group.
     pub moves: Option<char>,
     /// The key whose shard a mirror may pause and resume.
     pub pauses: Option<char>,
@@ -35,6 +37,18 @@ pub struct Bounds {
     pub allowance: u64,
     /// The situation that the model must reach.
     pub reaches: Situation,
+}
+
+impl Bounds {
+    /// The index of the group that serves a shard at the beginning.
+    pub(super) fn first_owner(&self, shard: ShardId) -> usize {
+        usize::from(shard.0.saturating_sub(1)).min(self.groups - 1)
+    }
+
+    /// The index of the group that serves a shard after its move.
+    pub(super) fn next_owner(&self, shard: ShardId) -> usize {
+        (self.first_owner(shard) + 1) % self.groups
+    }
 }
 
 /// A number for each fault.
@@ -70,11 +84,6 @@ pub(super) fn shard(name: char) -> ShardId {
 pub(crate) fn key(name: char) -> Vec<u8> {
     let mut keys = (0..100).map(|number| format!("{PREFIX}{name}{number}").into_bytes());
     keys.find(|key| shard_of(key, SHARDS) == shard(name)).expect("each shard has some of a hundred keys")
-}
-
-/// The index of the group that serves a shard at the beginning.
-pub(super) fn first_owner(shard: ShardId) -> usize {
-    usize::from(shard.0 / 2)
 }
 
 /// The only request of a client. The lower the number, the older it is.

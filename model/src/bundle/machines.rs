@@ -16,18 +16,18 @@ use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use shardmaster::tenants::{Tenant, TenantTable};
 
-use super::bounds::{Bounds, PREFIX, SHARDS, first_owner, request, shard};
-use crate::groups::{GROUPS, batch_of, check, enter_at, entry, hash_of_store, is_serving, tick_of};
+use super::bounds::{Bounds, PREFIX, SHARDS, request, shard};
+use crate::groups::{batch_of, check, enter_at, entry, hash_of_store, is_serving, tick_of};
 use crate::hashed::{Hashed, Shared};
 use crate::memo::Memo;
-use crate::steps::{Checked, Panics, Steps};
+use crate::steps::{Checked, Steps};
 use crate::txn::moves;
 
 /// A limit that no model reaches.
 const PLENTY: u64 = 1 << 20;
 
 type Replies = Vec<(RequestId, Reply)>;
-pub(super) type Groups = [Shared<Group>; GROUPS];
+pub(super) type Groups = Vec<Shared<Group>>;
 
 /// The state of a group, with values derived from it.
 pub(super) struct Group {
@@ -47,20 +47,28 @@ pub(super) struct Done {
 
 /// All states and steps of groups in a search.
 pub(super) struct Machines {
+    bounds: Bounds,
     limits: Limits,
     pub(super) batches: Steps<Arc<Done>>,
-    moves: Steps<(Groups, Replies)>,
+    moves: Steps<([Shared<Group>; 2], Replies)>,
     groups: Memo<Checked<Shared<Group>>>,
 }
 
 impl Machines {
-    pub(super) fn new(bounds: &Bounds, panics: &Arc<Panics>) -> Machines {
+    pub(super) fn new(bounds: &Bounds) -> Machines {
         let limits = Limits { txn_bytes: bounds.txn_bytes, ..Limits::default() };
-        Machines { limits, batches: Steps::new(panics), moves: Steps::new(panics), groups: Memo::default() }
+        Machines {
+            bounds: bounds.clone(),
+            limits,
+            batches: Steps::default(),
+            moves: Steps::default(),
+            groups: Memo::default(),
+        }
     }
 
     /// A group at the beginning of the search.
-    pub(super) fn first(&self, at: usize, bounds: &Bounds) -> Checked<Shared<Group>> {
+    pub(super) fn first(&self, at: usize) -> Checked<Shared<Group>> {
+        let bounds = &self.bounds;
         let mut store = self.empty(at);
         enter_at(&mut store, tick_of(1, None), None);
         let tenant =
@@ -75,7 +83,7 @@ impl Machines {
         ];
         entries.extend((!bounds.upgrades).then(|| entry(GroupCommand::StartBundles)));
         entries.extend(bounds.pauses.map(|name| role_change(shard(name), 0)));
-        // The group refuses the operations of the other one.
+        // The group refuses the operations of the others.
         entries.extend(
             bounds
                 .before
@@ -111,17 +119,23 @@ impl Machines {
     }
 
     /// A move begins or continues, as far as it can.
-    pub(super) fn advance_move(&self, groups: &Groups, shard: ShardId) -> Checked<(Groups, Replies)> {
-        self.moves.take(groups, || {
-            let mut stores = groups.each_ref().map(|group| group.store.clone());
-            let replies = moves::advance_move(&mut stores, shard, first_owner(shard));
-            let [first, second] = stores;
-            Ok(([self.group(0, first)?, self.group(1, second)?], replies))
-        })
+    pub(super) fn advance_move(&self, groups: &mut Groups, shard: ShardId) -> Checked<Replies> {
+        let ends = [self.bounds.first_owner(shard), self.bounds.next_owner(shard)];
+        let (moved, replies) = self.moves.take(&ends.map(|at| &groups[at]), || {
+            let mut stores = ends.map(|at| groups[at].store.clone());
+            let replies = moves::advance_move(stores.each_mut(), shard, ends);
+            let [source, destination] = stores;
+            Ok(([self.group(ends[0], source)?, self.group(ends[1], destination)?], replies))
+        })?;
+        for (at, group) in ends.into_iter().zip(moved) {
+            groups[at] = group;
+        }
+        Ok(replies)
     }
 
     fn empty(&self, at: usize) -> Store {
-        let owned: Vec<_> = (0..SHARDS).map(ShardId).filter(|shard| first_owner(*shard) == at).collect();
+        let owned: Vec<_> =
+            (0..SHARDS).map(ShardId).filter(|shard| self.bounds.first_owner(*shard) == at).collect();
         Store::without_bundles(self.limits.clone(), SHARDS, &owned)
     }
 

@@ -1,4 +1,4 @@
-//! Transactions in bundles, over two groups with two shards each.
+//! Transactions in bundles, over four shards in two or three groups.
 //!
 //! The groups are [applied states](crate::groups). A plain map executes each request in the step that first answers it.
 //! Replies, reads, changelogs, cluster snapshots and the charges of the tenant must all agree with that map, so the order
@@ -22,15 +22,15 @@ use paxos::codec;
 use paxos::rsm::state_machine::RequestId;
 use stateright::Property;
 
-use crate::groups::{self, GROUPS, entry, group, is_answer, txn_duty};
+use crate::groups::{self, entry, group, is_answer, txn_duty};
 use crate::hashed::{Hashed, Shared, hash_of};
 use crate::memo::Memo;
 use crate::reference::Reference;
 use crate::search::{Search, World};
-use crate::steps::{Checked, Panics};
+use crate::steps::Checked;
 use crate::txn::bounds::only_reads;
 use crate::txn::{format_command, is_retried};
-use bounds::{Bounds, Faults, SHARDS, Situation, first_owner, request, shard};
+use bounds::{Bounds, Faults, SHARDS, Situation, request, shard};
 use machines::{Done, Groups, Machines, role_change};
 
 /// Many times the number of rounds of messages that all transactions take.
@@ -228,13 +228,18 @@ impl Bundles {
             }
             Action::Upgrade(at) => self.log(state, *at, &[entry(GroupCommand::StartBundles)], 0).map(drop),
             Action::Move(shard) => {
-                let (groups, replies) = self.machines.advance_move(&state.groups, *shard)?;
-                state.groups = groups;
+                let replies = self.machines.advance_move(&mut state.groups, *shard)?;
                 replies.iter().try_for_each(|(id, reply)| self.on_reply(state, *id, reply))
             }
             Action::Mirror(shard) => {
                 state.role_changes += 1;
-                self.log(state, first_owner(*shard), &[role_change(*shard, state.role_changes)], 0).map(drop)
+                self.log(
+                    state,
+                    self.bounds.first_owner(*shard),
+                    &[role_change(*shard, state.role_changes)],
+                    0,
+                )
+                .map(drop)
             }
         }
     }
@@ -296,10 +301,10 @@ impl World for Bundles {
     type State = State;
     type Action = Action;
 
-    fn new(bounds: Bounds, panics: &Arc<Panics>) -> Bundles {
+    fn new(bounds: Bounds) -> Bundles {
         Bundles {
             requests: bounds.ops.iter().enumerate().map(|(number, op)| request(number, op)).collect(),
-            machines: Machines::new(&bounds, panics),
+            machines: Machines::new(&bounds),
             bounds,
             completions: Memo::default(),
             comparisons: Memo::default(),
@@ -312,9 +317,9 @@ impl World for Bundles {
             reference.execute(op);
         }
         State {
-            groups: std::array::from_fn(|at| {
-                self.machines.first(at, &self.bounds).unwrap_or_else(|why| panic!("{why}"))
-            }),
+            groups: (0..self.bounds.groups)
+                .map(|at| self.machines.first(at).unwrap_or_else(|why| panic!("{why}")))
+                .collect(),
             reference: Hashed::new(reference),
             calls: vec![Call::default(); self.requests.len()],
             delayed: Vec::new(),
@@ -326,8 +331,7 @@ impl World for Bundles {
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         let Faults { delays, timeouts, overlaps, .. } = state.faults;
-        for at in 0..GROUPS {
-            let group = &state.groups[at];
+        for (at, group) in state.groups.iter().enumerate() {
             actions.extend(self.batches(state, at).map(|numbers| Action::Requests(at, numbers)));
             let joins =
                 |a: &TxnDuty, b: &TxnDuty| a.command.attempt() == b.command.attempt() && a.urgent && b.urgent;

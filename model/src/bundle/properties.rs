@@ -13,7 +13,7 @@ use paxos::rsm::state_machine::StateMachine;
 use scripted::shard::cluster_snapshot::KeptClusterSnapshot;
 use stateright::Property;
 
-use super::bounds::{Bounds, NAMES, SHARDS, Situation, first_owner, key, shard};
+use super::bounds::{Bounds, NAMES, SHARDS, Situation, key, shard};
 use super::{Bundles, State};
 use crate::groups::{enter_command, group};
 use crate::hashed::hash_of;
@@ -26,11 +26,12 @@ pub const STEPS: &str =
 /// In every state.
 pub const READS: &str = "P7, P12: a read that needn't wait finds the decided value and time to live";
 /// In every state.
-pub const CHANGES: &str = "P11: the changelog has the writes of all members, in order";
+pub const CHANGES: &str = "P11: the changelog has the writes of all transactions, in order";
 /// In every state.
 pub const SNAPSHOT: &str = "P14: a snapshot has the decided values and times to live";
 /// In every state.
-pub const CHARGES: &str = "P16: a tenant pays for the growth of each member, and a pending key counts once";
+pub const CHARGES: &str =
+    "P16: a tenant pays for the growth of each transaction, and a pending key counts once";
 /// From every state.
 pub const COMPLETES: &str =
     "P9, P10: without timeouts, all transactions end, and each retry gets the first reply";
@@ -40,9 +41,9 @@ type P = Property<Search<Bundles>>;
 /// The properties of a model within `bounds`.
 pub(super) fn all(bounds: &Bounds) -> Vec<P> {
     let situation = match bounds.reaches {
-        Situation::Shared => "several members of a bundle run",
-        Situation::Loser => "a member is refused while another one runs",
-        Situation::Deferred => "a member returns to the queue",
+        Situation::Shared => "several transactions of a bundle run",
+        Situation::Loser => "a transaction is refused while another one runs",
+        Situation::Deferred => "a transaction returns to the queue",
     };
     let mut all = vec![
         P::always(STEPS, |_, state| state.fault.is_none()),
@@ -60,7 +61,7 @@ pub(super) fn all(bounds: &Bounds) -> Vec<P> {
     }
     if bounds.moves.is_some() {
         all.push(P::sometimes("the shard moves before all participants know a decision", |model, state| {
-            let has_moved = |shard| state.owner(shard) == Some(1 - first_owner(shard));
+            let has_moved = |shard| state.owner(shard) == Some(model.bounds.next_owner(shard));
             model.bounds.moves.map(shard).is_some_and(has_moved)
                 && state.has_reached
                 && unlocked(state).count() < NAMES.len()
@@ -115,11 +116,11 @@ pub(super) fn has_changes(state: &State) -> bool {
     })
 }
 
-/// Closes clones of both groups at the same moment. The models named `cut` check how that is done.
+/// Closes clones of all groups at the same moment. The models named `cut` check how that is done.
 fn has_snapshot(state: &State) -> bool {
     let id = ClusterSnapshotId(1);
     let close = ClusterSnapshotCommand::Close { id, after: 0, hold_ms: 1, watch: false };
-    let mut stores = state.groups.each_ref().map(|group| group.store.clone());
+    let mut stores: Vec<Store> = state.groups.iter().map(|group| group.store.clone()).collect();
     for store in &mut stores {
         enter_command(store, GroupCommand::ClusterSnapshot(close));
     }

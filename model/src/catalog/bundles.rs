@@ -34,11 +34,10 @@ fn of_dependencies() -> Vec<Named> {
                 Deferred,
                 vec![txn([get('a'), get('c')]), if_absent('a'), if_absent('b'), txn([get('b'), get('c')])],
             ),
-            10_474,
         ),
         named(
             "bundle-failure",
-            "a member fails after a write, between two that succeed; a plain write waits for the key",
+            "a transaction fails after a write, between two that succeed; a plain write waits for the key",
             plain(
                 Shared,
                 vec![
@@ -48,11 +47,10 @@ fn of_dependencies() -> Vec<Named> {
                     Op::Append { key: key('c'), value: b"3".to_vec() },
                 ],
             ),
-            2_723,
         ),
         named(
             "bundle-expiry",
-            "members append to a key that expires, renew it, and overwrite it",
+            "transactions append to a key that expires, renew it, and overwrite it",
             Bounds {
                 before: vec![expires('c', Some(500), vec![put('c', 1)])],
                 ..plain(
@@ -65,11 +63,10 @@ fn of_dependencies() -> Vec<Named> {
                     ],
                 )
             },
-            11_824,
         ),
         named(
             "bundle-quota",
-            "members add, overwrite and delete keys of a tenant with room for one",
+            "transactions add, overwrite and delete keys of a tenant with room for one",
             Bounds {
                 allowance: 1,
                 ..plain(
@@ -82,17 +79,15 @@ fn of_dependencies() -> Vec<Named> {
                     ],
                 )
             },
-            8_091,
         ),
         named(
             "bundle-size",
-            "each member is small enough, but together they read or write too much",
+            "each transaction is small enough, but together they read or write too much",
             Bounds {
                 before: vec![txn([put('d', 40)]), txn([put('e', 40)])],
                 txn_bytes: 64,
                 ..plain(Deferred, vec![txn([get('a'), put('c', 40)]), appends("ad", '1'), appends("be", '2')])
             },
-            4_612,
         ),
     ]
 }
@@ -102,21 +97,18 @@ fn of_faults() -> Vec<Named> {
     vec![
         named(
             "bundle-retry",
-            "two members with different home shards; a retry, and a late message",
+            "two transactions with different home shards; a retry, and a late message",
             Bounds { faults: Faults { retries: 1, delays: 1, ..NONE }, ..two() },
-            1_634,
         ),
         named(
             "bundle-rivals",
-            "the other group's transaction is between two members in age; an attempt may take too long",
+            "the other group's transaction is between two others in age; an attempt may take too long",
             Bounds { faults: Faults { timeouts: 1, ..NONE }, ..rivals() },
-            2_534,
         ),
         named(
             "bundle-pause",
-            "a mirror pauses the home shard of the second member",
+            "a mirror pauses the home shard of the second transaction",
             Bounds { pauses: Some('b'), reaches: Loser, ..two() },
-            191,
         ),
         named(
             "bundle-upgrade",
@@ -125,7 +117,6 @@ fn of_faults() -> Vec<Named> {
                 upgrades: true,
                 ..plain(Shared, vec![appends("ac", '0'), appends("ca", '1'), appends("ac", '2')])
             },
-            6_367,
         ),
     ]
 }
@@ -138,46 +129,39 @@ fn large() -> Vec<Named> {
             "bundle",
             "three transactions of one group; bundles overlap, and one may take too long",
             Bounds { faults: Faults { timeouts: 1, overlaps: 1, ..NONE }, ..three },
-            9_298,
         ),
         named(
             "bundle-overlap",
-            "two members; a retry may be in the next bundle before the first is decided, with a timeout and a late message",
+            "two transactions; a retry may be in the next bundle before the first is decided, with a timeout and a late message",
             Bounds { faults: Faults { retries: 1, delays: 1, timeouts: 1, overlaps: 1 }, ..two() },
-            36_732,
         ),
         named(
             "bundle-alone",
-            "a shard refuses two old members because of the key of one; each then runs alone",
+            "a shard refuses two old transactions because of the key of one; each then runs alone",
             Bounds {
                 age_ms: 300,
                 ..plain(Deferred, vec![appends("db", '0'), appends("ad", '1'), appends("ae", '2')])
             },
-            1_378,
         ),
         named(
             "bundle-parked",
-            "two members, and a transaction on only one of their keys, which waits like a put",
+            "two transactions, and a third on only one of their keys, which waits like a put",
             plain(Shared, vec![appends("ac", '0'), appends("bc", '1'), appends("b", '2')]),
-            179,
         ),
         named(
             "bundle-late",
             "the transactions of bundle-rivals, and a late message",
             Bounds { faults: Faults { delays: 1, ..NONE }, reaches: Shared, ..rivals() },
-            7_354,
         ),
         named(
             "bundle-move-home",
             "three transactions, while the shard with the record of their bundle moves",
             Bounds { moves: Some('a'), ..shared.clone() },
-            1_700,
         ),
         named(
             "bundle-move-other",
             "three transactions, while another of their shards moves to their group",
             Bounds { moves: Some('c'), ..shared },
-            2_381,
         ),
     ]
 }
@@ -190,13 +174,14 @@ fn rivals() -> Bounds {
     plain(Loser, vec![appends("ac", '0'), appends("cb", '1'), appends("bd", '2')])
 }
 
-fn named(name: &'static str, about: &'static str, bounds: Bounds, states: usize) -> Named {
-    Named { name, about, kind: Kind::Bundles(bounds), states }
+fn named(name: &'static str, about: &'static str, bounds: Bounds) -> Named {
+    Named { name, about, kind: Kind::Bundles(bounds) }
 }
 
 /// These operations, without faults.
-fn plain(reaches: Situation, ops: Vec<Op>) -> Bounds {
+pub(super) fn plain(reaches: Situation, ops: Vec<Op>) -> Bounds {
     Bounds {
+        groups: 2,
         before: Vec::new(),
         ops,
         age_ms: 0,
@@ -224,7 +209,8 @@ fn when(home: char, name: char, condition: Condition, then: Vec<TxnOp>) -> Op {
     }))
 }
 
-fn appends(names: &str, mark: char) -> Op {
+/// A transaction that appends a mark to the keys with these names.
+pub fn appends(names: &str, mark: char) -> Op {
     txn(names.chars().map(|name| append(name, mark)))
 }
 

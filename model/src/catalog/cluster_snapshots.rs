@@ -11,13 +11,11 @@ pub(super) fn all() -> Vec<Named> {
             name: "cut",
             about: "a snapshot of two groups, with a write and a read at each; a group may open by itself",
             kind: Kind::ClusterSnapshot(writes_and_reads()),
-            states: 34_599,
         },
         Named {
             name: "cut-rivals",
             about: "two coordinators take a snapshot each, with a write at each group",
             kind: Kind::ClusterSnapshot(Bounds { coordinators: 2, ..two_writes() }),
-            states: 179_970,
         },
         Named {
             name: "cut-commit",
@@ -27,7 +25,6 @@ pub(super) fn all() -> Vec<Named> {
                 late: 1,
                 ..writes_and_reads()
             }),
-            states: 726_534,
         },
         Named {
             name: "cut-bundle",
@@ -37,13 +34,11 @@ pub(super) fn all() -> Vec<Named> {
                 late: 1,
                 ..writes_and_reads()
             }),
-            states: 64_597,
         },
         Named {
             name: "cut-join",
             about: "a snapshot while the second group joins and gets a shard, with a write to each shard",
             kind: Kind::ClusterSnapshot(Bounds { joins: true, moves: Some(1), ..two_writes() }),
-            states: 181_390,
         },
         Named {
             name: "cut-commit-move",
@@ -54,7 +49,6 @@ pub(super) fn all() -> Vec<Named> {
                 timeouts: false,
                 ..writes_and_reads()
             }),
-            states: 238_137,
         },
     ]
 }

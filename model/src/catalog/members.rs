@@ -23,43 +23,36 @@ pub(super) fn all() -> Vec<Named> {
             name: "members-grow",
             about: "a leader that is alone gets two more voters, one after the other; one of them campaigns",
             kind: Kind::Replicas(grow()),
-            states: 253_795,
         },
         Named {
             name: "members-grow-crash",
             about: "as members-grow with one leader, which crashes and loses what isn't synced",
             kind: Kind::Replicas(grow_crash()),
-            states: 110_134,
         },
         Named {
             name: "members-shrink",
             about: "a leader takes a node out, and an earlier leader has proposed to take out this leader",
             kind: Kind::Replicas(shrink()),
-            states: 408_164,
         },
         Named {
             name: "members-shrink-twice",
             about: "a leader takes the two others out, one after the other; they are a quorum of the first members",
             kind: Kind::Replicas(shrink_twice()),
-            states: 15_796,
         },
         Named {
             name: "members-return",
             about: "a node leaves, drops its replica, and joins again; what an old leader proposed comes late",
             kind: Kind::Replicas(returning()),
-            states: 112_614,
         },
         Named {
             name: "members-lease",
             about: "as lease, and the next leader takes the first one out of the group",
             kind: Kind::Lease(lease()),
-            states: 396_918,
         },
         Named {
             name: "members-reads",
             about: "a leader takes a node out and writes; that node is elected by the old members, and gets a read",
             kind: Kind::Lease(reads()),
-            states: 466_347,
         },
     ]
 }

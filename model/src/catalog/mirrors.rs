@@ -12,7 +12,7 @@ const FORTH: Goal = Goal::Switchover(Target, PAUSE_MS);
 const BACK: Goal = Goal::Switchover(Source, PAUSE_MS);
 
 pub(super) fn all() -> Vec<Named> {
-    let named = |name, about, bounds, states| Named { name, about, kind: Kind::Mirror(bounds), states };
+    let named = |name, about, bounds| Named { name, about, kind: Kind::Mirror(bounds) };
     let one_write = |processes| Bounds { ops: &[Append(1)], ..two_writes(processes) };
     let transaction = |processes| Bounds { ops: &[AppendBoth], ..two_writes(processes) };
     vec![
@@ -20,61 +20,51 @@ pub(super) fn all() -> Vec<Named> {
             "mirror",
             "a switchover and a rival rollback, with two writes and their retries; a pause ends early",
             Bounds { processes: &[FORTH, BACK], ..switchover() },
-            120_802,
         ),
         named(
             "mirror-rounds",
             "two processes take a round each, and a third one fails over",
             two_writes(&[Settle, Settle, Failover(Target)]),
-            50_302,
         ),
         named(
             "mirror-failovers",
             "a switchover, and a failover to each cluster",
             one_write(&[FORTH, Failover(Target), Failover(Source)]),
-            5_654,
         ),
         named(
             "mirror-rejoin",
             "a failover, a rejoin, and a failover back, while both clusters take writes",
             two_writes(&[Failover(Target), Rejoin, Failover(Source)]),
-            42_668,
         ),
         named(
             "mirror-commit",
             "a switchover and a rollback during a transaction; a Prepare comes late",
             transaction(&[FORTH, BACK]),
-            141_274,
         ),
         named(
             "mirror-bundle",
             "a switchover during a bundle of two transactions; a pause ends early",
             Bounds { ops: &[AppendBoth; 2], ..switchover() },
-            6_335,
         ),
         named(
             "mirror-move-source",
             "a switchover during a transaction, while a shard of the source moves",
             Bounds { moves: Some(Source), ..transaction(&[FORTH]) },
-            21_450,
         ),
         named(
             "mirror-move-target",
             "a switchover during a transaction, while a shard of the target moves",
             Bounds { moves: Some(Target), ..transaction(&[FORTH]) },
-            12_640,
         ),
         named(
             "mirror-pairing",
             "a process pairs the clusters and another one unpairs them, while either gets a write",
             Bounds { paired: false, ..one_write(&[Start, Remove]) },
-            38_391,
         ),
         named(
             "mirror-remove",
             "a removal during a switchover",
             Bounds { processes: &[FORTH, Remove], ..switchover() },
-            46_031,
         ),
     ]
 }

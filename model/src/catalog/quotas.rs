@@ -11,37 +11,32 @@ pub const BASE: Bounds =
 const COMMIT: Bounds = Bounds { writes: &[Put(0), Put(1), PutFrom(1), Delete], ..BASE };
 
 pub(super) fn all() -> Vec<Named> {
-    let named = |name, about, bounds, states| Named { name, about, kind: Kind::Quota(bounds), states };
+    let named = |name, about, bounds| Named { name, about, kind: Kind::Quota(bounds) };
     vec![
         named(
             "quota",
             "two rival coordinators with late grants; three puts with retries",
             Bounds { writes: &[Put(0), Put(0), Put(1)], rounds: &[2, 1], ..BASE },
-            694_957,
         ),
         named(
             "quota-commit",
             "a round during a transaction whose home shard moves there and back",
             Bounds { moves: 2, ..COMMIT },
-            84_360,
         ),
         named(
             "quota-bundle",
-            "a round during a bundle of three members, whose home shard moves",
+            "a round during a bundle of three transactions, whose home shard moves",
             Bounds { writes: &[Put(0), BundleFrom(1), Delete], moves: 1, ..BASE },
-            5_132,
         ),
         named(
             "quota-join",
             "two rival coordinators, while a group joins and gets a shard",
             Bounds { rounds: &[1, 1], joins: true, ..BASE },
-            373_558,
         ),
         named(
             "quota-large",
             "two rival coordinators; requests of two keys overdraw their allowances",
             Bounds { writes: &[PutTwo(0), PutTwo(0), PutTwo(1), Delete], rounds: &[1, 1], ..BASE },
-            201_014,
         ),
     ]
 }

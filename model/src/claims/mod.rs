@@ -26,7 +26,7 @@ use crate::groups::{check, enter_at, hash_of_store, is_answer, request, tick_of}
 use crate::hashed::Shared;
 use crate::memo::Memo;
 use crate::search::{Search, World};
-use crate::steps::{Checked, Panics, Steps};
+use crate::steps::{Checked, Steps};
 
 pub mod bounds;
 pub mod properties;
@@ -229,8 +229,8 @@ impl World for Claims {
     type State = State;
     type Action = Action;
 
-    fn new(bounds: Bounds, panics: &Arc<Panics>) -> Claims {
-        Claims { bounds, steps: Steps::new(panics), groups: Memo::default() }
+    fn new(bounds: Bounds) -> Claims {
+        Claims { bounds, steps: Steps::default(), groups: Memo::default() }
     }
 
     fn start(&self) -> State {

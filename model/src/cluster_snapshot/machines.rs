@@ -24,7 +24,7 @@ use crate::groups::{
 };
 use crate::hashed::{Hashed, Shared, hash_of};
 use crate::memo::Memo;
-use crate::steps::{Checked, Panics, Steps};
+use crate::steps::{Checked, Steps};
 
 /// An input of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -81,8 +81,8 @@ pub(super) fn snapshot_id(coordinator: usize) -> ClusterSnapshotId {
 }
 
 impl Machines {
-    pub(super) fn new(bounds: Bounds, panics: &Arc<Panics>) -> Machines {
-        Machines { bounds, steps: Steps::new(panics), groups: Memo::default() }
+    pub(super) fn new(bounds: Bounds) -> Machines {
+        Machines { bounds, steps: Steps::default(), groups: Memo::default() }
     }
 
     /// A group whose leader has begun to count time.

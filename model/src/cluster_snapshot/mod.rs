@@ -36,7 +36,7 @@ use crate::hashed::{Hashed, Shared, hash_of};
 use crate::memo::Memo;
 use crate::network::{Network, Networks};
 use crate::search::{Search, World};
-use crate::steps::{Checked, Panics};
+use crate::steps::Checked;
 use crate::txn::{self, bounds::SHARDS};
 
 pub mod bounds;
@@ -271,13 +271,13 @@ impl World for ClusterSnapshot {
     type State = State;
     type Action = Action;
 
-    fn new(bounds: Bounds, panics: &Arc<Panics>) -> ClusterSnapshot {
+    fn new(bounds: Bounds) -> ClusterSnapshot {
         let operations = bounds.ops.iter().enumerate().flat_map(|(number, op)| {
             bounds.owners(op.shard()).map(move |to| Hashed::new((to, Input::Operation(number))))
         });
         ClusterSnapshot {
             operations: operations.collect(),
-            machines: Machines::new(bounds.clone(), panics),
+            machines: Machines::new(bounds.clone()),
             bounds,
             networks: Networks::default(),
             completions: Memo::default(),

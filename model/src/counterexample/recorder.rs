@@ -1,8 +1,6 @@
 //! Runs commands in a script, and records them with their output. Finds the messages of a model in the script's
 //! queue.
 
-use std::sync::Arc;
-
 use paxos::Replica;
 use paxos::ids::{NodeId, Slot};
 use paxos::io::{Input, Timer};
@@ -17,7 +15,7 @@ use scripted::script::Script;
 
 use crate::replicas::bounds::{Changes, REPLICAS, REQUEST};
 use crate::replicas::node::{acknowledged, simplify, value};
-use crate::steps::{Panics, Steps};
+use crate::steps::catch_panic;
 
 /// The reason why a script ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,21 +35,19 @@ pub(super) struct Recorder {
     script: Script,
     text: String,
     bug: Option<Mutant>,
-    steps: Steps<Vec<String>>,
     /// Number of values that each node has proposed.
     proposals: [u8; REPLICAS],
 }
 
 impl Recorder {
-    pub(super) fn new(bug: Option<Mutant>, panics: &Arc<Panics>) -> Recorder {
-        let (script, steps) = (Script::default(), Steps::new(panics));
-        Recorder { script, text: String::new(), bug, steps, proposals: [0; REPLICAS] }
+    pub(super) fn new(bug: Option<Mutant>) -> Recorder {
+        Recorder { script: Script::default(), text: String::new(), bug, proposals: [0; REPLICAS] }
     }
 
     /// Starts the group with the first members of a model, and switches the bug on.
     pub(super) fn start(&mut self, changes: &Changes, settings: &str) -> Result<(), Ending> {
-        let mut command = format!("cluster nodes={REPLICAS}");
-        if changes.voters.len() < REPLICAS {
+        let mut command = format!("cluster nodes={}", changes.nodes());
+        if changes.voters.len() < changes.nodes() {
             command += &format!(" voters={} standbys={}", changes.voters.len(), changes.standbys.len());
         }
         if changes.happen() {
@@ -63,7 +59,7 @@ impl Recorder {
 
     pub(super) fn run(&mut self, command: &str) -> Result<(), Ending> {
         self.text += &format!("> {command}\n");
-        let output = self.steps.take(&self.text, || Ok(self.script.run(command)));
+        let output = catch_panic(|| self.script.run(command));
         let output = output.map_err(|assertion| Ending::Panicked(assertion.to_string()))?;
         self.text.extend(output.iter().map(|line| format!("{line}\n")));
         if self.script.state().broken {

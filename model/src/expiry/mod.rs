@@ -27,7 +27,7 @@ use crate::groups::{GROUPS, check, enter_at, entry, group, hash_of_store, tick_o
 use crate::hashed::Shared;
 use crate::memo::Memo;
 use crate::search::{Search, World};
-use crate::steps::{Checked, Panics, Steps};
+use crate::steps::{Checked, Steps};
 
 pub mod bounds;
 pub mod properties;
@@ -251,8 +251,8 @@ impl World for Expiry {
     type State = State;
     type Action = Action;
 
-    fn new(bounds: Bounds, panics: &Arc<Panics>) -> Expiry {
-        Expiry { bounds, steps: Steps::new(panics), groups: Memo::default() }
+    fn new(bounds: Bounds) -> Expiry {
+        Expiry { bounds, steps: Steps::default(), groups: Memo::default() }
     }
 
     fn start(&self) -> State {

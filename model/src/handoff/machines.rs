@@ -21,7 +21,7 @@ use crate::groups::{apply, ask, check, group, hash_of_store, index, is_serving, 
 use crate::handoff::bounds::{Bounds, SHARD, late};
 use crate::hashed::{Hashed, Shared, hash_of};
 use crate::memo::Memo;
-use crate::steps::{Checked, Panics, Steps};
+use crate::steps::{Checked, Steps};
 
 /// A message on its way to the log of a group or of the shardmaster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -111,11 +111,11 @@ impl Group {
 
 impl Machines {
     /// No step taken.
-    pub fn new(bounds: Bounds, panics: &Arc<Panics>) -> Machines {
+    pub fn new(bounds: Bounds) -> Machines {
         Machines {
             bounds,
-            entries: Steps::new(panics),
-            commands: Steps::new(panics),
+            entries: Steps::default(),
+            commands: Steps::default(),
             pulls: Memo::default(),
             groups: Memo::default(),
             masters: Memo::default(),

@@ -31,7 +31,7 @@ use crate::hashed::{Shared, hash_of};
 use crate::memo::Memo;
 use crate::network::{Network, Networks};
 use crate::search::{Search, World};
-use crate::steps::{Checked, Panics};
+use crate::steps::Checked;
 
 pub mod bounds;
 pub mod machines;
@@ -175,10 +175,10 @@ impl World for Handoff {
     type State = State;
     type Action = Action;
 
-    fn new(bounds: Bounds, panics: &Arc<Panics>) -> Handoff {
+    fn new(bounds: Bounds) -> Handoff {
         assert!(bounds.ops.len() <= OPS_MAX, "a state has room for {OPS_MAX} operations");
         Handoff {
-            machines: Machines::new(bounds.clone(), panics),
+            machines: Machines::new(bounds.clone()),
             replays: Replays::new(&bounds),
             bounds,
             completions: Memo::default(),

@@ -60,7 +60,7 @@ impl Bounds {
         if self.bug == Some(Bug::DriftIgnored) {
             limits.drift_ppm = 0;
         }
-        Arc::new(Config { me: node, voters: voters(), limits })
+        Arc::new(Config { me: node, voters: voters(REPLICAS), limits })
     }
 }
 

@@ -29,7 +29,7 @@ use crate::network::{Network, Networks};
 use crate::replicas::bounds::{REPLICAS, kind, node_id};
 use crate::replicas::{sent_to, write_network};
 use crate::search::{Run, Search, World};
-use crate::steps::{Checked, Panics, Steps};
+use crate::steps::{Checked, Steps};
 
 pub mod bounds;
 pub mod node;
@@ -146,8 +146,8 @@ impl World for Lease {
     type State = State;
     type Action = Action;
 
-    fn new(bounds: Bounds, panics: &Arc<Panics>) -> Lease {
-        Lease { bounds, steps: Steps::new(panics), networks: Networks::default() }
+    fn new(bounds: Bounds) -> Lease {
+        Lease { bounds, steps: Steps::default(), networks: Networks::default() }
     }
 
     fn start(&self) -> State {

@@ -27,7 +27,7 @@ use crate::groups::{
 };
 use crate::hashed::{Hashed, Shared};
 use crate::memo::Memo;
-use crate::steps::{Checked, Panics, Steps};
+use crate::steps::{Checked, Steps};
 use crate::txn::bounds::SHARDS;
 
 /// The state of a group, with values derived from it.
@@ -58,8 +58,8 @@ pub(super) fn empty(at: usize) -> Store {
 }
 
 impl Machines {
-    pub(super) fn new(panics: &Arc<Panics>) -> Machines {
-        Machines { steps: Steps::new(panics), groups: Memo::default() }
+    pub(super) fn new() -> Machines {
+        Machines { steps: Steps::default(), groups: Memo::default() }
     }
 
     /// Applies a batch after some led time.

@@ -35,7 +35,7 @@ use crate::hashed::{Hashed, Shared, hash_of};
 use crate::memo::Memo;
 use crate::network::{Network, Networks};
 use crate::search::{Search, World};
-use crate::steps::{Checked, Panics, Steps};
+use crate::steps::{Checked, Steps};
 use crate::txn::format_command;
 use bounds::{Bounds, PAUSE_MS};
 use clusters::{Clusters, Machines, Replies};
@@ -307,8 +307,8 @@ impl World for Mirror {
     type State = State;
     type Action = Action;
 
-    fn new(bounds: Bounds, panics: &Arc<Panics>) -> Mirror {
-        let machines = Machines::new(panics);
+    fn new(bounds: Bounds) -> Mirror {
+        let machines = Machines::new();
         let first = |side, at| {
             let mut store = clusters::empty(at);
             groups::tick(&mut store, if side == Side::Source { LOG_TIME } else { LogTime(0) });
@@ -318,7 +318,7 @@ impl World for Mirror {
         };
         let first = Clusters(Side::BOTH.map(|side| std::array::from_fn(|at| first(side, at))));
         let (commands, txns, recoveries) = Default::default();
-        Mirror { bounds, machines, first, commands, txns, decisions: Steps::new(panics), recoveries }
+        Mirror { bounds, machines, first, commands, txns, decisions: Steps::default(), recoveries }
     }
 
     fn start(&self) -> State {

@@ -1,7 +1,6 @@
 //! The layers of the test suite, the cheapest first, each with its size. A layer ends at the first violation.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use paxos::ids::Slot;
 use scripted::golden::{self, Language};
@@ -9,20 +8,11 @@ use scripted::shard::random::{moves, transactions};
 use scripted::{random, script, shard};
 use testkit::plan::{COMBINING, FILLED, Plan, Step, draw};
 
-use crate::bundle::Bundles;
 use crate::catalog::{self, named};
-use crate::check::{self, Options, Outcome};
-use crate::claims::{self, Claims};
-use crate::expiry::Expiry;
-use crate::handoff::{self, Handoff};
+use crate::check::{Options, Outcome, Verdict};
 use crate::kind::Kind;
-use crate::mirror::Mirror;
-use crate::quota::Quota;
-use crate::replicas::Replicas;
 use crate::replicas::bounds::Bounds;
-use crate::search::World;
-use crate::txn::{self, Commit};
-use crate::watch::Watch;
+use crate::{claims, handoff, txn};
 
 /// A violation that a layer found.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +59,7 @@ pub const LAYERS: &[Layer] = &[
     Layer { name: "mirror", unit: "states", about: "small models of a mirror, exhausted", run: mirrors },
     Layer { name: "quota", unit: "states", about: "small models of quotas, exhausted", run: quotas },
     Layer { name: "bundles", unit: "states", about: "small models of bundles, exhausted", run: bundles },
+    Layer { name: "deep", unit: "states", about: "excerpts of the deep models, exhausted", run: deep },
     Layer {
         name: "log",
         unit: "seeds",
@@ -285,21 +276,21 @@ fn small(name: &str, change: impl FnOnce(&mut Bounds)) -> Bounds {
 fn group(at: At<'_>) -> Result<u64, Found> {
     let mut states = 0;
     let learning = |bounds: &mut Bounds| (bounds.campaigns, bounds.last_slot) = ([1, 0, 0], Slot(1));
-    search::<Replicas>("learning", small("learning", learning), &mut states, at)?;
-    search::<Replicas>(
+    search("learning", Kind::Replicas(small("learning", learning)), &mut states, at)?;
+    search(
         "consensus",
-        small("consensus", |bounds| bounds.last_slot = Slot(1)),
+        Kind::Replicas(small("consensus", |bounds| bounds.last_slot = Slot(1))),
         &mut states,
         at,
     )?;
-    search::<Replicas>(
+    search(
         "recovery-ballot",
-        small("recovery-ballot", |bounds| bounds.crashes = 1),
+        Kind::Replicas(small("recovery-ballot", |bounds| bounds.crashes = 1)),
         &mut states,
         at,
     )?;
     let recovery = |bounds: &mut Bounds| (bounds.crashes, bounds.proposals) = (1, [1, 0, 0]);
-    search::<Replicas>("recovery", small("recovery", recovery), &mut states, at)?;
+    search("recovery", Kind::Replicas(small("recovery", recovery)), &mut states, at)?;
     Ok(states)
 }
 
@@ -310,8 +301,8 @@ fn handoffs(at: At<'_>) -> Result<u64, Found> {
         ops: catalog::handoff().ops[..1].to_vec(),
         ..catalog::handoff()
     };
-    search::<Handoff>("handoff", catalog::handoff_of_two(), &mut states, at)?;
-    search::<Handoff>("handoff-age", aging, &mut states, at)?;
+    search("handoff", Kind::Handoff(catalog::handoff_of_two()), &mut states, at)?;
+    search("handoff-age", Kind::Handoff(aging), &mut states, at)?;
     Ok(states)
 }
 
@@ -326,24 +317,24 @@ fn commits(at: At<'_>) -> Result<u64, Found> {
         cancels: false,
         ..catalog::move_during_commit()
     };
-    search::<Commit>("move-during-commit", moving, &mut states, at)?;
-    search::<Commit>("two-phase-commit of one", one, &mut states, at)?;
-    search::<Commit>("two-phase-commit", two, &mut states, at)?;
+    search("move-during-commit", Kind::Commit(moving), &mut states, at)?;
+    search("two-phase-commit of one", Kind::Commit(one), &mut states, at)?;
+    search("two-phase-commit", Kind::Commit(two), &mut states, at)?;
     Ok(states)
 }
 
 fn time(at: At<'_>) -> Result<u64, Found> {
     let mut states = 0;
     let claims = claims::bounds::Bounds { requests: [2, 1], pauses: false, ..catalog::claims() };
-    search::<Expiry>("expiry", catalog::expiry(), &mut states, at)?;
-    search::<Claims>("claims", claims, &mut states, at)?;
+    search("expiry", Kind::Expiry(catalog::expiry()), &mut states, at)?;
+    search("claims", Kind::Claims(claims), &mut states, at)?;
     Ok(states)
 }
 
 fn mirrors(at: At<'_>) -> Result<u64, Found> {
     let mut states = 0;
     for (name, bounds) in catalog::mirrors::small() {
-        search::<Mirror>(name, bounds, &mut states, at)?;
+        search(name, Kind::Mirror(bounds), &mut states, at)?;
     }
     Ok(states)
 }
@@ -351,7 +342,7 @@ fn mirrors(at: At<'_>) -> Result<u64, Found> {
 fn quotas(at: At<'_>) -> Result<u64, Found> {
     let mut states = 0;
     for (name, bounds) in catalog::quotas::small() {
-        search::<Quota>(name, bounds, &mut states, at)?;
+        search(name, Kind::Quota(bounds), &mut states, at)?;
     }
     Ok(states)
 }
@@ -359,28 +350,41 @@ fn quotas(at: At<'_>) -> Result<u64, Found> {
 fn bundles(at: At<'_>) -> Result<u64, Found> {
     let mut states = 0;
     for model in catalog::bundles::small() {
-        if let Kind::Bundles(bounds) = model.kind {
-            search::<Bundles>(model.name, bounds, &mut states, at)?;
-        }
+        search(model.name, model.kind, &mut states, at)?;
+    }
+    Ok(states)
+}
+
+fn deep(at: At<'_>) -> Result<u64, Found> {
+    let mut states = 0;
+    for (_, model) in catalog::deep::excerpts() {
+        at(model.name, states);
+        let mut outcome = model.kind.check(Options::new(1));
+        // An excerpt doesn't reach every situation of its model.
+        outcome.verdicts.retain(|(_, verdict)| *verdict != Verdict::NotSeen);
+        judge(model.name, &outcome, &mut states)?;
     }
     Ok(states)
 }
 
 fn watches(at: At<'_>) -> Result<u64, Found> {
     let mut states = 0;
-    search::<Watch>("watch", catalog::watch_of_three(), &mut states, at)?;
+    search("watch", Kind::Watch(catalog::watch_of_three()), &mut states, at)?;
     Ok(states)
 }
 
 /// Searches all states of a model. On one thread, the result is always the same.
-fn search<W: World>(name: &str, bounds: W::Bounds, states: &mut u64, at: At<'_>) -> Result<(), Found> {
+fn search(name: &str, kind: Kind, states: &mut u64, at: At<'_>) -> Result<(), Found> {
     at(name, *states);
-    let options = Options { budget: Duration::from_secs(300), threads: 1, sought: None };
-    let outcome = check::run::<W>(&bounds, options);
+    judge(name, &kind.check(Options::new(1)), states)
+}
+
+/// Adds the states of a search to `states`, and returns its violation.
+fn judge(name: &str, outcome: &Outcome, states: &mut u64) -> Result<(), Found> {
     *states += outcome.states as u64;
     let found = |what: &str| Found { what: format!("{name}: {what}"), after: *states };
     match outcome.failed() {
-        Some(property) => Err(found(&last_fault(&outcome, property))),
+        Some(property) => Err(found(&last_fault(outcome, property))),
         None if !outcome.exhausted => Err(found("its states don't come to an end")),
         None => Ok(()),
     }

@@ -17,6 +17,8 @@ use super::layers::{Found, LAYERS, Layer};
 const LIMIT: Duration = Duration::from_secs(1200);
 /// The numbers of the bugs in bundles.
 const OF_BUNDLES: RangeInclusive<u8> = 93..=110;
+/// The numbers of the bugs that need the bounds of a deep model.
+const OF_DEEP_MODELS: RangeInclusive<u8> = 114..=118;
 
 /// A layer that noticed a bug.
 #[derive(Clone, Debug)]
@@ -129,10 +131,11 @@ fn row(mutant: Option<Mutant>, every_layer: bool) -> Result<Row> {
         ) => name == "features",
         (name, Some(mutant)) if mutant.rule().starts_with("P18") => name == "waste",
         (name, Some(mutant)) if OF_BUNDLES.contains(&mutant.number()) => name == "bundles",
+        (name, Some(mutant)) if OF_DEEP_MODELS.contains(&mutant.number()) => name == "deep",
         (name, Some(Mutant::OverwriteGrows | Mutant::VoteWithoutRoom | Mutant::RequestCharged)) => {
             name == "full"
         }
-        ("bundles" | "full", Some(_)) => false,
+        ("bundles" | "deep" | "full", Some(_)) => false,
         ("mirror", Some(mutant)) => mutant.rule().starts_with("P15"),
         ("quota", Some(mutant)) => mutant.rule().starts_with("P16") || mutant.name().contains("quota"),
         _ => true,

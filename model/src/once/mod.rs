@@ -32,7 +32,7 @@ use crate::hashed::Shared;
 use crate::memo::Memo;
 use crate::once::bounds::{AHEAD, Bounds, KEY, OPS_MAX, SHARD, TTL};
 use crate::search::{Search, World};
-use crate::steps::{Checked, Panics, Steps};
+use crate::steps::{Checked, Steps};
 
 pub mod bounds;
 pub mod properties;
@@ -282,9 +282,9 @@ impl World for Once {
     type State = State;
     type Action = Action;
 
-    fn new(bounds: Bounds, panics: &Arc<Panics>) -> Once {
+    fn new(bounds: Bounds) -> Once {
         assert!(bounds.ops.len() <= OPS_MAX, "a state has room for {OPS_MAX} operations");
-        Once { bounds, steps: Steps::new(panics), groups: Memo::default() }
+        Once { bounds, steps: Steps::default(), groups: Memo::default() }
     }
 
     fn start(&self) -> State {

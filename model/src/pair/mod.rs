@@ -21,7 +21,7 @@ use stateright::Property;
 use crate::bugs::Bug;
 use crate::hashed::{Hashed, Shared, hash_of};
 use crate::search::{Search, World};
-use crate::steps::{Checked, Panics, Steps};
+use crate::steps::{Checked, Steps};
 
 pub mod backup;
 pub mod naive;
@@ -177,8 +177,8 @@ impl<N: Protocol> World for Replication<N> {
     type State = State<N>;
     type Action = Action<N::Message>;
 
-    fn new(bounds: Bounds, panics: &Arc<Panics>) -> Replication<N> {
-        Replication { bounds, steps: Steps::new(panics) }
+    fn new(bounds: Bounds) -> Replication<N> {
+        Replication { bounds, steps: Steps::default() }
     }
 
     fn start(&self) -> State<N> {

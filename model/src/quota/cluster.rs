@@ -22,7 +22,7 @@ use shardmaster::tenants::Tenancy;
 
 use crate::groups::{GROUPS, SENDER, apply_batch, batch_of, check, entry, group, hash_of_store};
 use crate::hashed::{Hashed, Shared};
-use crate::steps::{Checked, Panics, Steps};
+use crate::steps::{Checked, Steps};
 use crate::txn::bounds::SHARDS;
 
 type Replies = Arc<[(RequestId, Reply)]>;
@@ -77,8 +77,8 @@ fn shared(at: usize, store: Store) -> Shared<Store> {
 }
 
 impl Machines {
-    pub(super) fn new(panics: &Arc<Panics>) -> Machines {
-        Machines { stores: Steps::new(panics), master: Steps::new(panics), moves: Steps::new(panics) }
+    pub(super) fn new() -> Machines {
+        Machines { stores: Steps::default(), master: Steps::default(), moves: Steps::default() }
     }
 
     pub(super) fn steps_taken(&self) -> usize {

@@ -30,7 +30,7 @@ use crate::hashed::{Hashed, Shared, hash_of};
 use crate::memo::Memo;
 use crate::network::{Network, Networks};
 use crate::search::{Search, World};
-use crate::steps::{Checked, Panics};
+use crate::steps::Checked;
 use crate::txn::bounds::SHARDS;
 use bounds::{Bounds, LIMIT, PREFIX, Write};
 use cluster::{Cluster, Machines, position};
@@ -301,10 +301,10 @@ impl World for Quota {
     type State = State;
     type Action = Action;
 
-    fn new(bounds: Bounds, panics: &Arc<Panics>) -> Quota {
+    fn new(bounds: Bounds) -> Quota {
         Quota {
             bounds,
-            machines: Machines::new(panics),
+            machines: Machines::new(),
             networks: Networks::default(),
             recoveries: Memo::default(),
         }

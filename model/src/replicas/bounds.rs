@@ -9,11 +9,17 @@ use paxos::message::{Entry, Message};
 use paxos::quorum::{DesiredMembers, Members, Membership, Voters};
 use paxos::replica::{Config, FIRST_SLOT};
 use paxos::trace;
+use smallvec::SmallVec;
 
 use crate::bugs::Bug;
 
-/// Number of replicas.
+/// Number of replicas that have bounds of their own. Any further ones only vote and learn.
 pub const REPLICAS: usize = 3;
+/// Maximum number of replicas. Five is the smallest usual group in which one answer doesn't complete a quorum.
+pub const REPLICAS_MAX: usize = 5;
+
+/// A value for each node, by index.
+pub type PerNode<T> = SmallVec<[T; REPLICAS_MAX]>;
 
 /// An event before the search begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +28,8 @@ pub enum Before {
     Expired(Timer),
     /// A client wants a value chosen.
     Propose,
+    /// The oldest step that waits for the disk is synced.
+    Sync,
     /// All messages of a kind that were sent to the node arrive.
     Deliver(&'static str),
     /// All messages sent so far are lost.
@@ -93,9 +101,14 @@ pub fn node_id(at: usize) -> NodeId {
     NodeId(at as u32 + 1)
 }
 
-/// All nodes as voters.
-pub fn voters() -> Voters {
-    Voters::new((1..).map(NodeId).take(REPLICAS))
+/// The bound of the node at an index.
+pub(crate) fn bound_of<T: Copy + Default>(bounds: [T; REPLICAS], at: usize) -> T {
+    bounds.get(at).copied().unwrap_or_default()
+}
+
+/// This number of nodes as voters.
+pub fn voters(nodes: usize) -> Voters {
+    Voters::new((0..nodes).map(node_id))
 }
 
 /// All requests to change the members have this number, and so has the first membership. So the first step isn't
@@ -103,6 +116,11 @@ pub fn voters() -> Voters {
 pub(crate) const REQUEST: u64 = 1;
 
 impl Changes {
+    /// Number of nodes.
+    pub fn nodes(&self) -> usize {
+        REPLICAS.max(self.voters.len() + self.standbys.len())
+    }
+
     /// The membership with which the group begins.
     pub fn first(&self) -> Membership {
         let ids = |ids: &[u32]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
@@ -120,7 +138,7 @@ impl Changes {
 
     /// The request to the node at an index, after it has proposed this number of changes.
     pub fn request(&self, at: usize, proposed: u8) -> Option<DesiredMembers> {
-        let members = self.requests[at].get(usize::from(proposed))?;
+        let members = bound_of(self.requests, at).get(usize::from(proposed))?;
         DesiredMembers::new(REQUEST, members.iter().map(|id| (NodeId(*id), Incarnation(0))))
     }
 
@@ -135,7 +153,8 @@ impl Changes {
 pub(super) fn next_membership(present: Membership, (slot, entry): (Slot, &Entry<u8>)) -> Membership {
     let Entry::Membership(change) = entry else { return present };
     let differs = |node: &NodeId| present.voters().contains(*node) != change.members.voters.contains(*node);
-    let takes_effect = change.after == present.since && voters().iter().filter(differs).count() <= 1;
+    let takes_effect =
+        change.after == present.since && (0..REPLICAS_MAX).map(node_id).filter(differs).count() <= 1;
     if takes_effect { Membership { since: slot, members: change.members.clone() } } else { present }
 }
 
@@ -147,7 +166,7 @@ impl Bounds {
             limits.keep_bytes_min = 0;
             limits.keep_bytes_max = 0;
         }
-        Arc::new(Config { me: node, voters: voters(), limits })
+        Arc::new(Config { me: node, voters: voters(self.changes.nodes()), limits })
     }
 
     /// Whether a message is always lost.

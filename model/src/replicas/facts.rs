@@ -14,7 +14,7 @@ use crate::hashed::Shared;
 use crate::replicas::bounds::next_membership;
 
 /// The facts that follow from a set of messages.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Hash)]
 pub struct Facts {
     /// Per slot, what a quorum said to have accepted at one ballot, in order of ballots.
     pub chosen: BTreeMap<Slot, Vec<(Ballot, Entry<u8>)>>,

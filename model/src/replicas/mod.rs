@@ -1,4 +1,4 @@
-//! The replicas of one group, without clocks: three values of [`paxos::Replica`], their disks and a network.
+//! The replicas of one group, without clocks: three or five values of [`paxos::Replica`], their disks and a network.
 //!
 //! A node is a replica, its disk, and the steps that wait for the disk. Timers may fire at any time, and
 //! leases are off.
@@ -53,11 +53,12 @@ use stateright::Property;
 use crate::hashed::{Hashed, Shared};
 use crate::memo::Memo;
 use crate::network::{Network, Networks};
-use crate::replicas::bounds::{Before, Bounds, REPLICAS, kind, node_id};
+use crate::replicas::bounds::{Before, Bounds, PerNode, bound_of, kind, node_id};
 use crate::replicas::facts::Facts;
 use crate::replicas::node::{Event, Node, end_of};
+use crate::replicas::properties::{Observe, View};
 use crate::search::{Run, Search, World};
-use crate::steps::{Checked, Panics, Steps};
+use crate::steps::{Checked, Steps};
 
 pub mod bounds;
 pub mod facts;
@@ -68,7 +69,7 @@ pub mod properties;
 #[derive(Clone, PartialEq, Hash)]
 pub struct State {
     /// The nodes, by id.
-    pub nodes: [Shared<Node>; REPLICAS],
+    pub nodes: PerNode<Shared<Node>>,
     /// All messages ever sent.
     pub network: Arc<Network<Envelope<u8>>>,
     /// The facts that follow from the messages.
@@ -96,7 +97,9 @@ impl Replicas {
     /// The first state of the search, and the actions that lead there.
     fn open(&self) -> Run<Replicas> {
         let mut state = State {
-            nodes: std::array::from_fn(|at| Hashed::new(Node::new(&self.bounds, node_id(at)))),
+            nodes: (0..self.bounds.changes.nodes())
+                .map(|at| Hashed::new(Node::new(&self.bounds, node_id(at))))
+                .collect(),
             network: Arc::default(),
             facts: self.facts(&Arc::default()),
             crashes: 0,
@@ -113,6 +116,7 @@ impl Replicas {
         let events: Vec<Event> = match before {
             Before::Expired(timer) => vec![Event::Expired(timer)],
             Before::Propose => vec![Event::Propose],
+            Before::Sync => vec![Event::Sync],
             Before::Deliver(what) => {
                 let selector = sent_to(&state.network, at).filter(|sent| kind(&sent.message) == what);
                 selector.cloned().map(Event::Deliver).collect()
@@ -184,9 +188,9 @@ impl World for Replicas {
     /// An event, and the index of its node.
     type Action = (usize, Event);
 
-    fn new(bounds: Bounds, panics: &Arc<Panics>) -> Replicas {
+    fn new(bounds: Bounds) -> Replicas {
         let (networks, facts) = (Networks::default(), Memo::default());
-        Replicas { bounds, steps: Steps::new(panics), networks, facts }
+        Replicas { bounds, steps: Steps::default(), networks, facts }
     }
 
     fn start(&self) -> State {
@@ -203,7 +207,7 @@ impl World for Replicas {
             node.events(&self.bounds, &mut events);
             let others = || state.nodes.iter().map(|other| &other.value);
             node.moves(&self.bounds, others, &mut events);
-            if state.crashes < self.bounds.crashes && self.bounds.crashing[at] {
+            if state.crashes < self.bounds.crashes && bound_of(self.bounds.crashing, at) {
                 events.push(Event::Crash);
             }
             if node.takes_inputs(&self.bounds) {
@@ -252,6 +256,18 @@ impl World for Replicas {
 
     fn steps_taken(&self) -> usize {
         self.steps.count()
+    }
+}
+
+impl Observe for Replicas {
+    fn view<'a>(&'a self, state: &'a State) -> View<'a> {
+        View {
+            bounds: &self.bounds,
+            nodes: state.nodes.iter().map(|node| &node.value).collect(),
+            networks: [&*state.network].into_iter().collect(),
+            facts: &state.facts,
+            crashes: state.crashes,
+        }
     }
 }
 

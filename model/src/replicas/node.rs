@@ -18,8 +18,8 @@ use paxos::replica::{Config, FIRST_SLOT, Recovered, RoleKind};
 
 use crate::bugs::Bug;
 use crate::hashed::{Hashed, Shared};
-use crate::replicas::bounds::{Bounds, REPLICAS};
-use crate::steps::Checked;
+use crate::replicas::bounds::{Bounds, bound_of};
+use crate::steps::{Checked, catch_panic};
 
 /// An event at a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -154,11 +154,11 @@ impl Node {
         if !self.takes_inputs(bounds) {
             return;
         }
-        if self.campaigns < bounds.campaigns[self.index()] {
+        if self.campaigns < bound_of(bounds.campaigns, self.index()) {
             events.push(Event::Expired(Timer::Election));
         }
         events.extend(bounds.timers.iter().copied().map(Event::Expired));
-        if self.proposals < bounds.proposals[self.index()] && self.replica.can_propose() {
+        if self.proposals < bound_of(bounds.proposals, self.index()) && self.replica.can_propose() {
             events.push(Event::Propose);
         }
         if bounds.changes.request(self.index(), self.changes).is_some() && self.replica.can_propose() {
@@ -201,6 +201,19 @@ impl Node {
         !self.away && (bounds.queue == 0 || self.unsynced() < bounds.queue)
     }
 
+    /// Whether two states of a node differ only in parts of the replica that no property reads, such as the answers that
+    /// it has counted. A property that reads more of a replica must add it here.
+    pub(crate) fn looks_like(&self, other: &Node) -> bool {
+        let (one, two) = (&self.replica, &other.replica);
+        one.promised() == two.promised()
+            && one.role_kind() == two.role_kind()
+            && one.log() == two.log()
+            && one.chosen_end() == two.chosen_end()
+            && one.applied_end() == two.applied_end()
+            && one.membership() == two.membership()
+            && *self == Node { replica: one.clone(), ..other.clone() }
+    }
+
     /// The node after an event, and the messages that leave it; `None` if the event changes nothing or leaves
     /// the bounds.
     ///
@@ -209,7 +222,7 @@ impl Node {
     pub fn after(&self, bounds: &Bounds, event: &Event) -> Checked<Option<(Node, Vec<Envelope<u8>>)>> {
         let mut node = self.clone();
         let sent = match event {
-            Event::Deliver(message) => node.step(bounds, Input::Receive(message.value.clone()))?,
+            Event::Deliver(message) => node.receive(bounds, message.value.clone())?,
             Event::Expired(timer) => node.step(bounds, Input::Expired(*timer))?,
             Event::Propose => {
                 node.proposals += 1;
@@ -251,6 +264,15 @@ impl Node {
         Ok((node != *self || !sent.is_empty()).then_some((node, sent)))
     }
 
+    fn receive(&mut self, bounds: &Bounds, mut envelope: Envelope<u8>) -> Checked<Option<Vec<Envelope<u8>>>> {
+        if let (Some(Bug::OldPromisesCount), Message::Promise { ballot, .. }) =
+            (bounds.bug, &mut envelope.message)
+        {
+            *ballot = self.replica.promised();
+        }
+        self.step(bounds, Input::Receive(envelope))
+    }
+
     /// Takes a step. Returns the messages that are sent at once; `None` if the step leaves the bounds.
     fn step(&mut self, bounds: &Bounds, input: Input<u8>) -> Checked<Option<Vec<Envelope<u8>>>> {
         let (id, before) = (self.replica.node(), self.replica.role_kind());
@@ -263,13 +285,13 @@ impl Node {
         self.campaigns += u8::from(canvasses || (before != RoleKind::PreCandidate && prepares));
         let beyond =
             |write: &Write<u8>| matches!(write, Write::Accepted { slot, .. } if *slot > bounds.last_slot);
-        if self.campaigns > bounds.campaigns[self.index()] || out.writes.iter().any(beyond) {
+        if self.campaigns > bound_of(bounds.campaigns, self.index()) || out.writes.iter().any(beyond) {
             return Ok(None);
         }
         checked?;
         let members = self.replica.membership();
         if bounds.changes.moves > 0
-            && members.nodes().count() < REPLICAS
+            && members.nodes().count() < bounds.changes.nodes()
             && let Some(ballot) = self.replica.dismisses_at()
         {
             self.dismissals.insert(ballot, members.clone());
@@ -311,7 +333,7 @@ impl Node {
         }
         let mut sent = out.sends;
         let step = Waiting { writes: out.writes, after_sync: out.after_sync };
-        let never_waits = bounds.queue == 0 || !bounds.crashing[self.index()];
+        let never_waits = bounds.queue == 0 || !bound_of(bounds.crashing, self.index());
         if never_waits || (step.writes.is_empty() && self.unsynced() == 0) {
             sent.extend(self.reach_disk(step));
             return sent;
@@ -421,7 +443,7 @@ impl Node {
     }
 
     /// The index of the node in the bounds.
-    fn index(&self) -> usize {
+    pub(crate) fn index(&self) -> usize {
         self.replica.node().0 as usize - 1
     }
 }
@@ -494,7 +516,9 @@ pub(crate) fn refuses_as_outdated(replica: &Replica<u8>, sent: &Envelope<u8>) ->
     if sent.to != replica.node() || ballot <= replica.promised() || chosen_end > replica.membership().since {
         return false;
     }
-    let out = replica.clone().step(MonotonicTime::default(), Input::Receive(sent.clone()));
+    let step = || replica.clone().step(MonotonicTime::default(), Input::Receive(sent.clone()));
+    // The search reports a failed assertion when it delivers this message.
+    let Ok(out) = catch_panic(step) else { return false };
     out.writes.is_empty()
         && out.sends.iter().any(|answer| matches!(answer.message, Message::AlreadyChosen { .. }))
 }

@@ -3,15 +3,16 @@
 use paxos::ids::{Ballot, Slot};
 use paxos::invariants;
 use paxos::io::Timer;
-use paxos::message::{Entry, Message};
+use paxos::message::{Entry, Envelope, Message};
 use paxos::quorum::NodeSet;
 use paxos::replica::FIRST_SLOT;
 use stateright::Property;
 
-use crate::replicas::bounds::{Bounds, REPLICAS};
+use crate::network::Network;
+use crate::replicas::bounds::{Bounds, PerNode};
+use crate::replicas::facts::Facts;
 use crate::replicas::node::{Node, end_of, refuses_as_outdated};
-use crate::replicas::{Replicas, State};
-use crate::search::{Reached, Search};
+use crate::search::{Search, World};
 
 /// The shipped replica asserts and its own monitors agree (P0 to P5).
 pub const P0: &str = "P0-P5: no assertion fails, writes replay to the replica";
@@ -28,101 +29,149 @@ pub const P6: &str = "P6: a quorum's disks hold what is chosen";
 /// Only where the members change.
 pub const MEMBERS: &str = "P4: a replica's members are those that its chosen entries have made";
 
-type P = Property<Search<Replicas>>;
+/// The parts of a state that the properties read.
+pub struct View<'a> {
+    pub(crate) bounds: &'a Bounds,
+    /// The nodes, by index.
+    pub nodes: PerNode<&'a Node>,
+    /// Together, they have the messages that may still arrive.
+    pub(crate) networks: PerNode<&'a Network<Envelope<u8>>>,
+    /// The facts that follow from all messages so far.
+    pub facts: &'a Facts,
+    /// Number of crashes so far.
+    pub crashes: u8,
+}
+
+impl View<'_> {
+    fn messages(&self) -> impl Iterator<Item = &Envelope<u8>> {
+        self.networks.iter().flat_map(|network| network.iter()).map(|sent| &sent.value)
+    }
+}
+
+/// A model of replicas, with or without reductions.
+pub trait Observe: World {
+    /// The parts of a state that the properties read.
+    fn view<'a>(&'a self, state: &'a Self::State) -> View<'a>;
+}
+
+/// A property with a predicate over a [`View`]. The checker takes only plain functions, so a closure can't wrap one.
+macro_rules! property {
+    ($expectation:ident, $name:expr, $predicate:expr) => {
+        Property::<Search<W>>::$expectation($name, |model, state| {
+            let predicate: fn(&View) -> bool = $predicate;
+            predicate(&model.view(state))
+        })
+    };
+}
 
 /// The properties of a model within `bounds`.
-pub(super) fn all(bounds: &Bounds) -> Vec<P> {
+pub(crate) fn all<W: Observe>(bounds: &Bounds) -> Vec<Property<Search<W>>> {
     let mut all = vec![
-        P::always(P0, |_, state| no_fault(state)),
-        P::always(P1, |_, state| promises_are_durable(state)),
-        P::always(P2, |_, state| nothing_below_the_promise(state)),
-        P::always(P3, |_, state| !state.facts.two_entries),
-        P::always(P4, |_, state| one_chosen(state)),
-        P::always(P6, |_, state| chosen_is_durable(state)),
-        P::sometimes("an entry is chosen and applied", |_, state| applied(state) > 0),
+        Property::<Search<W>>::always(P0, |model, state| {
+            state.fault.is_none() && replicas_agree(&model.view(state))
+        }),
+        property!(always, P1, promises_are_durable),
+        property!(always, P2, nothing_below_the_promise),
+        property!(always, P3, |state| !state.facts.two_entries),
+        property!(always, P4, one_chosen),
+        property!(always, P6, chosen_is_durable),
+        property!(sometimes, "an entry is chosen and applied", |state| applied(state) > 0),
     ];
     if bounds.changes.happen() {
         all.extend(of_changes(bounds));
         return all;
     }
     if bounds.timers.contains(&Timer::Heartbeat) || bounds.last_slot > FIRST_SLOT {
-        all.push(P::sometimes("all replicas apply an entry", |_, state| applied(state) == REPLICAS));
+        all.push(
+            property!(sometimes, "all replicas apply an entry", |state| applied(state) == state.nodes.len())
+        );
     }
     // Where there are checkpoints, the first value and its leader belong to what came before.
     let begins = bounds.checkpoints == 0;
     if begins && bounds.proposals.iter().filter(|values| **values > 0).count() > 1 {
-        all.push(P::sometimes("the first value can win", |_, state| wins(state, 11)));
-        all.push(P::sometimes("the second value can win", |_, state| wins(state, 21)));
+        all.push(property!(sometimes, "the first value can win", |state| wins(state, 11)));
+        all.push(property!(sometimes, "the second value can win", |state| wins(state, 21)));
+    }
+    if bounds.proposals[2] > 0 {
+        all.push(property!(sometimes, "the third value can win", |state| wins(state, 31)));
     }
     if begins && bounds.campaigns.iter().filter(|ballots| **ballots > 0).count() > 1 {
-        all.push(P::sometimes("a second leader adopts", |_, state| state.facts.adopted));
+        all.push(property!(sometimes, "a second leader adopts", |state| state.facts.adopted));
     }
     if bounds.proposals[0] > 1 && bounds.campaigns[1] > 0 {
-        all.push(P::sometimes("a second leader fills a hole", |_, state| state.facts.hole_filled));
+        all.push(property!(sometimes, "a second leader fills a hole", |state| state.facts.hole_filled));
     }
     if bounds.checkpoints > 0 {
-        all.push(P::sometimes("a node that lags installs a snapshot", |_, state| {
+        all.push(property!(sometimes, "a node that lags installs a snapshot", |state| {
             // The log says so; nothing else is there of the slots below.
             state.nodes.iter().any(|node| !node.durable.snapshot_only_slots.is_empty())
         }));
-        all.push(P::sometimes(
+        all.push(property!(
+            sometimes,
             "after all crashes more is applied where the log was trimmed",
-            |model, state| {
+            |state| {
                 let more = |node: &Node| node.applied.len() > node.checkpoint.len();
                 let trimmed = state.nodes.iter().filter(|node| node.trimmed_end > FIRST_SLOT);
-                state.crashes == model.bounds.crashes && trimmed.into_iter().any(|node| more(node))
-            },
+                state.crashes == state.bounds.crashes && trimmed.into_iter().any(|node| more(node))
+            }
         ));
     }
     if bounds.crashes > 0 {
-        all.push(P::sometimes("an entry is chosen in spite of all crashes", |model, state| {
-            state.crashes == model.bounds.crashes && !state.facts.chosen.is_empty()
+        all.push(property!(sometimes, "an entry is chosen in spite of all crashes", |state| {
+            state.crashes == state.bounds.crashes && !state.facts.chosen.is_empty()
         }));
     }
     all
 }
 
 /// The properties of a model in which the members change.
-fn of_changes(bounds: &Bounds) -> Vec<P> {
+fn of_changes<W: Observe>(bounds: &Bounds) -> Vec<Property<Search<W>>> {
     let mut all = vec![
-        P::always(MEMBERS, |_, state| members_are_chosen(state)),
-        P::sometimes("the last members choose a value", |model, state| {
-            last_members_choose(&model.bounds, state)
-        }),
+        property!(always, MEMBERS, members_are_chosen),
+        property!(sometimes, "the last members choose a value", last_members_choose),
     ];
     if bounds.campaigns.iter().filter(|ballots| **ballots > 0).count() > 1 {
-        all.push(P::sometimes("a candidate is refused, since there are other members", |_, state| {
+        all.push(property!(sometimes, "a candidate is refused, since there are other members", |state| {
             let mut present = state.nodes.iter().filter(|node| !node.away);
-            present.any(|node| state.network.iter().any(|sent| refuses_as_outdated(&node.replica, sent)))
+            present.any(|node| state.messages().any(|sent| refuses_as_outdated(&node.replica, sent)))
         }));
     }
     if bounds.changes.requests.iter().filter(|requests| !requests.is_empty()).count() > 1 {
-        all.push(P::sometimes("a change is chosen too late, and has no effect", |_, state| {
+        all.push(property!(sometimes, "a change is chosen too late, and has no effect", |state| {
             let is_change = |slot: &&Slot| matches!(first_chosen(state, **slot), Some(Entry::Membership(_)));
             state.facts.chosen.keys().filter(is_change).count() >= state.facts.memberships.len()
         }));
-        all.push(P::sometimes("a leader adopts its own removal, and hands over", |_, state| {
-            state.network.iter().any(|sent| matches!(sent.message, Message::Transfer { .. }))
+        all.push(property!(sometimes, "a leader adopts its own removal, and hands over", |state| {
+            state.messages().any(|sent| matches!(sent.message, Message::Transfer { .. }))
         }));
     }
     if bounds.changes.moves > 0 {
-        all.push(P::sometimes(
+        all.push(property!(
+            sometimes,
             "a node that dropped its replica has a state again, and is a voter",
-            |_, state| {
+            |state| {
                 let is_voter = |node: &Node| node.replica.membership().voters().contains(node.replica.node());
                 state.nodes.iter().any(|node| node.moves > 1 && !node.applied.is_empty() && is_voter(node))
-            },
+            }
         ));
     }
     if bounds.crashes > 0 {
-        all.push(P::sometimes("after the crash, a chosen change is adopted and chosen again", |_, state| {
-            state.facts.chosen.values().any(|chosen| matches!(chosen[..], [_, (_, Entry::Membership(_)), ..]))
-        }));
+        all.push(property!(
+            sometimes,
+            "after the crash, a chosen change is adopted and chosen again",
+            |state| {
+                state
+                    .facts
+                    .chosen
+                    .values()
+                    .any(|chosen| matches!(chosen[..], [_, (_, Entry::Membership(_)), ..]))
+            }
+        ));
     }
     all
 }
 
-fn members_are_chosen(state: &State) -> bool {
+fn members_are_chosen(state: &View) -> bool {
     state.nodes.iter().filter(|node| !node.away).all(|node| {
         let chosen =
             state.facts.memberships.iter().rfind(|members| members.since < node.replica.chosen_end());
@@ -131,32 +180,32 @@ fn members_are_chosen(state: &State) -> bool {
 }
 
 /// Whether a value is chosen after as many changes as one leader may propose.
-fn last_members_choose(bounds: &Bounds, state: &State) -> bool {
-    let facts = &state.facts;
-    let changes = bounds.changes.requests.iter().map(|requests| requests.len()).max();
+fn last_members_choose(state: &View) -> bool {
+    let facts = state.facts;
+    let changes = state.bounds.changes.requests.iter().map(|requests| requests.len()).max();
     let Some(last) = facts.memberships.get(changes.unwrap_or(0)) else { return false };
     let mut chosen = facts.chosen.values().flatten();
     chosen.any(|(ballot, entry)| matches!(entry, Entry::Batch(_)) && facts.members.get(ballot) == Some(last))
 }
 
-fn no_fault(state: &Reached<State>) -> bool {
-    state.fault.is_none() && invariants::violated(state.nodes.iter().map(|node| &node.replica)).is_none()
+fn replicas_agree(state: &View) -> bool {
+    invariants::violated(state.nodes.iter().map(|node| &node.replica)).is_none()
 }
 
-fn promises_are_durable(state: &State) -> bool {
+fn promises_are_durable(state: &View) -> bool {
     state.nodes.iter().all(|node| {
         let confirmed = state.facts.confirmed.get(&node.replica.node());
         confirmed.is_none_or(|ballot| node.durable.promised >= *ballot)
     })
 }
 
-fn nothing_below_the_promise(state: &State) -> bool {
+fn nothing_below_the_promise(state: &View) -> bool {
     let mut disks = state.nodes.iter().map(|node| &node.durable);
     !state.facts.broken_promise
         && disks.all(|disk| disk.votes.values().all(|(ballot, _)| *ballot <= disk.promised))
 }
 
-fn one_chosen(state: &State) -> bool {
+fn one_chosen(state: &View) -> bool {
     let is_chosen = |slot: Slot, entry: &Entry<u8>| first_chosen(state, slot) == Some(entry);
     !state.facts.two_chosen
         && state.nodes.iter().all(|node| {
@@ -167,14 +216,14 @@ fn one_chosen(state: &State) -> bool {
         })
 }
 
-fn first_chosen(state: &State, slot: Slot) -> Option<&Entry<u8>> {
+fn first_chosen<'a>(state: &View<'a>, slot: Slot) -> Option<&'a Entry<u8>> {
     state.facts.chosen.get(&slot)?.first().map(|(_, entry)| entry)
 }
 
 /// The disks of a quorum of the voters that chose an entry hold it. Nodes that have left hold nothing, so it is also
 /// enough if each quorum of the present voters includes a disk that holds it.
-fn chosen_is_durable(state: &State) -> bool {
-    let facts = &state.facts;
+fn chosen_is_durable(state: &View) -> bool {
+    let facts = state.facts;
     facts.chosen.iter().all(|(slot, at)| {
         at.iter().all(|(ballot, entry)| {
             let holders = state.nodes.iter().filter(|node| holds(node, *slot, *ballot, entry));
@@ -194,10 +243,10 @@ fn holds(node: &Node, slot: Slot, ballot: Ballot, entry: &Entry<u8>) -> bool {
 }
 
 /// Number of replicas that have handed out an entry to apply.
-fn applied(state: &State) -> usize {
+fn applied(state: &View) -> usize {
     state.nodes.iter().filter(|node| node.replica.applied_end() > FIRST_SLOT).count()
 }
 
-fn wins(state: &State, value: u8) -> bool {
+fn wins(state: &View, value: u8) -> bool {
     first_chosen(state, FIRST_SLOT) == Some(&Entry::Batch(value))
 }

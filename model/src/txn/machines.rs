@@ -17,7 +17,7 @@ use crate::bugs::Bug;
 use crate::groups::{GROUPS, SENDER, check, enter, enter_command, hash_of_store, is_serving, tick, txn_duty};
 use crate::hashed::{Hashed, Shared};
 use crate::memo::Memo;
-use crate::steps::{Checked, Panics, Steps};
+use crate::steps::{Checked, Steps};
 use crate::txn::bounds::{Bounds, first_owner, keys, shard_of_key};
 use crate::txn::moves;
 
@@ -97,8 +97,8 @@ impl Group {
 
 impl Machines {
     /// No step taken.
-    pub fn new(bounds: Bounds, panics: &Arc<Panics>) -> Machines {
-        Machines { bounds, entries: Steps::new(panics), moves: Steps::new(panics), groups: Memo::default() }
+    pub fn new(bounds: Bounds) -> Machines {
+        Machines { bounds, entries: Steps::default(), moves: Steps::default(), groups: Memo::default() }
     }
 
     /// Number of different steps taken.
@@ -248,7 +248,8 @@ impl Machines {
             if self.bounds.bug == Some(Bug::RecordLeftBehind) {
                 forget_decisions(&mut stores[first_owner(shard)], |attempt| attempt.home == shard);
             }
-            moves::advance_move(stores, shard, first_owner(shard));
+            let ends = [first_owner(shard), 1 - first_owner(shard)];
+            moves::advance_move(stores.get_disjoint_mut(ends).expect("there are two groups"), shard, ends);
         })
     }
 

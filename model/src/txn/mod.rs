@@ -34,7 +34,7 @@ use crate::memo::Memo;
 use crate::network::{Network, Networks};
 use crate::reference::Values;
 use crate::search::{Search, World};
-use crate::steps::{Checked, Panics};
+use crate::steps::Checked;
 use crate::txn::bounds::{Bounds, OPS_MAX, SHARDS, first_owner, only_reads};
 use crate::txn::completion::Run;
 use crate::txn::machines::{Done, Groups, Machines, Message};
@@ -160,10 +160,10 @@ impl World for Commit {
     type State = State;
     type Action = Action;
 
-    fn new(bounds: Bounds, panics: &Arc<Panics>) -> Commit {
+    fn new(bounds: Bounds) -> Commit {
         assert!(bounds.ops.len() <= OPS_MAX, "a state has room for {OPS_MAX} operations");
         Commit {
-            machines: Machines::new(bounds.clone(), panics),
+            machines: Machines::new(bounds.clone()),
             replays: Replays::new(&bounds),
             bounds,
             completions: Memo::default(),

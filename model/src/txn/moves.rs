@@ -1,4 +1,4 @@
-//! A move of a shard to the other group, with the shipped commands of the handoff, in one step. The models of
+//! A move of a shard to another group, with the shipped commands of the handoff, in one step. The models of
 //! the handoff show what may happen between them. If locks keep the shard from freezing, the move stops and
 //! continues in a later step.
 
@@ -17,33 +17,32 @@ const EPOCH: Epoch = Epoch(2);
 /// More messages than a move takes.
 const MESSAGES_MAX: usize = 100;
 
-/// Moves a shard away from the group with the index `from`, as far as possible. Returns the replies of all entries.
+/// Moves a shard between the groups with the indices `from` and `to`, as far as possible. Returns the replies of all entries.
 pub(crate) fn advance_move(
-    stores: &mut [Store; GROUPS],
+    [source, destination]: [&mut Store; 2],
     shard: ShardId,
-    from: usize,
+    [from, to]: [usize; 2],
 ) -> Vec<(RequestId, Reply)> {
     let mut replies = Vec::new();
-    let to = 1 - from;
     let mut apply =
         |store: &mut Store, command: HandoffCommand| replies.extend(enter_command(store, command.into()));
     let order = |order| HandoffCommand::Order(order);
-    apply(&mut stores[to], order(Order::Stage { shard, epoch: EPOCH, from: group(from) }));
+    apply(destination, order(Order::Stage { shard, epoch: EPOCH, from: group(from) }));
     for _ in 0..MESSAGES_MAX {
-        let Some(duty) = stores[to].duties().into_iter().find(|duty| duty.shard == shard) else { break };
-        let before = stores.each_ref().map(StateMachine::state_hash);
+        let Some(duty) = destination.duties().into_iter().find(|duty| duty.shard == shard) else { break };
+        let before = (source.state_hash(), destination.state_hash());
         for command in duty.messages(group(to)) {
-            apply(&mut stores[from], command);
+            apply(source, command);
         }
-        if let Some(chunk) = duty.take(stores[from].query(&duty.pull())) {
-            apply(&mut stores[to], chunk);
+        if let Some(chunk) = duty.take(source.query(&duty.pull())) {
+            apply(destination, chunk);
         }
-        if before == stores.each_ref().map(StateMachine::state_hash) {
+        if before == (source.state_hash(), destination.state_hash()) {
             break;
         }
     }
-    if stores[to].shards().any(|served| served == shard) {
-        apply(&mut stores[from], order(Order::Release { shard, epoch: EPOCH }));
+    if destination.shards().any(|served| served == shard) {
+        apply(source, order(Order::Release { shard, epoch: EPOCH }));
     }
     replies
 }

@@ -31,7 +31,7 @@ use crate::hashed::{Hashed, Shared};
 use crate::memo::Memo;
 use crate::network::{Network, Networks};
 use crate::search::{Search, World};
-use crate::steps::{Checked, Panics, Steps};
+use crate::steps::{Checked, Steps};
 use crate::watch::bounds::{Bounds, KEYS, SHARD, Scope, Write};
 use crate::watch::replica::Replica;
 use crate::watch::watcher::{Phase, Watcher, writes_of};
@@ -198,8 +198,8 @@ impl World for Watch {
     type State = State;
     type Action = Action;
 
-    fn new(bounds: Bounds, panics: &Arc<Panics>) -> Watch {
-        Watch { bounds, steps: Steps::new(panics), groups: Memo::default(), replicas: Networks::default() }
+    fn new(bounds: Bounds) -> Watch {
+        Watch { bounds, steps: Steps::default(), groups: Memo::default(), replicas: Networks::default() }
     }
 
     fn start(&self) -> State {

@@ -67,7 +67,7 @@ fn a_promise_lost_at_a_restart_is_taken_back() {
 #[ignore = "slow: visits many states"]
 fn a_bug_that_needs_a_crash_is_not_seen_without_one() {
     let without = |bounds: &mut Bounds| (bounds.crashes, bounds.proposals) = (0, [1, 0, 0]);
-    crate::exhaust::exhaust::<Replicas>(&with("recovery", Bug::VotesLostAtRestart, without), 28_692);
+    crate::exhaust::exhaust::<Replicas>(&with("recovery", Bug::VotesLostAtRestart, without));
 }
 
 #[test]

@@ -17,7 +17,7 @@ fn with(bug: Bug) -> Bounds {
 #[test]
 #[ignore = "slow: visits many states"]
 fn two_clients_that_look_at_the_clock_share_a_lock() {
-    exhaust::<Claims>(&Bounds { requests: [2, 1], pauses: false, ..catalog::claims() }, 146_686);
+    exhaust::<Claims>(&Bounds { requests: [2, 1], pauses: false, ..catalog::claims() });
 }
 
 #[test]

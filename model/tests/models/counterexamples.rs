@@ -2,7 +2,6 @@
 //! violate a property.
 
 use std::process::Command;
-use std::sync::Arc;
 
 use model::catalog;
 use model::counterexample::{self, Ending};
@@ -16,7 +15,7 @@ const RUNS: u64 = 5;
 const ACTIONS_MAX: u64 = 40;
 
 fn random_run<W: World>(bounds: &W::Bounds, seed: u64) -> Run<W> {
-    let (world, mut rng) = (W::new(bounds.clone(), &Arc::default()), Prng::new(seed));
+    let (world, mut rng) = (W::new(bounds.clone()), Prng::new(seed));
     let mut run = Run { steps: world.opening(), end: world.start() };
     for _ in 0..rng.between(1, ACTIONS_MAX) {
         let mut actions = Vec::new();
@@ -35,10 +34,12 @@ fn random_run<W: World>(bounds: &W::Bounds, seed: u64) -> Run<W> {
 
 #[test]
 fn a_script_ends_in_the_same_states_as_its_run() {
-    for model in catalog::all().iter().filter(|model| counterexample::is_supported(&model.kind)) {
+    for model in catalog::with_deep().iter().filter(|model| counterexample::is_supported(&model.kind)) {
         for seed in 0..RUNS {
             let recording = match &model.kind {
-                Kind::Replicas(bounds) => counterexample::of_replicas(bounds, None, random_run(bounds, seed)),
+                Kind::Replicas(bounds) | Kind::Reduced(bounds) => {
+                    counterexample::of_replicas(bounds, None, random_run(bounds, seed))
+                }
                 Kind::Lease(bounds) => counterexample::of_lease(bounds, None, random_run(bounds, seed)),
                 other => panic!("no translation of {other:?}"),
             };

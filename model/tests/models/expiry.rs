@@ -8,12 +8,12 @@ use crate::exhaust::exhaust;
 
 #[test]
 fn a_key_expires_while_it_is_locked_and_leaders_change() {
-    exhaust::<Expiry>(&catalog::expiry(), 40_371);
+    exhaust::<Expiry>(&catalog::expiry());
 }
 
 #[test]
 #[ignore = "slow: visits many states"]
 fn a_key_expires_after_its_shard_has_moved() {
     let bounds = Bounds { elections: 1, locks: false, moves: true, ahead: 5, ..catalog::expiry() };
-    exhaust::<Expiry>(&bounds, 30_213);
+    exhaust::<Expiry>(&bounds);
 }

@@ -24,13 +24,13 @@ fn with(bounds: Bounds, bug: Bug) -> Bounds {
 #[test]
 #[ignore = "slow: visits many states"]
 fn two_operations_while_the_shard_goes_and_comes_back() {
-    exhaust::<Handoff>(&catalog::handoff_of_two(), 20_958);
+    exhaust::<Handoff>(&catalog::handoff_of_two());
 }
 
 #[test]
 #[ignore = "slow: visits many states"]
 fn one_operation_while_time_passes() {
-    exhaust::<Handoff>(&Bounds { ages: true, ..of_one() }, 24_570);
+    exhaust::<Handoff>(&Bounds { ages: true, ..of_one() });
 }
 
 #[test]

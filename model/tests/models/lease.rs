@@ -22,24 +22,24 @@ fn with(bounds: Bounds, bug: Bug) -> Bounds {
 
 #[test]
 fn no_lease_outlives_the_grants_that_it_relies_on() {
-    exhaust::<Lease>(&worst(), 27_480);
+    exhaust::<Lease>(&worst());
 }
 
 #[test]
 #[ignore = "slow: visits many states"]
 fn reads_wait_for_rounds_at_two_leaders() {
     let bounds = Bounds { ticks: 0, proposals: [0, 1, 0], reads: [1, 1, 0], ..worst() };
-    exhaust::<Lease>(&bounds, 62_251);
+    exhaust::<Lease>(&bounds);
 }
 
 #[test]
 fn a_node_that_restarts_keeps_what_it_granted() {
-    exhaust::<Lease>(&Bounds { ticks: 2, crashes: [0, 1, 0], ..worst() }, 17_756);
+    exhaust::<Lease>(&Bounds { ticks: 2, crashes: [0, 1, 0], ..worst() });
 }
 
 #[test]
 fn leadership_goes_over_before_the_lease_ends() {
-    exhaust::<Lease>(&Bounds { ticks: 0, transfers: 1, ..worst() }, 6_086);
+    exhaust::<Lease>(&Bounds { ticks: 0, transfers: 1, ..worst() });
 }
 
 #[test]

@@ -11,6 +11,8 @@ mod found;
 mod handoff;
 mod lease;
 mod once;
+mod program;
+mod reductions;
 mod replication;
 mod small;
 mod snapshot_history;

@@ -25,7 +25,7 @@ fn with(bounds: Bounds, bug: Bug) -> Bounds {
 
 #[test]
 fn two_requests_of_one_client() {
-    exhaust::<Once>(&two(), 1_798);
+    exhaust::<Once>(&two());
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn an_acknowledgement_between_two_requests() {
     let mut bounds = two();
     bounds.ops[1].sequence = paxos::ids::Sequence(3);
     bounds.ops.insert(1, request(2, 2, Op::Ack));
-    exhaust::<Once>(&bounds, 35_300);
+    exhaust::<Once>(&bounds);
 }
 
 #[test]

@@ -12,13 +12,13 @@ use crate::found::found;
 
 #[test]
 fn naive_replication_loses_an_acknowledged_write() {
-    exhaust::<Naive>(&catalog::replication(), 72);
+    exhaust::<Naive>(&catalog::replication());
 }
 
 #[test]
 #[ignore = "slow: visits many states"]
 fn primary_and_backup_with_one_crash() {
-    exhaust::<Backup>(&Bounds { crashes: 1, views: 2, ..catalog::replication() }, 35_079);
+    exhaust::<Backup>(&Bounds { crashes: 1, views: 2, ..catalog::replication() });
 }
 
 #[test]

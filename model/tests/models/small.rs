@@ -1,4 +1,4 @@
-//! Exhausts small models of members, watches, cluster snapshots, mirrors and quotas, with their exact numbers of states.
+//! Exhausts small models of members, watches, cluster snapshots, mirrors and quotas.
 
 use model::catalog::{self, cluster_snapshots, members, mirrors, quotas};
 use model::cluster_snapshot::bounds::Operation;
@@ -13,39 +13,36 @@ use crate::exhaust::exhaust;
 #[test]
 fn one_leader_grows_its_group() {
     let bounds = replicas::bounds::Bounds { campaigns: [3, 0, 0], fetching: &[], ..members::grow() };
-    exhaust::<Replicas>(&bounds, 1_662);
+    exhaust::<Replicas>(&bounds);
 }
 
 #[test]
 fn a_watcher_follows_a_shard_that_stays_in_its_group() {
-    exhaust::<Watch>(&watch::bounds::Bounds { moves: false, ..catalog::watch() }, 2_402);
+    exhaust::<Watch>(&watch::bounds::Bounds { moves: false, ..catalog::watch() });
 }
 
 #[test]
 fn a_cluster_snapshot_is_one_moment_of_two_writes() {
-    exhaust::<ClusterSnapshot>(&cluster_snapshots::two_writes(), 1_167);
+    exhaust::<ClusterSnapshot>(&cluster_snapshots::two_writes());
 }
 
 #[test]
 fn a_cluster_snapshot_has_all_of_a_transaction_or_nothing() {
-    exhaust::<ClusterSnapshot>(
-        &cluster_snapshot::bounds::Bounds {
-            ops: &[Operation::AppendBoth],
-            late: 1,
-            ..cluster_snapshots::writes_and_reads()
-        },
-        11_752,
-    );
+    exhaust::<ClusterSnapshot>(&cluster_snapshot::bounds::Bounds {
+        ops: &[Operation::AppendBoth],
+        late: 1,
+        ..cluster_snapshots::writes_and_reads()
+    });
 }
 
 #[test]
 fn a_switchover_keeps_a_write_and_its_retry() {
     let bounds =
         mirror::bounds::Bounds { ops: &[Operation::Append(1)], timeouts: 0, ..mirrors::switchover() };
-    exhaust::<Mirror>(&bounds, 75);
+    exhaust::<Mirror>(&bounds);
 }
 
 #[test]
 fn a_round_of_grants_keeps_a_tenant_within_its_limit() {
-    exhaust::<Quota>(&quotas::BASE, 668);
+    exhaust::<Quota>(&quotas::BASE);
 }

@@ -2,8 +2,6 @@
 //! each bug in the code around the shipped code, by the property that it violates. Without the bug, all
 //! properties hold.
 
-use std::time::Duration;
-
 use model::bugs::Bug;
 use model::catalog;
 use model::check::{self, Options, Verdict};
@@ -35,7 +33,7 @@ fn moving() -> Bounds {
 /// bounds.
 fn found(bounds: Bounds, bug: Bug, property: &'static str) -> String {
     let trace = crate::found::found::<Commit>(&Bounds { bug: Some(bug), ..bounds.clone() }, property);
-    let options = Options { budget: Duration::from_secs(120), threads: 2, sought: None };
+    let options = Options::new(2);
     let without = check::run::<Commit>(&bounds, options);
     assert!(without.exhausted && without.verdicts.iter().all(|(_, verdict)| *verdict != Verdict::Violated));
     trace
@@ -43,35 +41,35 @@ fn found(bounds: Bounds, bug: Bug, property: &'static str) -> String {
 
 #[test]
 fn one_transaction_is_doubled_given_up_and_tried_again() {
-    exhaust::<Commit>(&one(), 2_846);
+    exhaust::<Commit>(&one());
 }
 
 #[test]
 fn an_abort_is_forgotten_before_the_participant_has_received_it() {
-    exhaust::<Commit>(&Bounds { forgets: true, ..one() }, 3_119);
+    exhaust::<Commit>(&Bounds { forgets: true, ..one() });
 }
 
 #[test]
 fn an_abort_is_forgotten_while_a_shard_moves() {
-    exhaust::<Commit>(&Bounds { forgets: true, ..moving() }, 324);
+    exhaust::<Commit>(&Bounds { forgets: true, ..moving() });
 }
 
 #[test]
 #[ignore = "slow: visits many states"]
 fn two_transactions_in_each_others_way() {
-    exhaust::<Commit>(&two(), 7_785);
+    exhaust::<Commit>(&two());
 }
 
 #[test]
 fn one_transaction_while_a_shard_moves() {
-    exhaust::<Commit>(&moving(), 297);
+    exhaust::<Commit>(&moving());
 }
 
 #[test]
 #[ignore = "slow: visits many states"]
 fn two_transactions_while_a_shard_moves() {
     let ops = catalog::two_phase_commit().ops;
-    exhaust::<Commit>(&Bounds { ops, expires: 0, late: 0, ..moving() }, 15_690);
+    exhaust::<Commit>(&Bounds { ops, expires: 0, late: 0, ..moving() });
 }
 
 #[test]

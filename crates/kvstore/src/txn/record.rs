@@ -195,6 +195,7 @@ impl Undecided {
         let waits = |bundled: &Bundled| {
             self.refusal_of(bundled, shards).is_none()
                 && bundled.shards(shards).any(|shard| self.is_missing(shard))
+                && !seeded::stops_waiting(bundled, shards, |shard| self.is_missing(shard))
         };
         self.missing().next().is_none() || !self.txns.iter().any(waits)
     }

@@ -30,6 +30,15 @@ pub(super) fn age_per_shard(attempt: Attempt, shard: ShardId, txns: &[Bundled], 
     attempt
 }
 
+/// A transaction must wait for all its shards. With the bug, the votes of its home shard and of one other are enough.
+pub(super) fn stops_waiting(bundled: &Bundled, shards: u16, is_missing: impl Fn(ShardId) -> bool) -> bool {
+    if !mutants::is_on(Mutant::FirstVoteDecides) {
+        return false;
+    }
+    let home = bundled.home(shards);
+    !is_missing(home) && bundled.shards(shards).any(|shard| shard != home && !is_missing(shard))
+}
+
 /// A participant must install a commit only under the lock that the commit names. With the bug, `apply_decision`
 /// installs it under any lock of the attempt.
 pub(super) fn ignores_lock_number(decision: &Decision) -> bool {

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Replica, Role};
+use super::{Replica, Role, seeded};
 use crate::ids::{Ballot, MonotonicTime, NodeId, Slot};
 use crate::io::{Delay, Output, ReadId, Timer};
 use crate::limits::PROMISE_AHEAD_SLOTS_MAX;
@@ -100,6 +100,8 @@ impl<C: Command> Candidate<C> {
         part: PromisePart<C>,
         membership: &Membership,
     ) -> Option<Elected<C>> {
+        let counts_again =
+            seeded::counts_promise_again(from, self.ballot.node, |node| self.has_promise_of(node));
         let promised = self.promises.entry(from).or_insert_with(|| Promised::new(&part));
         if promised.chosen_end != part.chosen_end || promised.chunks != part.chunks {
             // The acceptor has built its promise again. Chunks of different promises must not be mixed.
@@ -108,7 +110,7 @@ impl<C: Command> Candidate<C> {
         promised.arrived.insert(part.chunk);
         promised.known.extend(part.known);
         let complete = self.promises.iter().filter(|(_, p)| p.is_complete()).map(|(node, _)| *node).collect();
-        membership.is_quorum(&complete).then(|| self.adopt(&complete))
+        (membership.is_quorum(&complete) || counts_again).then(|| self.adopt(&complete))
     }
 
     fn adopt(&self, quorum: &NodeSet) -> Elected<C> {
@@ -139,7 +141,9 @@ pub(crate) fn adopted<'a, C: Command + 'a>(
             continue;
         }
         let held = best.entry(slot).or_insert(known);
-        if (rank(known) > rank(held)) != mutants::is_on(Mutant::LowestBallotAdopted) {
+        if (rank(known) > rank(held)) != mutants::is_on(Mutant::LowestBallotAdopted)
+            || seeded::wins_tie(known, held)
+        {
             *held = known;
         }
     }

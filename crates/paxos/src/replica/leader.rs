@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::candidate::Elected;
 use super::reader::WaitingRead;
 use super::transfer::Transferring;
-use super::{Config, Replica, Role};
+use super::{Config, Replica, Role, seeded};
 use crate::ids::{Ballot, MonotonicTime, NodeId, Slot};
 use crate::io::{Delay, Output, Reply, Timer};
 use crate::limits::Limits;
@@ -143,6 +143,7 @@ impl<C: Command> Leader<C> {
             self.responded.insert(from);
         }
         let proposal = self.in_flight.get_mut(&slot)?;
+        seeded::add_other_slots(&mut proposal.votes, from, &self.responded, membership);
         let counts_again = mutants::is_on(Mutant::DuplicateVotes) && proposal.votes.contains(from);
         proposal.votes.insert(from);
         if !membership.is_quorum(&proposal.votes) && !counts_again {
