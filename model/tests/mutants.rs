@@ -232,7 +232,6 @@ fn compare_verdicts(bug: Option<Bug>) -> bool {
     for bounds in models {
         let plain = Kind::Replicas(bounds.clone()).check(options);
         assert_eq!(plain.stop, None);
-        println!("{:?} {bug:?} {} {:?}", paxos::mutants::present(), plain.states, plain.time);
         for (partial_order, drops_obsolete) in [(true, true), (true, false), (false, true)] {
             let reductions = Reductions { partial_order, drops_obsolete };
             let (outcome, _) = reduced::search(&bounds, reductions, options);
@@ -269,8 +268,27 @@ fn reductions_change_no_verdict_with_any_seeded_bug() {
         let _on = switch_on(*mutant);
         caught.extend(compare_verdicts(None).then_some(mutant.name()));
     }
-    println!("caught: {caught:?}");
-    assert!(caught.len() >= 10, "most comparisons are trivial: only {caught:?} violate a property");
+    assert!(caught.len() >= 9, "only {caught:?} violate a property");
+}
+
+#[test]
+fn bugs_that_need_more_ballots_are_found_with_and_without_reductions() {
+    let of_catalog = |name| catalog::named(name).and_then(|model| model.kind.replicas()).unwrap();
+    let members = Bounds { campaigns: [3, 1, 0], queue: 0, ..of_catalog("deep-members") };
+    let candidates = Bounds { last_slot: Slot(1), crashes: 0, queue: 0, ..of_catalog("deep-candidates") };
+    let _alone = alone();
+    for (mutant, bounds) in [
+        (Mutant::LowestBallotAdopted, of_catalog("leader-change-back")),
+        (Mutant::RoundsCompared, candidates),
+        (Mutant::ChangeUnconditional, members.clone()),
+        (Mutant::LastChangeRecovered, members),
+    ] {
+        let _on = switch_on(mutant);
+        let plain = Kind::Replicas(bounds.clone()).check(Options::new(1));
+        assert!(plain.counterexample.is_some(), "{mutant}");
+        let reduced = Kind::Reduced(bounds).check(Options { sought: plain.failed(), ..Options::new(1) });
+        assert_eq!(reduced.verdict(plain.failed().unwrap()), Some(Verdict::Violated), "{mutant}");
+    }
 }
 
 #[test]
