@@ -242,7 +242,7 @@ seeded_bugs() {
   cargo test "${OPTIMIZED[@]}" "${SEEDED_BUG_TESTS[@]}"
 }
 
-# Shows that each deep model finds a seeded bug that all models of `check all` miss.
+# Shows that each deep model finds a seeded bug that all models of `check all` miss. The arguments are for that check.
 deep_bugs() {
   local pair code
   for pair in five:votes-of-other-slots candidates:rounds-compared members:last-change-recovered groups:first-vote-decides; do
@@ -250,7 +250,7 @@ deep_bugs() {
     target/sim/model check "deep-${pair%:*}" --mutant "${pair#*:}" >"$scratch/deep-bug" || code=$?
     [ "$code" = 9 ]
     grep VIOLATED "$scratch/deep-bug"
-    target/sim/model check all --budget 60m --mutant "${pair#*:}"
+    target/sim/model check all --mutant "${pair#*:}" "$@"
   done
 }
 

@@ -327,6 +327,8 @@ fn the_command_writes_the_counterexample_of_the_laboratory() {
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
     assert!(check(&[]).contains("--script FILE"));
+    let unwritable = written.join("no folder");
+    assert!(!check(&["--script".as_ref(), unwritable.as_ref()]).contains("script: wrote "));
     assert!(check(&["--script".as_ref(), written.as_ref()]).contains("script: wrote "));
     let fresh = std::fs::read_to_string(&written).expect("the script");
     std::fs::remove_file(&written).expect("the script is removed");

@@ -108,7 +108,8 @@ fn resident_memory() -> ByteSize {
 fn summarize(reports: &[Report], total: usize, out: &mut impl Write) -> io::Result<()> {
     let mut others: Vec<_> = reports.iter().filter(|report| report.status() != Status::Passed).collect();
     others.sort_by_key(|report| report.status());
-    writeln!(out, "\n{} of {total} models passed", reports.len() - others.len())?;
+    let safe = reports.iter().filter(|report| report.status() <= Status::Changed).count();
+    writeln!(out, "\nall properties hold in {safe} of {total} models")?;
     if reports.len() < total {
         writeln!(out, "  not searched: {}", total - reports.len())?;
     }
@@ -130,7 +131,7 @@ fn update(arguments: &Check, reports: &[Report], out: &mut impl Write) -> Result
     let counts = Counts::read(arguments.counts.as_deref())?;
     let path = counts.path.clone();
     counts.update(with(Status::Changed).map(|report| (report.model.name, report.outcome.states)))?;
-    writeln!(out, "update: wrote {}", path.display())?;
+    writeln!(out, "update: recorded the new numbers in {}", path.display())?;
     Ok(true)
 }
 
@@ -139,7 +140,10 @@ fn save(path: &Path, recording: Option<Recording>, out: &mut impl Write) -> Resu
     let Some(Recording { text, ending }) = recording else {
         return Ok(writeln!(out, "script: there is no counterexample, so {file} wasn't written")?);
     };
-    std::fs::write(path, text).with_context(|| format!("writing {file}"))?;
+    if let Err(error) = std::fs::write(path, text) {
+        // The violation matters more, so it keeps its exit code and its JSON.
+        return Ok(writeln!(io::stderr(), "error: writing {file}: {error}")?);
+    }
     let remark = match ending {
         Ending::Violated => "",
         Ending::Panicked(_) => "; its last command fails an assertion",

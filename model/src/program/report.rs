@@ -112,8 +112,8 @@ impl Report<'_> {
             (Some(Stop::Memory), _) => format!("{name}: not decided within {memory}, {states} states so far"),
             (Some(Stop::Signal), _) => format!("{name}: interrupted, {states} states so far"),
             (None, _) if self.status() == Status::Passed => safe,
-            (None, Some(recorded)) => format!("{safe}, but {recorded} states were expected"),
-            (None, None) => format!("{safe}, but no number of states was recorded"),
+            (None, Some(recorded)) => format!("{safe}; the recorded number was {recorded}"),
+            (None, None) => format!("{safe}; no number was recorded before"),
         }
     }
 
