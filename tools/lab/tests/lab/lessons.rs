@@ -70,11 +70,13 @@ fn every_bug_that_breaks_a_property_in_a_golden_script_has_a_puzzle() {
     let catalog = catalog::catalog().unwrap();
     let scripts = catalog.scripts.iter().filter(|script| script.world != WorldName::Replication);
     let scripts: Vec<Script> = scripts.map(|script| catalog::golden(&script.name).unwrap()).collect();
-    // Scripts run none of the code of nodes, and have no mirrors or tenants. The bugs of bundles have no puzzles.
+    // Scripts run none of the code of nodes, and have no mirrors or tenants. The bugs of bundles and of the deep models
+    // have no puzzles.
     let is_scripted = |bug: &&Mutant| {
         !["P15", "P16"].iter().any(|property| bug.rule().starts_with(property))
             && !bug.name().contains("quota")
             && !(Mutant::AgePerShard.number()..=Mutant::BundlesBeforeSwitch.number()).contains(&bug.number())
+            && !(Mutant::VotesOfOtherSlots..=Mutant::FirstVoteDecides).contains(bug)
             && !["crates/runtime", "crates/kvserver"].iter().any(|c| bug.place().starts_with(c))
     };
     for bug in Mutant::ALL.iter().filter(is_scripted).filter(|bug| **bug != Mutant::Canary) {
