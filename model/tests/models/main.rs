@@ -4,6 +4,7 @@ mod bugs;
 mod catalog;
 mod claims;
 mod counterexamples;
+mod endless;
 mod exhaust;
 mod exhaustive;
 mod expiry;
