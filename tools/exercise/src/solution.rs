@@ -87,6 +87,18 @@ pub struct Solution {
     pub(crate) is_suspected: bool,
     /// If present, it receives every answer that is used.
     pub recording: Option<Recording>,
+    /// If present, it receives every step that appears in a trace. The laboratory draws them.
+    pub transitions: Option<Vec<Transition>>,
+}
+
+/// One step of the program, with the whole values that a trace shortens.
+pub struct Transition {
+    /// The body of the event.
+    pub body: Value,
+    /// The node's memory after the step.
+    pub state: Value,
+    /// The node's disk after the step.
+    pub disk: Value,
 }
 
 impl Solution {

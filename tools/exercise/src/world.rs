@@ -18,7 +18,7 @@ use crate::json::{Json, printable};
 use crate::message::{Message, Timer};
 use crate::operation::Operation;
 use crate::setting::{Exercise, Name};
-use crate::solution::{Request, Solution};
+use crate::solution::{Request, Solution, Transition};
 use crate::violation::{Property, Stop};
 
 /// Maximum number of timers that are set at a time.
@@ -370,6 +370,10 @@ impl World {
         node.state = answer.state.clone();
         node.disk = answer.disk.clone();
         if let Some((trace, before)) = context.trace.as_mut().zip(before) {
+            if let Some(transitions) = &mut context.solution.transitions {
+                let [body, state, disk] = [body, &node.state, &node.disk].map(Json::value);
+                transitions.push(Transition { body, state, disk });
+            }
             let printed = answer.log.lines().map(|line| format!("printed: {}", printable(line)));
             let changed = node.facts().into_iter().filter(|fact| !before.contains(fact));
             let sent = answer.messages.iter().map(|message| format!("-> {} {message}", message.to));
