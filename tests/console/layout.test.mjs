@@ -106,3 +106,9 @@ test("a write stays for four seconds, and the newest election appears at once", 
   });
   assert.equal(await browser.run("shown.join()"), "0,0,0,0,4,5,6");
 });
+
+test("the arrows of a failover have the names of Paxos's messages", async () => {
+  await open("killed", 1440);
+  const names = await texts(".life .type");
+  for (const name of ["Prepare", "Promise", "Accept", "Accepted"]) assert.ok(names.includes(name), name);
+});

@@ -1,9 +1,10 @@
 // Finds places for the captions of a life, where they cover neither each other nor many arrows.
 
-/** @import { Mark } from "/picture" */
+/** @import { Arrow, Mark } from "/picture" */
 
 /** @typedef {{ x1: number, y1: number, x2: number, y2: number, lost?: boolean }} Line */
-/** @typedef {{ mark: Mark, x: number, y: number, from: number, to: number, text: string }} Caption */
+/** @typedef {{ x: number, y: number, from: number, to: number, text: string }} Label */
+/** @typedef {Label & { mark: Mark }} Caption */
 
 /** Where a caption may be: its distance from the row, and what this place costs in the last row and above it. */
 const PLACES = [
@@ -14,6 +15,12 @@ const PLACES = [
 ];
 /** Maximum number of characters. The tooltip has the whole text. */
 const LENGTH_MAX = 34;
+/** Minimum distance between two labels. With less, they read as one. */
+const GAP_MIN = 9;
+/** Cost of a place that is nearer to another mark than to its own. It outweighs five crossed arrows. */
+const MISLEADING = 40;
+/** Where the name of a message may be, as parts of its arrow. */
+const PARTS = [0.5, 0.3, 0.7, 0.2, 0.8];
 
 /** @param {Mark} mark */
 export const isBold = (mark) => !["dot", "clock"].includes(mark.shape) || mark.colour === "client";
@@ -39,13 +46,50 @@ export function place(marks, toX, rows, arrows, limits) {
   const important = (/** @type {Mark} */ mark) => (isBold(mark) ? 0 : 1);
   const named = marks.filter((mark) => mark.text !== "");
   for (const mark of named.sort((a, b) => important(a) - important(b) || a.x - b.x)) {
+    const neighbours = marks.filter(({ row }) => row === mark.row).map(({ x }) => toX(x));
+    const misleads = (/** @type {Caption} */ { x }) =>
+      neighbours.some((other) => Math.abs(other - x) + 1 < Math.abs(toX(mark.x) - x));
     const best = candidates(mark, toX(mark.x), rows, limits)
       .map((caption) => ({ caption, cost: caption.cost + price(caption, placed, arrows) }))
+      .map(({ caption, cost }) => ({ caption, cost: cost + (misleads(caption) ? MISLEADING : 0) }))
       .reduce((a, b) => (b.cost < a.cost ? b : a));
     if (best.cost < 1000) placed.push(best.caption);
   }
   return placed;
 }
+
+/**
+ * Puts the types of messages, such as `Prepare`, on the arrows between nodes. An arrow without room has only its tooltip.
+ * @param {Arrow[]} arrows
+ * @param {Line[]} lines The line of each arrow.
+ * @param {number[]} rows
+ * @param {Label[]} captions
+ */
+export function placeNames(arrows, lines, rows, captions) {
+  /** @type {(Label & { kind: string })[]} */
+  const placed = [];
+  const isFree = (/** @type {Label} */ label) =>
+    rows.every((row) => Math.abs(label.y - 4 - row) > 14) && !covers(label, [...captions, ...placed]);
+  for (const [index, { from, to, kind, lost, text: message }] of arrows.entries()) {
+    if (kind === "client" || lost || from[1] === to[1]) continue;
+    const { x1, y1, x2, y2 } = lines[index];
+    const text = message.split(" ")[0].slice(0, LENGTH_MAX);
+    const half = widthOf(text, false) / 2;
+    const labels = PARTS.map((part) => {
+      const x = Math.round(x1 + (x2 - x1) * part);
+      return { kind, text, x, y: Math.round(y1 + (y2 - y1) * part) + 4, from: x - half, to: x + half };
+    });
+    const label = labels.find(isFree);
+    if (label) placed.push(label);
+  }
+  return placed;
+}
+
+/** @type {(label: Label, others: Label[]) => boolean} */
+const covers = ({ from, to, y }, others) =>
+  others.some(
+    (other) => Math.abs(other.y - y) < 13 && other.from < to + GAP_MIN && from - GAP_MIN < other.to,
+  );
 
 /**
  * @param {Mark} mark
@@ -78,9 +122,6 @@ function candidates(mark, x, rows, [left, right, bottom]) {
  */
 function price(caption, placed, arrows) {
   const { from, to, y } = caption;
-  const covers = placed.some(
-    (other) => Math.abs(other.y - y) < 13 && other.from < to + 3 && from - 3 < other.to,
-  );
   const crossed = arrows.filter(({ x1, y1, x2, y2 }) => {
     // The part of the arrow at the height of the text.
     const [top, bottom] = [Math.max(y - 10, Math.min(y1, y2)), Math.min(y + 4, Math.max(y1, y2))];
@@ -91,5 +132,5 @@ function price(caption, placed, arrows) {
   const hidesCross = arrows.some(
     ({ lost, x2, y2 }) => lost && x2 > from - 5 && x2 < to + 5 && Math.abs(y - 4 - y2) < 12,
   );
-  return (covers ? 1000 : 0) + (hidesCross ? 50 : 0) + crossed.length * 7;
+  return (covers(caption, placed) ? 1000 : 0) + (hidesCross ? 50 : 0) + crossed.length * 7;
 }

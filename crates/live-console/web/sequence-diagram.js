@@ -2,12 +2,12 @@
 // The horizontal axis is the order of the events, because an election takes a thousand times as long as a vote.
 // The laboratory uses this module too, so it imports nothing that knows the console.
 
-import { isBold, place } from "./captions.js";
+import { isBold, place, placeNames } from "./captions.js";
 import { duration, shape } from "./drawing.js";
 import { html, nothing, svg } from "./vendor/lit-html/lit-html.js";
 
 /** @import { Arrow, Life, Mark } from "/picture" */
-/** @import { Line } from "./captions.js" */
+/** @import { Caption, Line } from "./captions.js" */
 
 /**
  * @typedef {object} Frame
@@ -15,6 +15,7 @@ import { html, nothing, svg } from "./vendor/lit-html/lit-html.js";
  * @property {number[]} rows The height of each row of the life.
  * @property {number} height The height of the ruler.
  * @property {[name: string, more: string][] | null} names Names at the left, if nothing else names the rows.
+ * @property {boolean} [hasBareArrows] Whether the arrows go without the names of their messages.
  */
 
 /**
@@ -34,7 +35,7 @@ const SHY = 6;
  * @param {Life} life
  * @param {Frame} frame
  */
-export function sequenceDiagram(life, { width: room, rows, height, names }) {
+export function sequenceDiagram(life, { width: room, rows, height, names, hasBareArrows }) {
   const left = MARGIN + (names ? NAMES : 0);
   const width = Math.max(room, left + MARGIN + life.width * STEP_MIN);
   const step = (width - left - MARGIN) / Math.max(life.width, 1);
@@ -74,6 +75,10 @@ export function sequenceDiagram(life, { width: room, rows, height, names }) {
           <title>waits for its disk</title></rect>`,
       )}
       ${life.arrows.map((arrow, i) => message(arrow, lines[i]))}
+      ${placeNames(hasBareArrows ? [] : life.arrows, lines, rows, captions).map(
+        ({ kind, x, y, text }) => svg`<text class=${`caption type ${kind}`} x=${x} y=${y}>${text}</text>`,
+      )}
+      ${captions.map((caption) => tether(caption, toX(caption.mark.x), rows[caption.mark.row]))}
       ${life.marks.map((mark) => point(mark, toX(mark.x), rows[mark.row]))}
       ${captions.map(
         ({ mark, x, y, text }) => svg`
@@ -91,6 +96,16 @@ export const silence = ({ us, pre_votes }) =>
   pre_votes
     ? `${duration(us)}, ${pre_votes} more failed pre-vote${pre_votes > 1 ? "s" : ""}`
     : `${duration(us)} of waiting`;
+
+/**
+ * Connects a caption with its mark, unless it stands right above or below it.
+ * @type {(caption: Caption, x: number, y: number) => unknown}
+ */
+function tether(caption, x, y) {
+  if (Math.abs(caption.x - x) < 8 && Math.abs(caption.y - y) < 25) return nothing;
+  const end = Math.round(Math.max(caption.from + 8, Math.min(x, caption.to - 8)));
+  return svg`<path class="tether" d=${`M${x} ${y}L${end} ${caption.y + (caption.y < y ? 3 : -10)}`}></path>`;
+}
 
 /** The heads of the arrows. */
 const markers = () => svg`
