@@ -19,7 +19,7 @@ const VENDORED: &str = "crates/live-console/web/vendor/";
 /// Maximum number of lines in a module.
 const LINES_MAX: usize = 300;
 /// Maximum size of these files in one folder. It has room for the texts that explain the drawings.
-const BYTES_MAX: usize = 180 << 10;
+const BYTES_MAX: usize = 200 << 10;
 /// What would turn the text of a key or value into HTML or code, or what the page's security policy forbids.
 const FORBIDDEN: &[&str] = &[
     "innerHTML",

@@ -10,7 +10,8 @@ const CONTEXT_MAX: usize = 8;
 
 fn main() -> io::Result<()> {
     let sources = ["crates/paxos/src", "crates/kvstore/src", "crates/shardmaster/src"];
-    for folder in ["docs/guide/lessons", "docs/guide/puzzles", "tests/golden"].iter().chain(&sources) {
+    let texts = ["docs/guide/lessons", "docs/guide/puzzles", "tests/golden", "tools/lab/recordings"];
+    for folder in texts.iter().chain(&sources) {
         println!("cargo::rerun-if-changed={ROOT}/{folder}");
     }
     let mut excerpts = Vec::new();

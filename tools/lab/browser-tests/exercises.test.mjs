@@ -90,6 +90,7 @@ function testJudge(site, learner, solver) {
     assert.deepEqual(await learner.texts("#result img"), []);
     await solver.openCounterexample();
     await learner.sees(".sentence samp", MARKUP);
+    await learner.sees(".event", "propose");
     await learner.use(".fact summary");
     await learner.sees(".fact[open] p", MARKUP);
     assert.deepEqual(await learner.texts("img"), []);

@@ -54,8 +54,12 @@ export class Learner {
   }
 
   /** Returns the commands up to the present step. */
-  steps() {
-    return this.texts(".lines li:not(.later) .command");
+  async steps() {
+    if ((await this.texts(".simple")).length === 0) return this.texts(".lines li:not(.later) .command");
+    // The simple view has no script.
+    const lines =
+      "({ state: { bench: { session: { tree } } } }) => tree.steps(tree.at).map(({ line }) => line)";
+    return JSON.parse(await this.browser.run(`import("./state.js").then(${lines}).then(JSON.stringify)`));
   }
 
   /** Asks the page's engine directly. */
@@ -104,7 +108,8 @@ export class Learner {
     if (bug) {
       await this.use(".bar button", "Seeded bug", "b");
       await this.use("dialog button", bug === "off" ? "No bug" : bug);
-    } else if (line === "stabilize") await this.use(".bar button", "Deliver all", "a");
+    } else if ((await this.texts(".simple .chart")).length > 0) await this.use(".bar button", "Next step");
+    else if (["stabilize", "settle"].includes(line)) await this.use(".bar button", "Deliver all", "a");
     else await this.use(`.stage button[title=${quoted(line)}]`);
   }
 
@@ -155,15 +160,15 @@ export async function learnAdoption(learner) {
   await learner.use(".lessons a[href$='05-adoption']");
   await learner.sees(".lesson h1");
   assert.deepEqual(await learner.texts(".task, .explain, .verdict"), []);
-  await learner.sees(".caption.start", "Start");
   const banners = [];
   await learner.complete("05-adoption", async (solution) => {
     if (banners.length === 0) assert.deepEqual(await learner.texts(".verdict"), []);
     await learner.follow(solution);
     banners.push((await learner.texts(".sentence, .light.broken")).join(" "));
   });
+  await learner.sees(".caption.start", "Start");
   assert.doesNotMatch(banners[0], /broken/);
-  assert.match(banners.join(), /\(P4\) is broken/);
+  assert.match(banners.join(), /Agreement is broken/);
   await learner.sees(".verdict.right", "Your prediction was right");
   await learner.sees(".verdict.wrong", "The answer");
   await learner.sees(".finished", "You have finished");

@@ -48,7 +48,7 @@ test("a learner completes the lesson on adoption by keys alone", () => {
 test("“Show me” leads through every lesson", async () => {
   await learner.open();
   const { lessons } = await learner.ask({ op: "catalog" });
-  await learner.use(".hero a");
+  await learner.use(".lessons a");
   for (const { name, title } of lessons) {
     await learner.sees(".lesson h1", title);
     const { secret, begin } = await learner.ask({ op: "lesson", name });
@@ -61,7 +61,7 @@ test("“Show me” leads through every lesson", async () => {
     }
     await learner.complete(name);
     await learner.sees(".finished", "You have seen a solution");
-    await learner.use(".lesson nav a.main");
+    await learner.use(".lesson nav [data-key=next]");
   }
   await learner.sees(".hero");
   assert.equal((await learner.texts(".lessons .shown")).length, lessons.length);

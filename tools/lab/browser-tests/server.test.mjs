@@ -47,7 +47,7 @@ for (const [name, browser] of Object.entries({ Chromium: new Browser(), Firefox:
     await write("node.state.draft = 'second'");
     await learner.use(".bar button", "Back");
     await learner.use(".program button", "Replay");
-    await learner.sees(".fact mark", "second");
+    await learner.sees(".cards ins", "second");
     assert.deepEqual(await learner.texts(".broken"), []);
 
     await write("node.state.draft = 'third'");
@@ -58,7 +58,7 @@ for (const [name, browser] of Object.entries({ Chromium: new Browser(), Firefox:
     await write("node.state.draft = 'fourth'");
     await browser.run("sessionStorage.clear()");
     await browser.open(link.replace("#", "?link#"));
-    await learner.sees(".fact mark", "third");
+    await learner.sees(".cards ins", "third");
     assert.deepEqual([...(await learner.texts(".program")), ...browser.errors], []);
   });
 }
@@ -68,6 +68,7 @@ test("a lesson and Play work under `cargo lab`, and the page says when the serve
   await learnAdoption(learner);
   await surviveFaults(learner);
   await learner.open("#lesson=05-adoption");
+  await learner.use("header button", "Debugger");
   assert.deepEqual(learner.browser.errors, []);
 
   const steps = await learner.steps();

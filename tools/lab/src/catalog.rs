@@ -17,6 +17,9 @@ static GOLDEN: [(WorldName, Dir<'_>); 3] = [
     (WorldName::Replication, include_dir!("$CARGO_MANIFEST_DIR/../../tests/golden/replication")),
 ];
 
+/// The page that lists the lessons of one evening.
+const EVENING: &str = include_str!("../../../docs/guide/evening.md");
+
 /// The places of all seeded bugs, which `build.rs` has found.
 static EXCERPTS: &[(Mutant, Excerpt)] = include!(concat!(env!("OUT_DIR"), "/excerpts.rs"));
 
@@ -33,9 +36,11 @@ const STARTS: [(&str, WorldName, &str); 6] = [
 /// Everything that the page can open.
 #[derive(Debug, Serialize)]
 pub struct Catalog {
-    /// The lessons, in the order of the course.
+    /// The lessons, by number.
     pub lessons: Vec<Entry>,
-    /// The puzzles, in the order of their index.
+    /// The names of the lessons on the evening's path, in its order.
+    pub evening: Vec<&'static str>,
+    /// The puzzles, in the order of their index. Those that it omits come last, and have no rating.
     pub puzzles: Vec<Entry>,
     /// The golden scripts.
     pub scripts: Vec<Entry>,
@@ -121,6 +126,7 @@ pub fn catalog() -> Result<Catalog, String> {
     let start = |(title, world, text)| Ok(Start { title, script: Script::parse(world, text)? });
     Ok(Catalog {
         lessons: entries(&LESSONS, "")?,
+        evening: EVENING.split("](lessons/").skip(1).filter_map(|rest| rest.split(".md").next()).collect(),
         bugs: puzzles.iter().filter_map(bug).collect(),
         puzzles,
         scripts: scripts(),
@@ -187,7 +193,8 @@ fn rating(puzzle: &Lesson) -> Option<Rating> {
 fn puzzles() -> Result<Vec<Entry>, String> {
     let index = text(&PUZZLES, "README.md").unwrap_or_default();
     let mut puzzles = entries(&PUZZLES, PUZZLE)?;
-    puzzles.sort_by_key(|puzzle| index.find(&format!("({}.md)", puzzle.name.trim_start_matches(PUZZLE))));
+    let place = |puzzle: &Entry| index.find(&format!("({}.md)", puzzle.name.trim_start_matches(PUZZLE)));
+    puzzles.sort_by_key(|puzzle| place(puzzle).unwrap_or(usize::MAX));
     Ok(puzzles)
 }
 

@@ -4,6 +4,7 @@
 //! code, as a golden script does. `cargo lab` and the site call the same function.
 
 pub mod catalog;
+pub mod chart;
 pub mod diagram;
 mod layout;
 pub mod lesson;
@@ -70,7 +71,8 @@ fn respond(request: &str, program: Option<Box<dyn Program>>) -> Result<String, S
         Request::Open { text, world } => to_json(&open(&text, world)?),
         Request::Golden { name } => to_json(&catalog::golden(&name)?),
         Request::View { script, lesson } => {
-            let mut view = run(&script, program)?.view;
+            // A lesson runs on its own recording.
+            let mut view = run(&script, program.filter(|_| lesson.is_none()))?.view;
             if let Some(name) = lesson {
                 view.tasks = catalog::lesson(&name)?.tasks().map(|task| task.holds(&script, &view)).collect();
             }

@@ -127,6 +127,7 @@ impl<W: World> Run<W> {
                 &self.messages,
                 self.violation.as_ref(),
             ),
+            chart: self.world.chart(),
             violation: self.violation,
             rows,
             moves: self.world.moves(),

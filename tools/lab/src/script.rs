@@ -23,7 +23,7 @@ pub enum WorldName {
 }
 
 impl WorldName {
-    /// The worlds that have lessons and golden scripts.
+    /// The worlds that have golden scripts.
     pub const ALL: [WorldName; 3] = [WorldName::Consensus, WorldName::Shard, WorldName::Replication];
 
     /// Returns the name in lessons, which is also that of the folder with its golden scripts.
@@ -38,7 +38,7 @@ impl WorldName {
 
     /// Finds a world by its name.
     pub fn named(name: &str) -> Option<WorldName> {
-        WorldName::ALL.into_iter().find(|world| world.name() == name)
+        WorldName::ALL.into_iter().chain([WorldName::Exercise]).find(|world| world.name() == name)
     }
 }
 

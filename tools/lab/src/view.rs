@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use crate::chart::Chart;
 use crate::diagram::Diagram;
 use crate::properties::{Property, Violation};
 
@@ -26,6 +27,9 @@ pub struct View {
     pub rows: Vec<Row>,
     /// The newest events.
     pub diagram: Diagram,
+    /// In an exercise, the events with their effects. The page draws it instead of the diagram.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub chart: Option<Chart>,
     /// The moves that belong to no row.
     pub moves: Vec<Move>,
     /// The command that delivers everything.

@@ -3,14 +3,14 @@
 
 import { replaceEntry } from "./console/history.js";
 import { pack, saveAs } from "./encoding.js";
-import { before, isDone, isFinished, tick } from "./progress.js";
+import { before, isDone, isFinished, sharedSteps, tick } from "./progress.js";
 import { isAttached, isRecorded, keepRecording, record } from "./recording.js";
 import { flatten } from "./session.js";
 import { backlog, change, request, sentence, state } from "./state.js";
 import { finish, idOfLesson, store } from "./storage.js";
 import { ROOT, switched } from "./tree.js";
 
-/** @import { Move, Script, Step, View } from "./protocol.js" */
+/** @import { Move, Step, View } from "./protocol.js" */
 /** @import { Session } from "./session.js" */
 /** @import { Bench } from "./state.js" */
 
@@ -242,12 +242,6 @@ export async function play(bench, section) {
   }
   tick(bench, true);
   keep(bench);
-}
-
-/** @type {(a: Script, b: Script) => number} */
-function sharedSteps(a, b) {
-  const different = a.steps.findIndex(({ line }, i) => line !== b.steps[i]?.line);
-  return different < 0 ? a.steps.length : different;
 }
 
 /**

@@ -7,6 +7,7 @@ import { all, button } from "./controls.js";
 import { isFinished, secret, veil } from "./progress.js";
 import { withCode } from "./prose.js";
 import { comments, isAttached } from "./recording.js";
+import { isSimple } from "./simple.js";
 import { act, bugsOf, change } from "./state.js";
 import { bugIn } from "./tree.js";
 
@@ -45,8 +46,12 @@ function wayForward({ session: { tree }, lesson, isPlaying }) {
 }
 
 /** @type {(bench: Bench, violation: Violation) => unknown} */
-function evidence({ view, session: { tree } }, { evidence }) {
-  const names = view.properties.filter(({ broken }) => broken).map(({ id, name }) => `${name} (${id})`);
+function evidence(bench, { evidence }) {
+  const { view } = bench;
+  const { tree } = bench.session;
+  const names = view.properties
+    .filter(({ broken }) => broken)
+    .map(({ id, name }) => (isSimple(bench) ? name : `${name} (${id})`));
   const link = (/** @type {number} */ step) => {
     const id = tree.path(tree.at)[step];
     return button(`step ${step + 1}`, () => act((on) => go(on, id)), {

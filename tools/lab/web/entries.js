@@ -11,6 +11,12 @@ import { finished } from "./storage.js";
 export const addressOf = ({ name }) => `#lesson=${name}`;
 
 /**
+ * Returns the puzzles that the index lists. The others open only by their addresses.
+ * @param {Entry[]} puzzles
+ */
+export const listed = (puzzles) => puzzles.filter(({ rating }) => rating);
+
+/**
  * Lists the entries, under the heading of their group if they have one.
  * @param {Entry[]} entries
  */

@@ -28,7 +28,7 @@ export const SHORTCUTS = [
   },
   { key: "t", text: "Show the messages as text, or as a diagram", press: toggleText },
   { key: "i", text: "Go to the lesson's instructions", press: () => focus(".lesson .next", ".lesson") },
-  { key: "/", text: "Type a command", press: () => focus(".prompt input") },
+  { key: "/", text: "Type a command", press: openPrompt },
   { key: "e", text: "Edit the script", press: () => act(toggleEditor) },
   { key: "s", text: "Save this branch as a script", press: () => act(save) },
   { key: "l", text: "Copy a link to this session", press: () => act(copyLink) },
@@ -68,6 +68,11 @@ const highlighted = () =>
     0,
     all(".message").findIndex((item) => item.contains(document.activeElement)),
   );
+
+function openPrompt() {
+  change({ hasDebugger: true });
+  focus(".prompt input");
+}
 
 function nextMessage() {
   const items = all(".message");

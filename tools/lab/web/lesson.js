@@ -5,10 +5,11 @@ import { icon } from "./console/drawing.js";
 import { html, nothing } from "./console/vendor/lit-html/lit-html.js";
 import { arrow, button } from "./controls.js";
 import { deadEnd, warning } from "./dead-end.js";
-import { addressOf } from "./entries.js";
+import { addressOf, listed } from "./entries.js";
 import { chosen, current, isDone, isFinished, isPuzzle, verdictAt } from "./progress.js";
 import { blocks, capitalized, inline, moves } from "./prose.js";
 import { startOver } from "./routes.js";
+import { isSimple } from "./simple.js";
 import { act, change, state } from "./state.js";
 
 /** @import { Lesson, Section } from "./protocol.js" */
@@ -27,7 +28,8 @@ const LABELS = {
 /** @type {(bench: Bench, lesson: Lesson) => unknown} */
 export function lessonPanel(bench, lesson) {
   const noun = isPuzzle(lesson) ? "puzzle" : "lesson";
-  const entries = state.catalog?.[`${noun}s`] ?? [];
+  const { lessons = [], puzzles = [] } = state.catalog ?? {};
+  const entries = isPuzzle(lesson) ? listed(puzzles) : lessons;
   const place = entries.findIndex(({ name }) => name === lesson.name);
   const [previous, next] = [entries[place - 1], entries[place + 1]];
   const open = current(bench);
@@ -38,11 +40,12 @@ export function lessonPanel(bench, lesson) {
     : html`<p class="finished good">${icon("tick")}You have finished this ${noun}.</p>`;
   const rating = entries[place]?.rating;
   const hasDeadEnd = lesson.sections[open]?.kind === "do" && warning(bench, lesson) !== "";
+  const onward = isFinished(bench) ? eveningLink(lesson) : nothing;
   const position = [bench.session.id, open, bench.hint, hasDeadEnd].join();
   return html`
     <aside class="lesson card" aria-label=${`The ${noun}`} data-region="lesson" tabindex="-1">
       <hgroup>
-        <p class="soft count">${noun} ${place + 1} of ${entries.length}${rating ? ` · ${rating.group} · ${rating.grade}` : ""}</p>
+        <p class="soft count">${noun} ${place < 0 ? "" : `${place + 1} of ${entries.length}`}${rating ? ` · ${rating.group} · ${rating.grade}` : ""}</p>
         <h1>${lesson.title}</h1>
       </hgroup>
       <div class="text" data-follow=${position}>
@@ -52,14 +55,28 @@ export function lessonPanel(bench, lesson) {
         ${later.size > 0 ? html`<p class="soft later">Then: ${[...later].join(" · ")}</p>` : nothing}
         ${isFinished(bench) ? ending : nothing}
       </div>
-      <nav aria-label=${`Other ${noun}s`}>
+      ${onward}
+      <nav aria-label=${`Other ${noun}s`} ?hidden=${isSimple(bench) && !bench.session.changed}>
         ${previous ? html`<a class="button" href=${addressOf(previous)} title=${previous.title}>${arrow("left")}Previous</a>` : nothing}
         ${button("Start over", () => act(startOver), { title: `Begin the ${noun} again` })}
         <span class="grow"></span>
-        <a class=${isFinished(bench) ? "button main" : "button"} data-key="next" href=${next ? addressOf(next) : "#"}
+        <a class=${isFinished(bench) && onward === nothing ? "button main" : "button"} data-key="next" href=${next ? addressOf(next) : "#"}
           title=${next?.title ?? nothing}>${next ? `Next ${noun}` : "All lessons"} ${arrow("right")}</a>
       </nav>
     </aside>`;
+}
+
+/**
+ * Leads on along the evening's path, if the lesson is on it.
+ * @param {Lesson} lesson
+ */
+function eveningLink({ name }) {
+  const path = state.catalog?.evening ?? [];
+  if (!path.includes(name)) return nothing;
+  const next = path[path.indexOf(name) + 1];
+  return html`
+    <a class="button main onward" href=${next ? `#lesson=${next}` : "../guide/evening.html#ten-questions"}
+      >${next ? "Continue the evening's path" : "End the evening with ten questions"} ${arrow("right")}</a>`;
 }
 
 /** @type {(bench: Bench, puzzle: Lesson, toBeat: number) => unknown} */

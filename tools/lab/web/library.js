@@ -2,59 +2,41 @@
 
 import { html, nothing } from "./console/vendor/lit-html/lit-html.js";
 import { arrow, button } from "./controls.js";
-import { addressOf, entryLists } from "./entries.js";
-import { draw } from "./messages.js";
+import { addressOf, entryLists, listed } from "./entries.js";
 import { openFile, start } from "./routes.js";
 import { change, state } from "./state.js";
 import { finished, recent } from "./storage.js";
 
-/** @import { Catalog, Diagram, Entry } from "./protocol.js" */
+/** @import { Catalog, Entry } from "./protocol.js" */
 
 /** @param {Catalog} catalog */
 export function welcome(catalog) {
   const done = [...finished("solved"), ...finished("shown")];
-  const next = catalog.lessons.findIndex(({ name }) => !done.includes(name));
-  const invitation = next === 0 ? "Start the first lesson" : `Continue with lesson ${next + 1}`;
-  const begin = (/** @type {Entry} */ entry) =>
-    html`<a class="button main large next" href=${addressOf(entry)}>${invitation} ${arrow("right")}</a>`;
+  const path = catalog.evening.flatMap((name) => catalog.lessons.filter((entry) => entry.name === name));
+  const next = [...path, ...catalog.lessons].find(({ name }) => !done.includes(name));
+  const invitation = next === path[0] ? "Start the first lesson" : "Continue with the next lesson";
   return html`
     <main class="welcome" data-region="page" tabindex="-1">
       <div class="hero">
         <div>
-          <h1>Learn Paxos by playing the network</h1>
+          <h1>Learn Paxos and Raft by playing the network</h1>
           <p>
             Synod is a database whose servers stay in agreement when machines crash and messages get lost. Here its
             real code runs one step at a time, and you decide which message arrives and which server fails.
           </p>
           <p>Each lesson asks for a prediction, lets you try it, and explains the result. You need no background.</p>
-          ${next < 0 ? nothing : begin(catalog.lessons[next])}
-          <a class="button large" href="play.html">Watch a cluster run</a>
-          <a class="button large" href="../exercises/index.html">Write Paxos yourself</a>
+          <a class="button main large next" href="../guide/evening.html">Learn it in one evening ${arrow("right")}</a>
+          ${next ? html`<a class="button large" href=${addressOf(next)}>${invitation}</a>` : nothing}
         </div>
-        <div class="card" aria-hidden="true">${illustration()}</div>
+        <div class="card library">
+          <h2>One evening <span>about two hours</span></h2>
+          <a href="play.html">Watch a cluster run, and crash its leader</a>
+          ${entryLists(path)}
+          <a href="../guide/evening.html#ten-questions">Answer ten interview questions</a>
+        </div>
       </div>
       <div class="library card">${library(catalog)}</div>
     </main>`;
-}
-
-/** A write that is chosen although one message is lost. */
-function illustration() {
-  /** @type {Diagram["marks"]} */
-  const marks = [
-    { x: 0, row: 0, shape: "crown", colour: "election", text: "leads", n: 0 },
-    { x: 1.2, row: 0, shape: "dot", colour: "group", text: "proposes x", n: 0 },
-    { x: 3, row: 1, shape: "dot", colour: "group", text: "votes for x", n: 0 },
-    { x: 4.4, row: 0, shape: "chosen", colour: "group", text: "x is chosen", n: 0 },
-  ];
-  /** @type {Diagram["arrows"]} */
-  const arrows = [
-    { from: [1.2, 0], to: [3, 1], kind: "accept", lost: false, text: "Accept" },
-    { from: [1.2, 0], to: [2.2, 2], kind: "accept", lost: true, text: "Accept" },
-    { from: [3, 1], to: [4.4, 0], kind: "accept", lost: false, text: "Accepted" },
-  ];
-  return html`
-    <div class="names"><b>n1</b><b>n2</b><b>n3</b></div>
-    <div class="canvas">${draw({ text: "", width: 5, marks, arrows, outages: [] }, 340, [37, 99, 161], 192)}</div>`;
 }
 
 /** @param {Catalog} catalog */
@@ -62,7 +44,7 @@ export function library({ lessons, puzzles, scripts, starts }) {
   const sessions = recent().map(({ id, title }) => html`<li><a href=${`#stored=${id}`}>${title}</a></li>`);
   return html`
     <section class="lessons">
-      <h2>Lessons <span>in the order of the course</span></h2>
+      <h2>All lessons <span>Each one links to its chapter of the course.</span></h2>
       ${entryLists(lessons)}
     </section>
     <section>
@@ -76,7 +58,7 @@ export function library({ lessons, puzzles, scripts, starts }) {
     ${sessions.length > 0 ? html`<section><h2>Recent sessions</h2><ul class="entries">${sessions}</ul></section>` : nothing}
     <section>
       <h2>Puzzles <span>A bug is switched on. Find the steps that break a property.</span></h2>
-      ${entryLists(puzzles)}
+      ${entryLists(listed(puzzles))}
     </section>
     ${golden(scripts)}`;
 }

@@ -1,6 +1,7 @@
 // Starts the page, and draws it whenever the state changes.
 
 import { banner, bugCode } from "./banner.js";
+import { fitChart } from "./chart.js";
 import { html, nothing, render } from "./console/vendor/lit-html/lit-html.js";
 import { all, button, keepingFocus } from "./controls.js";
 import { dialog } from "./dialogs.js";
@@ -14,6 +15,7 @@ import { masked } from "./progress.js";
 import { reminder } from "./reminder.js";
 import { follow, openFile } from "./routes.js";
 import { script } from "./script.js";
+import { hasMoved, isSimple, needsPrompt, simplified } from "./simple.js";
 import { stage } from "./stage.js";
 import { change, changes, state } from "./state.js";
 import { timeline } from "./timeline.js";
@@ -24,7 +26,11 @@ import { timeline } from "./timeline.js";
 const laboratory = (bench) => html`
   <main class=${bench.lesson ? "lab with-lesson" : "lab"} data-region="page" tabindex="-1">
     ${bench.lesson ? lessonPanel(bench, bench.lesson) : nothing}
-    <div class="bench">${reminder(bench)} ${banner(bench)} ${stage(masked(bench))} ${timeline(bench)} ${bugCode(bench)} ${script(bench)}</div>
+    <div class=${isSimple(bench) ? "bench simple" : "bench"}>
+      ${reminder(bench)} ${banner(bench)} ${stage(simplified(masked(bench)))}
+      ${isSimple(bench) && !hasMoved(bench) ? nothing : timeline(bench)} ${bugCode(bench)}
+      ${isSimple(bench) && !needsPrompt(bench) ? nothing : script(bench)}
+    </div>
   </main>`;
 
 function page() {
@@ -52,6 +58,7 @@ function draw() {
   const sheet = document.querySelector("dialog");
   if (state.dialog && !sheet?.open) sheet?.showModal();
   if (!state.dialog && sheet?.open) sheet.close();
+  fitChart();
   for (const box of all("[data-follow]")) reveal(box);
   hideCutLabels();
   launch();

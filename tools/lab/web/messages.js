@@ -99,10 +99,10 @@ export function hideCutLabels() {
  * Calls the console's drawing code. A laboratory has no real time, so the parts that show it stay empty.
  * @type {(diagram: Omit<Diagram, "in_transit" | "partitions" | "resets">, width: number, rows: number[], height: number) => unknown}
  */
-export const draw = (diagram, width, rows, height) =>
+const draw = (diagram, width, rows, height) =>
   sequenceDiagram(
     { id: "", kind: "write", why: "", rows: [], disks: [], gaps: [], ticks: [], ...diagram },
-    { width, rows, height, names: null },
+    { width, rows, height, names: null, hasBareArrows: true },
   );
 
 /** @param {Bench} bench */

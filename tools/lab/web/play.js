@@ -184,6 +184,7 @@ const header = () => html`
   <header>
     <a class="logo" href="index.html">Synod <span>laboratory</span></a>
     <nav aria-label="Site">
+      <a href="../guide/evening.html">One evening</a>
       <a href="index.html">Lessons</a><a href="play.html" aria-current="page">Play</a>
       <a href="../exercises/index.html">Exercises</a><a href="../guide/index.html">Course</a>
     </nav>

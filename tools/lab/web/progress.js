@@ -56,6 +56,12 @@ export function verdictAt(sections, index) {
 export const before = ({ sections, begin }, index) =>
   sections.slice(0, index).findLast(({ solution }) => solution)?.solution ?? begin;
 
+/** @type {(a: Script, b: Script) => number} */
+export function sharedSteps(a, b) {
+  const different = a.steps.findIndex(({ line }, i) => line !== b.steps[i]?.line);
+  return different < 0 ? a.steps.length : different;
+}
+
 /**
  * Counts the open tasks whose conditions hold as done, in order. A look into the past only finishes a task that asks
  * for it, because the conditions of others may have held by chance.

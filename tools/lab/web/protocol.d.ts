@@ -39,8 +39,10 @@ export interface Refusal {
 }
 
 export interface Catalog {
-  /** Names such as `05-adoption`, in the order of the course. */
+  /** Names such as `05-adoption`, by number. */
   lessons: Entry[];
+  /** The names of the lessons on the evening's path, in its order. */
+  evening: string[];
   /** Names such as `puzzles/votes-not-adopted`. A puzzle is a lesson with one task. */
   puzzles: Entry[];
   /** Names such as `consensus/01_choose_one_value`. */
@@ -58,7 +60,7 @@ export interface Entry {
   name: string;
   title: string;
   world: WorldName;
-  /** For a puzzle. `moves` is the length of its solution. */
+  /** For a puzzle that the index lists. `moves` is the length of its solution. */
   rating: { group: string; grade: string; moves: number } | null;
 }
 
@@ -98,6 +100,8 @@ export interface View {
   cells_title: string;
   rows: Row[];
   diagram: Diagram;
+  /** In an exercise, the page draws this instead of the diagram. */
+  chart?: Chart;
   /** Moves that belong to no row. */
   moves: Move[];
   /** The command that delivers everything. */
@@ -184,6 +188,38 @@ export interface Diagram {
   partitions: Diagram["outages"];
   /** The places at which the script began a new run. */
   resets: number[];
+}
+
+/** A run of a learner's program. `src/chart` describes the fields. */
+export interface Chart {
+  term: string | null;
+  lines: ChartLine[];
+  omitted: number;
+  states: Record<string, Field[] | undefined>;
+}
+
+export interface ChartLine {
+  steps: number[];
+  repeats: number;
+  kind: "message" | "call" | "timer" | "crash" | "start" | "other";
+  at: string;
+  from: string | null;
+  sent_in: number | null;
+  title: string;
+  term: string | null;
+  fields: Field[];
+  changes: Field[];
+  replies: string[];
+  warnings: string[];
+  down: string[];
+  leaders: string[];
+}
+
+export interface Field {
+  name: string;
+  is_durable: boolean;
+  is_row: boolean;
+  items: { label: string; tag: string; text: string; change: "kept" | "added" | "removed" }[];
 }
 
 /** Everything that determines a run of Play. Its times are in ms, its nodes are 1 to 5, and its client is 0. */

@@ -13,7 +13,8 @@ export const isRecorded = (line) => /^#[=+] /.test(line);
 export const comments = (notes = []) => notes.filter((line) => !isRecorded(line));
 
 /** @param {Session} session */
-export const isAttached = ({ world }) => world === "exercise" && state.catalog?.attached === true;
+export const isAttached = ({ world, lesson }) =>
+  world === "exercise" && !lesson && state.catalog?.attached === true;
 
 /**
  * Replaces the recording by the attached program's answers in all branches, and marks their violations again.

@@ -1,5 +1,5 @@
 // The state of a row: its name, role and facts, and its cells. With the same row of another branch, differences are
-// marked, and otherwise the facts that the last step changed.
+// marked.
 
 import { icon } from "./console/drawing.js";
 import { html, nothing } from "./console/vendor/lit-html/lit-html.js";
@@ -47,11 +47,11 @@ const breakable = (text) => text.split(/(?<=\})|(?<=\{(?:\w+,){4})/).map((part) 
 const marked = (text, isDifferent) => (isDifferent ? html`<mark>${text}</mark>` : text);
 
 /** @type {(row: Row, other?: Row) => unknown} */
-export function identity({ name, role, status, facts, changed }, other) {
+export function identity({ name, role, status, facts }, other) {
   const sign = { up: nothing, leader: icon("crown"), down: icon("cross") }[status];
   return html`
     <p class="title"><b>${name}</b> <span>${sign}${marked(role, other && other.role !== role)}</span></p>
-    ${facts.map((text, i) => fact(text, other ? !other.facts.includes(text) : changed?.includes(i)))}`;
+    ${facts.map((text) => fact(text, other && !other.facts.includes(text)))}`;
 }
 
 /** @type {(text: string, isMarked: boolean | undefined) => unknown} */

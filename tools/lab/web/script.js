@@ -16,7 +16,7 @@ const OUTPUT_MAX = 1000;
 export function toggleEditor(bench) {
   if (secret(bench)) throw new Error("The script names the secret bug. You can edit it after the lesson.");
   bench.isEditing = !bench.isEditing;
-  change();
+  change({ hasDebugger: true });
   const editor = document.querySelector("textarea");
   if (!editor) return;
   const { tree } = bench.session;

@@ -1,6 +1,7 @@
 // The stage: the buttons that move through time, and a row for each node with its state, messages and moves.
 
 import { fork, run, step, toggleComparison } from "./actions.js";
+import { programChart } from "./chart.js";
 import { comparison } from "./compare.js";
 import { html, nothing } from "./console/vendor/lit-html/lit-html.js";
 import { arrow, button } from "./controls.js";
@@ -9,6 +10,7 @@ import { networkLegend } from "./network.js";
 import { moveButton, pending } from "./pending.js";
 import { veil } from "./progress.js";
 import { cells, cellsWidth, identity, legend } from "./rows.js";
+import { hasMoved, isSimple, nextRecorded, taskLines } from "./simple.js";
 import { act, bugsOf, change } from "./state.js";
 
 /** @import { Bench } from "./state.js" */
@@ -21,8 +23,6 @@ const CELLS_WIDTH_MAX = 260;
 const STACKED_WIDTH_MIN = 400;
 /** Minimum width of the diagram beside the rows. With less room, it goes below them. */
 const DIAGRAM_WIDTH_MIN = 240;
-/** Width that the facts of an exercise get instead of cells, as in stage.css. */
-const FACTS_WIDTH = 250;
 const PARTIES = {
   consensus: "Nodes",
   shard: "Groups, clients",
@@ -50,24 +50,39 @@ function bar(bench) {
     shortcut: "b",
     classes: view.bug ? "bug" : "",
   });
+  const back = button(html`${arrow("left")}Back`, () => act((on) => step(on, -1)), {
+    key: "Back",
+    shortcut: "k",
+    isOff: tree.path(tree.at).length <= 1,
+  });
+  const forward = button(html`Forward ${arrow("right")}`, () => act((on) => step(on, 1)), {
+    key: "Forward",
+    shortcut: "j",
+    isOff: tree.at === tree.tip,
+  });
+  const deliver = button("Deliver all", () => act(deliverAll), {
+    shortcut: "a",
+    classes: hasMessages ? "" : "next",
+    title: "Deliver messages until none is left",
+    isOff: view.violation !== null,
+  });
+  const next = view.chart && bench.lesson ? nextStep(bench) : nothing;
+  if (isSimple(bench)) {
+    const lines = taskLines(bench);
+    return html`
+      <div class="bar">
+        ${next} ${hasMoved(bench) || lines.length > 0 ? back : nothing}
+        ${tree.at === tree.tip || view.chart ? nothing : forward}
+        ${lines.length > 0 && !view.chart ? deliver : nothing}
+        <span class="grow"></span>
+        ${view.bug || lines.some((line) => line.startsWith("bug ")) ? bugButton : nothing}
+      </div>`;
+  }
   return html`
     <div class="bar">
-      ${button(html`${arrow("left")}Back`, () => act((on) => step(on, -1)), {
-        key: "Back",
-        shortcut: "k",
-        isOff: tree.path(tree.at).length <= 1,
-      })}
-      ${button(html`Forward ${arrow("right")}`, () => act((on) => step(on, 1)), {
-        key: "Forward",
-        shortcut: "j",
-        isOff: tree.at === tree.tip,
-      })}
-      ${button("Deliver all", () => act(deliverAll), {
-        shortcut: "a",
-        classes: hasMessages ? "" : "next",
-        title: "Deliver messages until none is left",
-        isOff: view.violation !== null,
-      })}
+      ${next} ${back}
+      ${forward}
+      ${deliver}
       ${button("Fork", () => act(fork), { shortcut: "f", title: "Try a different move, and keep this branch" })}
       ${button("Compare", () => act(toggleComparison), {
         shortcut: "c",
@@ -81,22 +96,35 @@ function bar(bench) {
 }
 
 /** @param {Bench} bench */
+function nextStep(bench) {
+  const advance = (/** @type {Bench} */ on) => {
+    const line = nextRecorded(on);
+    return line && run(on, line);
+  };
+  const isOff = !nextRecorded(bench);
+  return button("Next step", () => act(advance), { classes: isOff ? "" : "main next", isOff });
+}
+
+/** @param {Bench} bench */
 function rows(bench) {
   const { view } = bench;
   if (view.rows.length === 0)
     return html`<p class="pad soft">No cluster runs at this step. Go forward, or type a command below.</p>`;
-  const isExercise = bench.session.world === "exercise";
-  const width = isExercise ? FACTS_WIDTH : cellsWidth(view.rows);
+  const moves = html`<div class="moves">${view.moves.map((move) => moveButton(view, move))}</div>`;
+  if (view.chart)
+    return html`${programChart(bench, view.chart)}
+      <div class="foot ended"><p class="legend">Time runs down. A thick line is a leader. Messages that never arrive are hidden.</p>${moves}</div>`;
+  const width = cellsWidth(view.rows);
   const isStacked = width > Math.min(CELLS_WIDTH_MAX, layout.stage - NAMES_WIDTH);
   const isBeside =
     layout.stage - (isStacked ? Math.max(width, STACKED_WIDTH_MIN) : NAMES_WIDTH + width) - PENDING_WIDTH >=
     DIAGRAM_WIDTH_MIN;
   const first = view.rows.flatMap((row) => row.pending).find(({ kind }) => kind === "message");
   const isIdle = view.rows.every((row) => row.pending.length === 0);
-  const invitation = isIdle ? "nothing; make a move" : "you choose what's next";
+  const invitation = isIdle ? "nothing" : "you choose what's next";
   const ended = view.violation ? "ended" : "";
   return html`
-    <div class=${`rows ${isBeside ? "beside" : ""} ${isStacked ? "stacked" : ""} ${ended} ${isExercise ? "exercise" : ""}`}>
+    <div class=${`rows ${isBeside ? "beside" : ""} ${isStacked ? "stacked" : ""} ${ended}`}>
       <div class="headings">
         <h2>${PARTIES[bench.session.world]}</h2>
         <h2>${view.cells_title}</h2>
@@ -115,8 +143,8 @@ function rows(bench) {
       ${isBeside ? messages(bench, true) : nothing}
     </div>
     <div class=${`foot ${ended}`}>
-      <div class="legend" aria-hidden="true">${legend(view.rows)} ${isExercise ? html`<mark>changed in this step</mark>` : nothing} ${networkLegend(view.diagram)}</div>
-      <div class="moves">${view.moves.map((move) => moveButton(view, move))}</div>
+      <div class="legend" aria-hidden="true">${legend(view.rows)} ${networkLegend(view.diagram)}</div>
+      ${moves}
     </div>
     ${isBeside ? nothing : html`<div class="below">${messagesHeading(view)} ${messages(bench, false)}</div>`}`;
 }

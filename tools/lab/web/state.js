@@ -35,6 +35,8 @@ export const state = {
   filter: "",
   /** Whether the messages are a list instead of a diagram. */
   asText: false,
+  /** Whether lessons show all controls. */
+  hasDebugger: false,
 };
 
 /**

@@ -6,6 +6,7 @@ import { html, nothing, svg } from "./console/vendor/lit-html/lit-html.js";
 import { button } from "./controls.js";
 import { layout } from "./messages.js";
 import { veil } from "./progress.js";
+import { isSimple } from "./simple.js";
 import { act } from "./state.js";
 import { bugIn, command, ROOT } from "./tree.js";
 
@@ -147,6 +148,13 @@ function startOf({ lesson, session: { tree } }, leaf) {
 }
 
 /**
+ * Names a step after its button, where the command has another word.
+ * @type {(bench: Bench, line: string) => string}
+ */
+const asButton = ({ view }, line) =>
+  line === view.deliver_all ? "deliver all" : line.replace(/^(campaign|expire) /, "fire ");
+
+/**
  * Gives as many steps as possible a label, below or above the lane.
  * @type {(bench: Bench, lane: Lane) => Map<number, { text: string, dx: number, dy: number }>}
  */
@@ -154,14 +162,16 @@ function placeLabels(bench, { leaf, points }) {
   const { tree } = bench.session;
   const start = startOf(bench, leaf);
   const textOf = (/** @type {Point} */ { id }) =>
-    id === start ? START : veil(bench, command(tree.nodes[id].step));
+    id === start ? START : asButton(bench, veil(bench, command(tree.nodes[id].step)));
   const end = points[points.length - 1].x + 16;
   const labels = new Map();
   /** @type {{ dy: number, from: number, to: number }[]} */
   const taken = [];
   const routine = (/** @type {Point} */ point) => Number(ROUTINE.test(textOf(point)));
   const rank = (/** @type {Point} */ point) => (point.id === start ? -1 : routine(point));
-  for (const point of points.toSorted((a, b) => rank(a) - rank(b))) {
+  // The commands that prepare a lesson mean nothing to a beginner.
+  const first = isSimple(bench) ? points.findIndex(({ id }) => id === start) : 0;
+  for (const point of points.slice(Math.max(first, 0)).toSorted((a, b) => rank(a) - rank(b))) {
     const words = textOf(point)
       .split(/\s+/)
       .filter((word) => !/=|->|#/.test(word));

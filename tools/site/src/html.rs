@@ -44,11 +44,17 @@ fn page(address: &str, title: &str, body: &str) -> String {
 <meta name="viewport" content="width=device-width, initial-scale=1">
 <title>{title}</title>
 <link rel="icon" href="{root}favicon.svg">
+<link rel="stylesheet" href="{root}lab/console/base.css">
+<link rel="stylesheet" href="{root}lab/lab.css">
 <link rel="stylesheet" href="{root}plain.css">
+<header>
+<a class="logo" href="{root}lab/">Synod <span>laboratory</span></a>
 <nav>
-<a href="{root}lab/">Laboratory</a> <a href="{root}guide/index.html">Course</a> <a href="{root}manual.html">Manual</a>
+<a href="{root}guide/evening.html">One evening</a> <a href="{root}lab/">Lessons</a> <a href="{root}lab/play.html">Play</a>
+<a href="{root}guide/index.html">Course</a> <a href="{root}manual.html">Manual</a>
 </nav>
-<main>
+</header>
+<main class="card">
 {body}</main>
 </html>
 "#

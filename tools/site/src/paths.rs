@@ -8,10 +8,14 @@ pub(crate) const START: &str = "tools/site/start.md";
 pub(crate) const MANUAL: &str = "docs/README.md";
 /// The laboratory's page.
 pub(crate) const LABORATORY: &str = "tools/lab/web/index.html";
+/// The page of Play.
+pub(crate) const PLAY: &str = "tools/lab/web/play.html";
 /// The page on which learners solve the exercises.
 pub(crate) const EDITOR: &str = "tools/exercise/web/index.html";
 /// The page that explains the exercises.
 pub(crate) const EXERCISES: &str = "docs/guide/exercises/README.md";
+/// The page that explains how to build the static site.
+pub(crate) const PUBLISHING: &str = "docs/contributing/publish-site.md";
 
 /// Returns the address of a file or folder. `docs` is the root of the site, and the rest is in `repository`.
 pub(crate) fn address(path: &str) -> String {
@@ -33,10 +37,13 @@ pub(crate) fn address(path: &str) -> String {
     }
 }
 
-/// Returns the address in the laboratory, if the file is its page, a golden script, a lesson or a puzzle.
+/// Returns the address in the laboratory, if the file is one of its pages, a golden script, a lesson or a puzzle.
 pub(crate) fn in_laboratory(path: &str) -> Option<String> {
     if path == LABORATORY {
         return Some("lab/".to_owned());
+    }
+    if path == PLAY {
+        return Some("lab/play.html".to_owned());
     }
     if let Some(script) = path.strip_prefix("tests/golden/") {
         let (world, _) = script.split_once('/')?;

@@ -143,7 +143,10 @@ impl Site {
     pub(crate) fn target(&self, page: &str, file: &str) -> Option<String> {
         let path = paths::resolve(page, file).filter(|path| !file.is_empty() && !path.is_empty())?;
         if path == paths::EDITOR && self.engine == Engine::Server {
-            return Some(paths::EXERCISES.to_owned());
+            // Only the static site has the editor. The page about the exercises must not lead to itself.
+            return Some(
+                if page == paths::EXERCISES { paths::PUBLISHING } else { paths::EXERCISES }.to_owned(),
+            );
         }
         [format!("{path}/README.md"), path].into_iter().find(|path| self.root.join(path).exists())
     }
@@ -163,7 +166,9 @@ impl Site {
         let text = self.text(path)?;
         for place in markdown::targets(&text) {
             let target = self.target(path, paths::split_fragment(&text[place]).0);
-            if let Some(target) = target.filter(|target| target != paths::LABORATORY) {
+            if let Some(target) =
+                target.filter(|target| ![paths::LABORATORY, paths::PLAY].contains(&&target[..]))
+            {
                 self.add_with_links(&target)?;
             }
         }

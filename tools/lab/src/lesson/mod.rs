@@ -5,6 +5,7 @@ mod condition;
 mod markdown;
 mod way;
 
+use include_dir::{Dir, include_dir};
 use serde::Serialize;
 
 use crate::script::{Script, WorldName};
@@ -12,6 +13,9 @@ use crate::view::View;
 use condition::Condition;
 pub use markdown::{Block, Inline, InlineKind, PUZZLE};
 use markdown::{Item, Part, plain};
+
+/// The answers of a solution, for each lesson in the world of the exercises.
+static RECORDINGS: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/recordings");
 
 /// A lesson or a puzzle.
 #[derive(Debug, Serialize)]
@@ -98,7 +102,9 @@ impl Lesson {
         while let Some(part) = parts.next_if(|part| !matches!(part, Part::Heading(_))) {
             match part {
                 Part::Fence { info, text } if info.starts_with("begin") => {
-                    begin = Some(beginning(&info, &text)?)
+                    let recording =
+                        RECORDINGS.get_file(format!("{name}.txt")).and_then(|it| it.contents_utf8());
+                    begin = Some(beginning(&info, &(text + recording.unwrap_or_default()))?);
                 }
                 Part::Fence { info, text } if info == "hide" => hidden.extend(lines(&text).map(String::from)),
                 part => intro.extend(part.into_blocks()),
@@ -125,7 +131,7 @@ impl Lesson {
 /// Reads a block such as `begin consensus secret`.
 fn beginning(info: &str, text: &str) -> Result<(Script, bool), String> {
     let world = info.split_whitespace().nth(1).and_then(WorldName::named);
-    let world = world.ok_or("`begin` must name a world: consensus, shard or replication")?;
+    let world = world.ok_or("`begin` must name a world: consensus, shard, replication or exercise")?;
     Ok((Script::parse(world, text)?, info.ends_with(" secret")))
 }
 

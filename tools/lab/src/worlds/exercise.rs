@@ -10,6 +10,7 @@ use exercise::{Exercise, KEYS, Name};
 use scripted::golden::{Language, RunState, ScriptError};
 use scripted::violation::{Statement, Violation};
 
+use crate::chart::{self, Chart, Entry, LineKind};
 use crate::diagram::{ArrowKind, Caption, Colour, Shape};
 use crate::trace::{self, Event, Input};
 use crate::view::{Move, Pending, PendingKind, Row, Status};
@@ -28,6 +29,8 @@ pub(crate) struct Session {
     world: Option<world::World>,
     /// The world before the last command.
     before: Option<world::World>,
+    /// The events of all commands.
+    entries: Vec<Entry>,
 }
 
 impl Session {
@@ -48,6 +51,21 @@ impl Session {
         let outcome = run.execute(&command);
         *world = run.world;
         outcome
+    }
+
+    /// Pairs the events of the last command with the steps of the program.
+    fn keep_entries(&mut self) {
+        let Some(world) = &self.world else { return };
+        let mut transitions = self.context.solution.transitions.take().into_iter().flatten();
+        for event in trace::events(self.context.trace.as_deref().unwrap_or_default(), &[]) {
+            let is_node = world.nodes.iter().any(|node| node.name == event.row);
+            let mut entry = Entry { step: self.state.step, event, transition: None };
+            if is_node && matches!(entry.kind(), Some(LineKind::Message | LineKind::Timer | LineKind::Start))
+            {
+                entry.transition = transitions.next();
+            }
+            self.entries.push(entry);
+        }
     }
 
     fn node_row(&self, world: &world::World, index: usize) -> Row {
@@ -95,7 +113,12 @@ impl Language for Session {
             return Ok(());
         }
         self.before = self.world.clone();
-        self.advance(words).map_err(|stop| match stop {
+        self.context.solution.transitions = Some(Vec::new());
+        let outcome = self.advance(words);
+        if !matches!(outcome, Err(Stop::Refused(_))) {
+            self.keep_entries();
+        }
+        outcome.map_err(|stop| match stop {
             Stop::Refused(reason) => {
                 // A command may reach a missing record halfway.
                 self.world = self.before.clone();
@@ -160,6 +183,10 @@ impl World for Session {
 
     fn selector(&self, index: usize) -> Option<String> {
         self.world.as_ref().map(|world| world.network.selector(index).to_string())
+    }
+
+    fn chart(&self) -> Option<Chart> {
+        self.world.as_ref().map(|_| chart::chart(&self.entries, self.state.step))
     }
 
     fn rows(&self) -> Vec<Row> {

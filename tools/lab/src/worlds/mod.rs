@@ -2,6 +2,7 @@
 
 use scripted::golden::Language;
 
+use crate::chart::Chart;
 use crate::diagram::{ArrowKind, Caption};
 use crate::trace::{self, Event};
 use crate::view::{Move, Row};
@@ -42,6 +43,11 @@ pub(crate) trait World: Language {
 
     /// Returns the answers that an attached program has given, as lines of a script.
     fn recording(&self) -> Option<Vec<String>> {
+        None
+    }
+
+    /// Returns the chart of a learner's program.
+    fn chart(&self) -> Option<Chart> {
         None
     }
 

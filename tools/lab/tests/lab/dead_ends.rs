@@ -2,7 +2,7 @@
 
 use lab::catalog;
 use lab::lesson::Lesson;
-use lab::script::Script;
+use lab::script::{Script, WorldName};
 use lab::view::PendingKind;
 use scripted::prng::Prng;
 
@@ -50,6 +50,10 @@ fn after_wrong_moves_there_is_a_way_that_finishes_the_task_or_a_dead_end() {
     for_each_task(|lesson, task, positions| {
         let section = lesson.tasks().nth(task).unwrap();
         let solution = section.solution.as_ref().unwrap();
+        // A recording has no answers for wrong moves, so the page offers none.
+        if solution.world == WorldName::Exercise {
+            return;
+        }
         // A search replays many scripts, so it gets fewer runs.
         for _ in 0..crate::seeds().div_ceil(5) {
             let mut script = positions[prng.between(0, positions.len() as u64 - 1) as usize].clone();

@@ -9,7 +9,7 @@ use lab::script::{Script, WorldName};
 use scripted::prng::Prng;
 use serde_json::{Value, json};
 
-fn process(language: Language, text: &str) -> Box<Process> {
+pub(crate) fn process(language: Language, text: &str) -> Box<Process> {
     let command = if language == Language::Python { ["python3", "-c", text] } else { ["node", "-e", text] };
     let mut process = Process::new(command.map(Into::into).into());
     process.timeout = Duration::from_secs(600);
@@ -24,7 +24,7 @@ fn failure(exercise: Exercise, program: Box<Process>) -> Option<Failure> {
     exercise::judge(exercise, program, &Options::default(), &mut drop).failure
 }
 
-fn attached(op: &str, script: &Script, program: Box<Process>) -> Value {
+pub(crate) fn attached(op: &str, script: &Script, program: Box<Process>) -> Value {
     serde_json::from_str(&lab::answer_attached(&json!({ "op": op, "script": script }).to_string(), program))
         .unwrap()
 }

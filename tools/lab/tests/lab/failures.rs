@@ -98,11 +98,14 @@ fn detours_through_a_puzzle_end_in_plain_words_too() {
 }
 
 #[test]
-fn each_puzzle_has_a_rating_and_shows_the_code_of_its_bug() {
+fn each_listed_puzzle_has_a_rating_and_every_puzzle_shows_the_code_of_its_bug() {
     let catalog = catalog::catalog().unwrap();
-    for (puzzle, bug) in catalog.puzzles.iter().zip(&catalog.bugs) {
+    let listed = include_str!("../../../../docs/guide/puzzles/README.md").matches("\n- [").count();
+    for puzzle in &catalog.puzzles[..listed] {
         let rating = puzzle.rating.as_ref().expect(&puzzle.name);
         assert!(["easy", "medium", "hard"].contains(&rating.grade) && rating.moves > 0, "{puzzle:?}");
+    }
+    for bug in &catalog.bugs {
         let mutant = paxos::mutants::Mutant::named(bug.name).unwrap();
         let excerpt = bug.code.iter().find(|it| it.file == mutant.place()).expect(bug.name);
         assert!(excerpt.lines[excerpt.marked - excerpt.first].contains(&format!("{mutant:?}")));

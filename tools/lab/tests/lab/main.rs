@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers, too")]
 
+mod charts;
 mod dead_ends;
 mod exercises;
 mod failures;

@@ -134,3 +134,11 @@ fn the_diagram_reaches_back_to_the_steps_of_a_violation() {
     let oldest = view.violation.unwrap().steps.into_iter().min().unwrap();
     assert!(oldest < 9 && view.diagram.marks[0].n == oldest, "{oldest}: {}", view.diagram.text);
 }
+
+#[test]
+fn a_second_majority_at_a_lower_ballot_is_a_contradiction() {
+    let puzzle = lab::catalog::lesson("puzzles/promise-left-behind").unwrap();
+    let view = lab::view(puzzle.sections[0].solution.as_ref().unwrap()).unwrap();
+    let red = view.rows.iter().filter(|row| row.cells.iter().any(|cell| cell.conflict));
+    assert_eq!(red.map(|row| &row.name).collect::<Vec<_>>(), ["n1", "n3"]);
+}

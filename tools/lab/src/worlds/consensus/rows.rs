@@ -150,5 +150,18 @@ fn contradicts(net: &Net, slot: Slot, entry: &Entry<Text>, ballot: Option<Ballot
         return false;
     };
     let votes = net.group.nodes.values().filter_map(|node| held(node, slot).vote);
-    is_chosen || ballot > votes.filter(|(_, voted)| voted == first).map(|(ballot, _)| *ballot).max()
+    is_chosen
+        || ballot.is_some_and(|ballot| has_quorum(net, slot, ballot))
+        || ballot > votes.filter(|(_, voted)| voted == first).map(|(ballot, _)| *ballot).max()
+}
+
+/// Whether the leader of a ballot would count the votes for a slot as a majority. It may have outdated members.
+fn has_quorum(net: &Net, slot: Slot, ballot: Ballot) -> bool {
+    let has_voted = |id: &NodeId| {
+        let vote = net.group.nodes.get(id).and_then(|node| node.disk.durable().votes.get(&slot));
+        vote.is_some_and(|(voted, _)| *voted == ballot)
+    };
+    let replicas = net.group.nodes.values().flat_map(|node| &node.life).map(|life| &life.replica);
+    let leaders = replicas.filter(|it| it.role_kind() == RoleKind::Leader && it.promised() == ballot);
+    leaders.map(|it| it.membership().voters()).any(|it| it.iter().filter(has_voted).count() * 2 > it.len())
 }
