@@ -3,6 +3,7 @@
 //! for as long as a hold lasts.
 
 use std::io::Read as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -134,6 +135,8 @@ fn use_kvctl(programs: &Path, endpoints: &[String]) {
             .args(["--timeout", "30s", "-e", &endpoints.join(",")])
             .args(arguments)
             .envs([tests::NODE_TIMEOUT]);
+        // The `lock` of 0.4.0 crashes if its process group lies outside of its pid namespace.
+        command.process_group(0);
         let output = command.stdin(Stdio::null()).output().unwrap();
         assert!(
             output.status.success(),

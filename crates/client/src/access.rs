@@ -6,6 +6,7 @@ mod tls_text;
 use std::error::Error as _;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tonic::codegen::StdError;
@@ -102,6 +103,14 @@ impl Token {
     }
 }
 
+static INJECTS_FAULTS: AtomicBool = AtomicBool::new(false);
+
+/// Declares that this process is a gateway of a test cluster, and injects the faults of clients itself. The nodes then
+/// spare its calls.
+pub fn take_over_client_faults() {
+    INJECTS_FAULTS.store(true, Ordering::Relaxed);
+}
+
 /// Adds the token to each call.
 #[derive(Clone, Debug, Default)]
 pub struct Bearer(Option<Token>);
@@ -110,6 +119,9 @@ impl Interceptor for Bearer {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(Token(value)) = &self.0 {
             request.metadata_mut().insert("authorization", value.clone());
+        }
+        if INJECTS_FAULTS.load(Ordering::Relaxed) {
+            request.metadata_mut().insert(wire::NO_CLIENT_FAULTS_KEY, MetadataValue::from_static("1"));
         }
         Ok(request)
     }

@@ -150,6 +150,8 @@ mod watch;
 mod watch_channels;
 
 pub use ::shardmaster::ids::{ConfigNum, Epoch, GroupRef};
+#[doc(hidden)]
+pub use access::take_over_client_faults;
 pub use access::{Access, Authorized, Bearer, Dialer, Identity, Tls, Token};
 pub use admin::{admin, shardmaster};
 pub use attempt::Attempt;

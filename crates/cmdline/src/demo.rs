@@ -1,5 +1,6 @@
-//! The files in the directory of a demo cluster that a client needs.
+//! The parts of a demo cluster that its programs share: its files, and the pipe that ends them.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::failure::Failure;
@@ -39,4 +40,9 @@ pub(crate) fn is_plain(demo: &Path) -> bool {
     config.is_some_and(|config| {
         config.get("tls").is_none_or(|tls| tls.get("clients").and_then(toml::Value::as_str) == Some("off"))
     })
+}
+
+/// Returns when stdin ends, for example because the process that holds its other end has ended.
+pub async fn stdin_ended() {
+    let _unreadable = tokio::task::spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink())).await;
 }

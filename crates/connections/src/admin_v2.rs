@@ -4,7 +4,9 @@ use client::Authorized;
 use cmdline::failure::{Exit, Failure};
 use tonic::{Code, Response, Status};
 use wire::v2::admin_client::AdminClient;
-use wire::v2::{SetHoldRequest, StatusRequest, StatusResponse, Upgrade};
+use wire::v2::{
+    DisconnectRequest, DisconnectResponse, SetHoldRequest, StatusRequest, StatusResponse, Upgrade,
+};
 
 use crate::nodes::{CallOptions, Node};
 
@@ -19,6 +21,11 @@ pub async fn statuses(nodes: &[Node], reach: &CallOptions) -> Vec<Answer<StatusR
 /// Sends a decision about the upgrade to each of these nodes.
 pub async fn set_hold(nodes: &[Node], reach: &CallOptions, request: SetHoldRequest) -> Vec<Answer<Upgrade>> {
     on_all(nodes, reach, move |mut node| async move { node.set_hold(request).await }).await
+}
+
+/// Makes each of these nodes break the connections of its clients.
+pub async fn disconnect(nodes: &[Node], reach: &CallOptions) -> Vec<Answer<DisconnectResponse>> {
+    on_all(nodes, reach, |mut node| async move { node.disconnect(DisconnectRequest {}).await }).await
 }
 
 async fn on_all<T, F, Answering>(nodes: &[Node], reach: &CallOptions, ask: F) -> Vec<Answer<T>>

@@ -41,6 +41,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use client_faults::ClientFaults;
 use daemon::config::Config;
 use daemon::config::program::Program;
 use daemon::host::{Host, HostError, Interface, Starting};
@@ -147,10 +148,27 @@ pub async fn serve(config: Config) -> Result<Running, ServeError> {
 /// # Errors
 /// The same as for [`serve`].
 pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
-    start(env, config, Triggers::default()).await
+    start(env, config, Triggers::default(), None).await
 }
 
-async fn start(env: Env, config: Config, triggers: Triggers) -> Result<Running, ServeError> {
+/// Like [`serve_in`], for a test cluster. The node injects these faults if its configuration allows faults.
+///
+/// # Errors
+/// The same as for [`serve`].
+pub async fn serve_with_faults(
+    env: Env,
+    config: Config,
+    faults: ClientFaults,
+) -> Result<Running, ServeError> {
+    start(env, config, Triggers::default(), Some(faults)).await
+}
+
+async fn start(
+    env: Env,
+    config: Config,
+    triggers: Triggers,
+    faults: Option<ClientFaults>,
+) -> Result<Running, ServeError> {
     let starting = Starting::new(env, &config).await?;
     let Starting { client_addr, http_addr, .. } = starting;
     let env = starting.env.clone();
@@ -176,7 +194,7 @@ async fn start(env: Env, config: Config, triggers: Triggers) -> Result<Running, 
     let hosts = AllowedHosts::of(&config, http_addr.ip());
     let interface = Interface {
         program: Program::Store,
-        services: parts.client_services(&config, &relayed),
+        services: parts.client_services(&config, &relayed, faults.filter(|_| config.faults)),
         names: SERVICE_NAMES,
         descriptors: &[wire::DESCRIPTORS, wire::v2::DESCRIPTORS],
         pages: pages::router(parts.context.clone(), probe.clone(), parts.metrics(), hosts),

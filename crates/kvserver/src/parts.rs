@@ -3,13 +3,14 @@
 
 use std::sync::Arc;
 
+use client_faults::ClientFaults;
 use daemon::config::{Config, Serving};
 use daemon::lifecycle::Lifecycle;
 use daemon::ports::backlog::Backlog;
 use daemon::ports::call_queue::CALL_BYTES_MAX;
 use daemon::ports::client_port::{Services, service_of};
 use daemon::ports::context::PortContext;
-use daemon::ports::middleware::{Middleware as _, Wrapped};
+use daemon::ports::middleware::{GrpcService, Middleware as _};
 use runtime::env::Env;
 use security::Security;
 use tonic::service::Routes;
@@ -21,6 +22,7 @@ use wire::v1::snapshots_server::SnapshotsServer;
 use wire::{v1, v2};
 
 use crate::clients::executor::Executor;
+use crate::clients::faults::Injector;
 use crate::clients::forward::Forwarder;
 use crate::clients::large::LargeAnswers;
 use crate::clients::metering::Metering;
@@ -134,7 +136,8 @@ impl Parts {
         &self,
         config: &Config,
         relayed: &RelayedCalls,
-    ) -> Services<Wrapped<Metering, Wrapped<PrimaryCheck, KvServer<Unary>>>> {
+        faults: Option<ClientFaults>,
+    ) -> Services<impl GrpcService + use<>> {
         let Parts { context, ports, stats, crash, reporter, groups, balancer, large, feeds, .. } = self;
         let max = wire::MESSAGE_BYTES_MAX;
         let unary = KvServer::new(self.unary())
@@ -142,7 +145,8 @@ impl Parts {
             .max_encoding_message_size(max);
         let unary = PrimaryCheck(context.clone()).around(unary);
         let unary = Metering { context: context.clone(), stats: stats.clone() }.around(unary);
-        let streams = Streams::new(self.gate.clone(), large.clone(), &config.serving);
+        let unary = Injector { env: context.env.clone(), faults: faults.clone() }.around(unary);
+        let streams = Streams::new(self.gate.clone(), large.clone(), &config.serving).with_faults(faults);
         let streams = ClientServer::new(streams)
             .max_decoding_message_size(CALL_BYTES_MAX)
             .max_encoding_message_size(max);
@@ -156,8 +160,10 @@ impl Parts {
             .max_decoding_message_size(CALL_BYTES_MAX)
             .max_encoding_message_size(max);
         let relay = Relay::new(context.clone());
-        let admin_v2 = v2::admin_server::AdminServer::new(AdministrationV2(context.clone()))
-            .max_decoding_message_size(ORDER_BYTES_MAX);
+        let breakable = config.faults.then(|| ports.connections.clone());
+        let admin_v2 =
+            v2::admin_server::AdminServer::new(AdministrationV2 { context: context.clone(), breakable })
+                .max_decoding_message_size(ORDER_BYTES_MAX);
         let per_node = Routes::new(relay.clone().around(streams))
             .add_service(relay.clone().around(admin))
             .add_service(relay.around(admin_v2));

@@ -4,14 +4,15 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use client_faults::ClientFaults;
 use daemon::config::Config;
 use daemon::config::layers::Layers;
 use daemon::config::program::Program;
 use daemon::process::{Launch, check, print, refuse, run};
 use runtime::env::Env;
 
-use crate::Running;
 use crate::salvage::{self, SalvageArgs};
+use crate::{Running, ServeError};
 
 /// One node of a Synod cluster.
 #[derive(Parser)]
@@ -77,7 +78,11 @@ pub fn main() -> ExitCode {
         None => {
             let launch = Launch { file: args.config, flags, exit_with_stdin: args.exit_with_stdin };
             run(launch, async |config, triggers| {
-                crate::start(Env::default(), config, triggers).await.map(Running::stop)
+                let faults = ClientFaults::from_environment().map_err(|error| ServeError::Config {
+                    key: client_faults::VARIABLE.to_owned(),
+                    reason: error.to_string(),
+                })?;
+                crate::start(Env::default(), config, triggers, faults).await.map(Running::stop)
             })
         }
     }

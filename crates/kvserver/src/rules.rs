@@ -24,7 +24,7 @@ pub(crate) fn of_call(path: &str) -> Rule {
         ("synod.v1.Admin", "Log" | "Explain" | "LastWrite" | "Trace" | "Transactions" | "Activity")
         | ("synod.v1.Snapshots", "Submit" | "Mirror") => Audience::AdminTools,
         ("synod.v1.Admin", "TransferLeader" | "SetFaults")
-        | ("synod.v2.Admin", "SetHold")
+        | ("synod.v2.Admin", "SetHold" | "Disconnect")
         | ("synod.v1.Shardmaster", "Join" | "Leave" | "Move" | "Rebalance" | "Drain" | "Pin")
         | ("synod.v1.Shardmaster", "ChangeMembers" | "ReplaceNode" | "RemoveNode" | "SetTenants")
         | ("synod.v1.Snapshots", "Take") => Audience::Admins,

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+pub use client_faults::ClientFaults;
 pub use cmdline::demo::CERTS;
 use cmdline::durable;
 use cmdline::failure::{Exit, Failure};
@@ -35,6 +36,9 @@ pub struct DemoFile {
     pub endpoints: Vec<String>,
     /// All nodes of the cluster.
     pub nodes: Vec<DemoNode>,
+    /// The address of the Redis gateway, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redis: Option<String>,
 }
 
 /// A node in `demo.json`.
@@ -188,6 +192,19 @@ impl DemoDirectory {
         self.0.join("console.log")
     }
 
+    /// Returns the path of the faults between the cluster and its clients.
+    pub fn client_faults_path(&self) -> PathBuf {
+        self.0.join(client_faults::FILE)
+    }
+
+    /// Makes a node or gateway inject the faults of clients, if the demo has that file.
+    pub fn share_client_faults(&self, command: &mut Command) {
+        let path = self.client_faults_path();
+        if path.exists() {
+            command.env(client_faults::VARIABLE, path);
+        }
+    }
+
     fn nobody_runs(&self) -> Failure {
         Failure::usage(format!("no demo cluster runs in {}", self.0.display()))
             .hint(format!("kvctl demo --data-dir {}", cmdline::files::shell_word(&self.0)))
@@ -222,18 +239,24 @@ impl DemoDirectory {
         replace_file(&self.file_path(), text.as_bytes())
     }
 
-    /// Removes `demo.json`, since no node runs any more.
-    pub fn forget(&self) {
-        // The file may already be absent.
-        let _ = fs::remove_file(self.file_path());
+    /// Removes `demo.json`, and returns its nodes. From now on, [`DemoDirectory::set_pid`] fails.
+    pub fn forget(&self) -> Vec<DemoNode> {
+        let _lock = self.lock_file();
+        let nodes = self.read().map(|file| file.nodes).unwrap_or_default();
+        let _absent = fs::remove_file(self.file_path());
+        nodes
     }
 
-    /// Records the process id of a node. A file lock protects against other `kvctl` processes that do the
-    /// same.
-    pub fn set_pid(&self, id: u32, pid: u32) -> Result<(), Failure> {
+    /// Keeps other `kvctl` processes from changing `demo.json`.
+    fn lock_file(&self) -> Result<File, Failure> {
         let path = self.0.join("demo.json.lock");
         let lock = durable::open_lock(&path).and_then(|file| durable::lock(&file).map(|()| file));
-        let _lock = lock.map_err(|e| Failure::local(path.display(), &e))?;
+        lock.map_err(|e| Failure::local(path.display(), &e))
+    }
+
+    /// Records the process id of a node.
+    pub fn set_pid(&self, id: u32, pid: u32) -> Result<(), Failure> {
+        let _lock = self.lock_file()?;
         let mut file = self.read()?;
         for node in file.nodes.iter_mut().filter(|node| node.id == id) {
             node.pid = pid;
@@ -270,7 +293,7 @@ impl DemoDirectory {
     /// Starts the process of a node in its own process group, so that Ctrl-C at the terminal reaches only
     /// `kvctl`.
     pub fn spawn(&self, id: u32, parent_pipe: Option<&ParentDeathPipe>) -> Result<Child, Failure> {
-        let server = server_path()?;
+        let server = program_path("kvserver")?;
         let log_path = self.log_path(id);
         let open_log = || File::options().create(true).append(true).open(&log_path);
         let (out, err) = open_log()
@@ -279,6 +302,7 @@ impl DemoDirectory {
         let mut command = Command::new(&server);
         command.arg("--config").arg(self.config_path(id)).stdin(Stdio::null()).stdout(out).stderr(err);
         command.process_group(0);
+        self.share_client_faults(&mut command);
         if let Some(parent_pipe) = parent_pipe {
             command.arg("--exit-with-stdin").stdin(parent_pipe.for_stdin()?);
         }
@@ -296,8 +320,8 @@ impl DemoDirectory {
 }
 
 /// Waits until a node is ready. Returns `false` if it exited or took too long.
-pub async fn wait_ready(http: &str, runs: impl Fn() -> bool) -> bool {
-    let end = Instant::now() + READY_WITHIN;
+pub async fn wait_ready(http: &str, within: Duration, runs: impl Fn() -> bool) -> bool {
+    let end = Instant::now() + within;
     while Instant::now() < end {
         if process::http_ok(http, "/readyz", Duration::from_secs(1)).await {
             return true;
@@ -310,16 +334,16 @@ pub async fn wait_ready(http: &str, runs: impl Fn() -> bool) -> bool {
     false
 }
 
-/// Returns the path of the `kvserver` in the directory of this executable.
-fn server_path() -> Result<PathBuf, Failure> {
+/// Returns the path of a program in the directory of this executable.
+pub fn program_path(name: &str) -> Result<PathBuf, Failure> {
     let own = std::env::current_exe().map_err(|e| Failure::local("cannot find this executable", &e))?;
-    let path = own.with_file_name("kvserver");
+    let path = own.with_file_name(name);
     if path.is_file() {
         return Ok(path);
     }
-    Err(Failure::new(Exit::Usage, "NO_SERVER", format!("{} isn't there", path.display())).hint(
-        "it must be beside kvctl: build or install both, such as with cargo build -p kvserver -p kvctl",
-    ))
+    Err(Failure::new(Exit::Usage, "NO_SERVER", format!("{} isn't there", path.display())).hint(format!(
+        "it must be beside kvctl: build or install both, such as with cargo build -p {name} -p kvctl"
+    )))
 }
 
 /// Replaces a file atomically. Other users may read it.
@@ -381,7 +405,8 @@ mod tests {
             http: "127.0.0.1:3".into(),
             data_dir: home.data_path(1),
         };
-        home.write(&DemoFile { v: 1, endpoints: vec![node.client.clone()], nodes: vec![node] }).unwrap();
+        home.write(&DemoFile { v: 1, endpoints: vec![node.client.clone()], nodes: vec![node], redis: None })
+            .unwrap();
         home.set_pid(1, 6).unwrap();
         assert_eq!(home.read().unwrap().nodes[0].pid, 6);
         assert!(home.running().is_ok(), "somebody made it by hand");

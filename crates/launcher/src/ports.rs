@@ -14,6 +14,8 @@ pub const DEFAULT_BASE: u16 = 7100;
 pub const CONSOLE: u16 = DEFAULT_BASE + CONSOLE_OFFSET;
 /// Distance of the console's port from the base port of its demo.
 pub const CONSOLE_OFFSET: u16 = 300;
+/// Distance of the gateway's port from the base port of its demo.
+const GATEWAY_OFFSET: u16 = 400;
 /// Range of ports that is searched for free ones. It is below the ports that the system assigns to outgoing
 /// connections (32768 and up). Otherwise, such a connection could get the port of a stopped node, and the
 /// node couldn't restart.
@@ -45,11 +47,21 @@ pub fn choose(nodes: u32, base: Option<u16>) -> Result<(Vec<Addresses>, bool), F
 /// Returns the port for the console of a demo: BASE + 300, or 0, which means any free port, if this one is
 /// taken or the nodes don't have the ports of a base.
 pub fn for_console(first: &Addresses) -> u16 {
+    beside(first, CONSOLE_OFFSET).unwrap_or(0)
+}
+
+/// Returns the address for the gateway of a demo: its `earlier` one, else BASE + 400, else any free one.
+pub fn for_gateway(first: &Addresses, earlier: Option<String>) -> Result<String, Failure> {
+    let of_base = || beside(first, GATEWAY_OFFSET).map(|port| format!("127.0.0.1:{port}"));
+    earlier.filter(|address| is_free(address)).or_else(of_base).map_or_else(free_address, Ok)
+}
+
+/// Returns BASE + `offset`, if the nodes have the ports of a base, and that port is free.
+fn beside(first: &Addresses, offset: u16) -> Option<u16> {
     let port = |address: &str| address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
     let base = port(&first.client).and_then(|client| client.checked_sub(1));
     let base = base.filter(|base| from_base(1, *base).is_ok_and(|of_base| of_base == [first.clone()]));
-    let wanted = base.and_then(|base| base.checked_add(CONSOLE_OFFSET));
-    wanted.filter(|port| is_free(&format!("127.0.0.1:{port}"))).unwrap_or(0)
+    base?.checked_add(offset).filter(|port| is_free(&format!("127.0.0.1:{port}")))
 }
 
 /// Returns the first of these addresses that another process listens at.
@@ -71,16 +83,19 @@ fn from_base(nodes: u32, base: u16) -> Result<Vec<Addresses>, Failure> {
 }
 
 fn free(nodes: u32) -> Result<Vec<Addresses>, Failure> {
-    let one = || {
-        for _ in 0..1000 {
-            let address = format!("127.0.0.1:{}", rand::rng().random_range(FREE_PORTS));
-            if reserve(&address) {
-                return Ok(address);
-            }
+    (0..nodes)
+        .map(|_| Ok(Addresses { client: free_address()?, peer: free_address()?, http: free_address()? }))
+        .collect()
+}
+
+fn free_address() -> Result<String, Failure> {
+    for _ in 0..1000 {
+        let address = format!("127.0.0.1:{}", rand::rng().random_range(FREE_PORTS));
+        if reserve(&address) {
+            return Ok(address);
         }
-        Err(Failure::new(Exit::Failed, "PORT_TAKEN", "no free ports found"))
-    };
-    (0..nodes).map(|_| Ok(Addresses { client: one()?, peer: one()?, http: one()? })).collect()
+    }
+    Err(Failure::new(Exit::Failed, "PORT_TAKEN", "no free ports found"))
 }
 
 /// Reserves a free port until this process ends, so that no other demo chooses it while its node is down. The

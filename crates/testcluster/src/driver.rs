@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use client_faults::ClientFaults;
 use kvserver::config::Config;
 use parking_lot::Mutex;
 use simulated::World;
@@ -195,6 +196,7 @@ impl DesiredState {
 /// Drives the nodes of a cluster. The nodes end when this is dropped.
 pub(crate) struct Driver {
     pub(crate) desired: Arc<DesiredState>,
+    pub(crate) client_faults: ClientFaults,
     runs_on: RunsOn,
 }
 
@@ -209,21 +211,26 @@ impl Driver {
     ///
     /// # Errors
     /// If no thread can be created.
-    pub(crate) fn start(place: HostKind, configs: Vec<Config>) -> std::io::Result<Driver> {
+    pub(crate) fn start(
+        place: HostKind,
+        configs: Vec<Config>,
+        client_faults: ClientFaults,
+    ) -> std::io::Result<Driver> {
         let desired = Arc::new(DesiredState::default());
         desired.change(|_| ());
         let driven = desired.clone();
+        let of_nodes = client_faults.clone();
         if let Some(world) = place.world().cloned() {
-            let supervisor = Supervisor::start(place, configs, None);
+            let supervisor = Supervisor::start(place, configs, of_nodes, None);
             let task = tokio::spawn(driven.drive(supervisor)).abort_handle();
-            return Ok(Driver { desired, runs_on: RunsOn::Task(world, task) });
+            return Ok(Driver { desired, client_faults, runs_on: RunsOn::Task(world, task) });
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let drive = async move { driven.drive(Supervisor::start(place, configs, None)).await };
+        let drive = async move { driven.drive(Supervisor::start(place, configs, of_nodes, None)).await };
         let thread = std::thread::Builder::new()
             .name("supervisor".to_string())
             .spawn(move || runtime.block_on(drive))?;
-        Ok(Driver { desired, runs_on: RunsOn::Thread(Some(thread)) })
+        Ok(Driver { desired, client_faults, runs_on: RunsOn::Thread(Some(thread)) })
     }
 
     /// Stops all nodes normally. Returns when they have ended.

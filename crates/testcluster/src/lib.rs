@@ -95,7 +95,7 @@ mod view;
 mod workers;
 
 pub use cluster::{
-    Builder, Check, CheckError, Report, Summary, TestCluster, Wait, Workload, simulated_configs,
+    Builder, Check, CheckError, ClientLinks, Report, Summary, TestCluster, Wait, Workload, simulated_configs,
 };
 pub use error::{Error, Replay, SEED_VARIABLE, TimedOut};
 pub use fault::Fault;

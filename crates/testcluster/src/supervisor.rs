@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::Access;
+use client_faults::ClientFaults;
 use kvserver::config::Config;
 use parking_lot::Mutex;
 use simulated::{Machine, World};
@@ -94,18 +95,20 @@ pub struct Supervisor {
     nodes: BTreeMap<u32, Node>,
     in_force: InForce,
     links: Links,
+    client_faults: ClientFaults,
     revives_after: Option<Duration>,
 }
 
 impl Supervisor {
     /// Starts nodes on simulated machines. A node that ends by itself is started again after `revives_after`.
     pub fn simulated(world: World, configs: Vec<Config>, revives_after: Duration) -> Supervisor {
-        Supervisor::start(HostKind::World(world), configs, Some(revives_after))
+        Supervisor::start(HostKind::World(world), configs, ClientFaults::in_memory(), Some(revives_after))
     }
 
     pub(crate) fn start(
         place: HostKind,
         configs: Vec<Config>,
+        client_faults: ClientFaults,
         revives_after: Option<Duration>,
     ) -> Supervisor {
         let node = |config: Config| {
@@ -115,7 +118,8 @@ impl Supervisor {
         };
         let nodes = configs.into_iter().map(node).collect();
         let (access, in_force, links) = (place.access(), InForce::new(), Links::default());
-        let mut supervisor = Supervisor { place, access, nodes, in_force, links, revives_after };
+        let mut supervisor =
+            Supervisor { place, access, nodes, in_force, links, client_faults, revives_after };
         supervisor.ids().into_iter().for_each(|id| supervisor.start_node(id));
         supervisor
     }
@@ -145,7 +149,7 @@ impl Supervisor {
         node.ended = None;
         node.is_to_end = is_to_end;
         node.restarts = None;
-        match self.place.start(&node.config) {
+        match self.place.start(&node.config, self.client_faults.clone()) {
             Ok(mut host) => {
                 if is_paused {
                     host.pause();

@@ -60,6 +60,9 @@ pub const TIMELINE_KEY: &str = "synod-timeline";
 /// Metadata key with which the holder of a lock marks its calls of the `Kv` service.
 pub const LOCK_TOKEN_KEY: &str = "synod-lock-token";
 
+/// Metadata key of calls that a test cluster spares from lost replies and delays. A gateway injects those itself.
+pub const NO_CLIENT_FAULTS_KEY: &str = "synod-no-client-faults";
+
 /// The time that a timeout allows for the size of a request. It suffices to send the request to a leader, and from there
 /// to the followers, over links of 1 MB/s.
 pub fn transfer_time(bytes: usize) -> std::time::Duration {

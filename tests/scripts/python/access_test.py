@@ -201,6 +201,7 @@ def all_calls() -> list[tuple[str, Any, set[str]]]:
     print(f"{len(described)} RPCs")
     calls += [(f"/grpc.reflection.{v}.ServerReflection/ServerReflectionInfo", None, USERS) for v in ["v1", "v1alpha"]]
     calls += [("/synod.v2.Admin/Status", None, MONITORS), ("/synod.v2.Admin/SetHold", None, {"admin"})]
+    calls += [("/synod.v2.Admin/Disconnect", None, {"admin"})]
     return [*calls, ("/synod.v1.Relayed/synod.v1.Admin/Status", None, {"admin"})]
 
 

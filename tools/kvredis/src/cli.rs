@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::budget::Budget;
 use crate::cache::Cache;
+use crate::faults::Faults;
 use crate::gateway::{Gateway, Stats};
 use crate::layout;
 use crate::logins::{Renewal, Upstream};
@@ -81,6 +82,9 @@ pub(crate) struct Cli {
     /// Maximum size of all buffers and caches, at least 64MiB
     #[arg(long, value_name = "SIZE", default_value = "512MiB", value_parser = memory)]
     memory: usize,
+    /// End, as on SIGTERM, when stdin ends: for processes that start this one
+    #[arg(long, conflicts_with = "demo")]
+    pub(crate) exit_with_stdin: bool,
     /// For `cargo redis`: starts a demo cluster with this kvctl
     #[arg(long, hide = true, conflicts_with = "endpoints")]
     pub(crate) demo: Option<PathBuf>,
@@ -132,9 +136,11 @@ impl Cli {
             }
         };
         self.check_roots()?;
-        let endpoints = match settings.endpoints {
-            Endpoints::Listed(endpoints) => endpoints,
-            Endpoints::Demo(directory) => cmdline::demo::endpoints(&directory)?,
+        let (endpoints, faults) = match settings.endpoints {
+            Endpoints::Listed(endpoints) => (endpoints, Faults::of_demo(None)?),
+            Endpoints::Demo(directory) => {
+                (cmdline::demo::endpoints(&directory)?, Faults::of_demo(Some(&directory))?)
+            }
         };
         let flags = self.flags.clone();
         let renewal: Renewal =
@@ -150,6 +156,7 @@ impl Cli {
                 ..ClientOptions::default()
             },
             consistency,
+            faults,
             shares_credentials: self.share_credentials,
             root: self.root.clone(),
             user_roots: self.user_root.clone(),

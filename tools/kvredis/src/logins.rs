@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::abort::Abort;
 use crate::engine::Engine;
+use crate::faults::Faults;
 use crate::gateway::Gateway;
 use crate::limits::USERS_MAX;
 use crate::user::User;
@@ -25,6 +26,8 @@ pub(crate) struct Upstream {
     pub(crate) options: ClientOptions,
     pub(crate) renewal: Option<Renewal>,
     pub(crate) consistency: Consistency,
+    /// Only a demo cluster has them.
+    pub(crate) faults: Option<Faults>,
     /// Whether users get the gateway's certificate, and its token unless they have their own.
     pub(crate) shares_credentials: bool,
     pub(crate) root: String,

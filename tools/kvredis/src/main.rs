@@ -19,6 +19,7 @@ mod connection;
 mod demand;
 mod demo;
 mod engine;
+mod faults;
 mod gateway;
 mod glob;
 mod health;
@@ -102,6 +103,7 @@ async fn run(cli: &Cli, format: Format) -> Result<(), Failure> {
         tokio::select! {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
+            () = cmdline::demo::stdin_ended(), if cli.exit_with_stdin => {}
         }
     };
     server.run(upstream, stop).await;

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::faults::LinkFaults;
 use crate::resp::Protocol;
 
 /// Maximum size of a connection's name, and of the name and version of its library.
@@ -14,6 +15,8 @@ pub(crate) struct Peer {
     pub(crate) id: u64,
     address: SocketAddr,
     connected: Instant,
+    /// Only a demo cluster has them.
+    pub(crate) faults: Option<LinkFaults>,
     pub(crate) state: Mutex<PeerState>,
 }
 
@@ -31,7 +34,7 @@ pub(crate) struct PeerState {
 
 impl Peer {
     pub(crate) fn new(id: u64, address: SocketAddr) -> Peer {
-        Peer { id, address, connected: Instant::now(), state: Mutex::default() }
+        Peer { id, address, connected: Instant::now(), faults: None, state: Mutex::default() }
     }
 
     pub(crate) fn describe(&self) -> String {

@@ -18,6 +18,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::cli::Cli;
 use crate::connection::{self, Socket};
+use crate::faults::Faults;
 use crate::gateway::Gateway;
 use crate::limits::GUEST_TIMEOUT;
 use crate::logins::{Logins, Upstream};
@@ -68,32 +69,37 @@ impl Server<'_> {
 
     /// Serves until `stop` ends. Running commands then still get their replies.
     pub(crate) async fn run<T>(mut self, upstream: Upstream, stop: impl Future<Output = T>) -> T {
+        let faults = upstream.faults.clone();
         let logins = Arc::new(Logins::new(self.gateway.clone(), upstream));
         let sweeper = |root| Sweeper::new(logins.clone(), root, self.cli.sweep_interval).run();
         let mut background: JoinSet<()> = logins.roots().into_iter().map(sweeper).collect();
         background.spawn(health::watch(logins.clone()));
+        if let Some(faults) = &faults {
+            background.spawn(faults.clone().poll());
+        }
         let shutdown = watch::Sender::new(());
         let mut connections = JoinSet::new();
         let mut stop = pin!(stop);
         let result = loop {
             self.gateway.stats.lock().connections = connections.len();
             tokio::select! {
-                biased;
-                result = &mut stop => break result,
-                _ = self.hangup.recv() => self.reload(),
-                Some(_) = connections.join_next() => {}
-                accepted = self.listener.accept() => match accepted {
-                    Ok((stream, _)) if connections.len() >= self.gateway.connections_max => self.reject(stream),
-                    Ok((stream, address)) => {
-                        let peer = self.admit(address);
-                        connections.spawn(serve(stream, self.tls.clone(), peer, logins.clone(), shutdown.subscribe()));
-                    }
-                    Err(error) => {
-                        tracing::warn!("cannot accept a connection: {error}");
-                        tokio::time::sleep(ACCEPT_PAUSE).await;
-                    }
-                },
-            }
+                           biased;
+                           result = &mut stop => break result,
+                           _ = self.hangup.recv() => self.reload(),
+                           Some(_) = connections.join_next() => {}
+                           accepted = self.listener.accept() => match accepted {
+                               Ok((stream, _)) if connections.len() >= self.gateway.connections_max => self.reject(stream),
+                               Ok((stream, address)) => {
+                                   let mut peer = self.admit(address);
+            peer.faults = faults.as_ref().map(Faults::connect);
+                                   connections.spawn(serve(stream, self.tls.clone(), peer, logins.clone(), shutdown.subscribe()));
+                               }
+                               Err(error) => {
+                                   tracing::warn!("cannot accept a connection: {error}");
+                                   tokio::time::sleep(ACCEPT_PAUSE).await;
+                               }
+                           },
+                       }
         };
         drop(self.listener);
         drop(shutdown);
@@ -147,9 +153,21 @@ async fn serve(
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
     SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
+    let breaker = match &peer.faults {
+        Some(faults) => Some((faults.clone(), SockRef::from(&stream).try_clone()?)),
+        None => None,
+    };
     let socket: Box<dyn Socket> = match tls {
         Some(tls) => Box::new(timeout(GUEST_TIMEOUT, tls.accept(stream)).await??),
         None => Box::new(stream),
     };
-    connection::serve(socket, peer, logins, shutdown).await
+    let mut serving = pin!(connection::serve(socket, peer, logins, shutdown));
+    if let Some((faults, socket)) = breaker {
+        tokio::select! {
+            biased;
+            () = faults.break_on_disconnect(&socket) => {}
+            result = &mut serving => return result,
+        }
+    }
+    serving.await
 }

@@ -208,6 +208,16 @@ impl Connections {
         self.open.lock().remove(connection.number);
     }
 
+    /// Closes all connections except the one with this number.
+    pub fn close_others(&self, kept: Option<u64>) {
+        let mut open = self.open.lock();
+        let others: Vec<u64> =
+            open.by_number.keys().copied().filter(|number| Some(*number) != kept).collect();
+        for number in others {
+            open.close(number);
+        }
+    }
+
     /// Closes the connection whose client has left its answers unread for the longest time. Returns whether
     /// there was one to close.
     pub(crate) fn close_stalled(&self) -> bool {

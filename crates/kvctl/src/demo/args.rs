@@ -29,6 +29,12 @@ pub(crate) struct DemoArgs {
     /// Encrypt all connections, and admit only the users in DIR/access.toml; commands run as admin
     #[arg(long)]
     pub(super) tls: bool,
+    /// Add a gateway for Redis clients, on port BASE+400 or a free one; kvredis must be beside kvctl
+    #[arg(long)]
+    pub(super) redis: bool,
+    /// For test runners: run without a shell, by default on free ports, and stop when stdin ends
+    #[arg(long, conflicts_with = "exec")]
+    pub(super) exit_with_stdin: bool,
     /// Run in the foreground until Ctrl-C or SIGTERM, without a shell
     #[arg(long)]
     pub(super) no_shell: bool,

@@ -28,6 +28,7 @@ impl Intro<'_> {
         let text = match format {
             Format::Json if !matches!(then, AfterStart::Exec(_)) => {
                 let mut demo = json!(self.demo.home.read()?);
+                demo["directory"] = json!(self.demo.home.path().to_string_lossy());
                 if let Some(console) = &self.console {
                     demo["console"] = json!(console);
                 }
@@ -70,6 +71,11 @@ impl Intro<'_> {
             Some(address) => format!("  console     {address}\n"),
             None => String::new(),
         };
+        let rights = if self.first.tls.is_some() { " (without TLS; every client is admin)" } else { "" };
+        let redis = match &self.demo.gateway {
+            Some(gateway) => format!("  redis       {}{rights}\n", gateway.address),
+            None => String::new(),
+        };
         let (prefix, stop) = match then {
             AfterStart::Shell => (String::new(), "exit, or Ctrl-D"),
             AfterStart::Exec(_) => ("kvctl ".to_owned(), "automatically, after the commands"),
@@ -87,10 +93,11 @@ impl Intro<'_> {
         };
         format!(
             "Synod demo: {} nodes, {} shard groups, {} shards, ready in {:.1} s\n\n  \
-             endpoints   {}\n{moved}  http        {}\n{console}{users}  data        {kept}\n\nTry:\n  \
+             endpoints   {}\n{moved}  http        {}\n{redis}{console}{users}  data        {kept}\n\nTry:\n  \
              {prefix}put greeting hello\n  {prefix}status\n  \
              {prefix}fault kill --node 1      (then: get greeting; fault start --node 1)\n{as_user}\n\
              Laboratory: run `cargo lab` to step through the protocol message by message\n\
+             Learn consensus in one evening: docs/guide/evening.md\n\
              Stop: {stop}\n",
             nodes.len(),
             self.first.groups,

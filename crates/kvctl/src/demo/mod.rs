@@ -7,19 +7,24 @@
 
 pub(crate) mod args;
 pub(crate) mod console;
+mod gateway;
 mod intro;
 mod plan;
 mod tls;
 
 use std::fs::{self, File};
+use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use client::{Client, ClientOptions};
 use cmdline::durable::{self, FileLock};
 use connections::tally::Tally;
-use launcher::cluster::{self, Addresses, DemoDirectory, DemoFile, DemoNode, NodeConfig, ParentDeathPipe};
+use launcher::cluster::{
+    self, Addresses, ClientFaults, DemoDirectory, DemoFile, DemoNode, NodeConfig, ParentDeathPipe,
+};
 use launcher::process::{self, State};
 use launcher::shutdown::ShutdownSignals;
 use rustix::process::Signal;
@@ -32,9 +37,12 @@ use crate::settings::{Flags, Settings};
 use crate::shell::Shell;
 use args::DemoArgs;
 use console::DemoConsole;
+use gateway::DemoGateway;
 use intro::Intro;
 use plan::plan;
 
+/// Maximum time for the start of a process. A test runner may start dozens of demos on a few cores.
+const START_WITHIN: Duration = Duration::from_secs(60);
 /// How long a node may take to stop before it is killed.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
 /// Number of log lines shown for a node that doesn't start.
@@ -54,25 +62,36 @@ pub(crate) async fn run(args: &DemoArgs, flags: &Flags) -> Result<(), Failure> {
         None => None,
     };
     let shards = backup.as_ref().map(|(_, contents)| contents.header.shards().into());
-    let args = &DemoArgs { shards: shards.or(args.shards), ..args.clone() };
+    // Demos that start at the same moment would all find the default ports free.
+    let base_port = args.base_port.or(args.exit_with_stdin.then_some(0));
+    let args = &DemoArgs { shards: shards.or(args.shards), base_port, ..args.clone() };
+    if args.redis {
+        cluster::program_path(gateway::PROGRAM)?;
+    }
+    if args.exit_with_stdin && !io::stdin().is_terminal() {
+        // The demo must survive a kill of its parent's process group, in order to clean up.
+        let _leads_a_session = rustix::process::setpgid(None, None);
+    }
+    let mut stops = ShutdownSignals::new().map_err(|e| Failure::local("cannot listen for signals", &e))?;
     let place = ClusterDirectory::open(args.data_dir.as_deref())?;
     let home = DemoDirectory::open(place.path())?;
     let _lock = lock(&home)?;
     stop_leftovers(&home).await?;
     let (configs, moved) = plan(&home, args)?;
-    let mut stops = ShutdownSignals::new().map_err(|e| Failure::local("cannot listen for signals", &e))?;
     let then = match &args.exec {
         Some(commands) => AfterStart::Exec(commands),
-        None if !args.no_shell && has_terminal() => AfterStart::Shell,
+        None if !args.no_shell && !args.exit_with_stdin && has_terminal() => AfterStart::Shell,
         None => AfterStart::Wait,
     };
 
     let parent_pipe = Rc::new(ParentDeathPipe::new()?);
     let console = DemoConsole::new(home.clone(), Rc::clone(&parent_pipe), configs[0].listen.clone());
-    let mut demo = Demo { home, parent_pipe, nodes: Vec::new(), console: Rc::new(console) };
+    let mut demo = Demo { home, parent_pipe, nodes: Vec::new(), console: Rc::new(console), gateway: None };
+    let mut stdin_ended = pin!(cmdline::demo::stdin_ended());
     let began = Instant::now();
     let started = tokio::select! {
-        started = demo.start(&configs, backup) => started,
+        started = demo.start(args, &configs, backup) => started,
+        () = &mut stdin_ended, if args.exit_with_stdin => Err(stdin_ended_early()),
         () = stops.any() => Err(Failure::silent(Exit::Interrupted)),
     };
     let ended = match started {
@@ -88,7 +107,10 @@ pub(crate) async fn run(args: &DemoArgs, flags: &Flags) -> Result<(), Failure> {
                 () = stops.any() => Ok(false),
             };
             match shown {
-                Ok(true) => demo.live(&then, flags, &mut stops).await,
+                Ok(true) => tokio::select! {
+                    ended = demo.live(&then, flags, &mut stops) => ended,
+                    () = stdin_ended, if args.exit_with_stdin => Ok(()),
+                },
                 Ok(false) => Ok(()),
                 Err(failure) => Err(failure),
             }
@@ -97,6 +119,11 @@ pub(crate) async fn run(args: &DemoArgs, flags: &Flags) -> Result<(), Failure> {
     };
     demo.stop().await;
     ended
+}
+
+fn stdin_ended_early() -> Failure {
+    Failure::new(Exit::Failed, "NOT_READY", "stdin ended before the cluster was ready")
+        .hint("with --exit-with-stdin, give the demo a pipe as stdin, and keep it open")
 }
 
 /// The directory of the cluster, which is either kept or removed at the end.
@@ -162,14 +189,18 @@ struct Demo {
     /// The nodes as they were first started. Only `demo.json` lists later restarts.
     nodes: Vec<DemoNode>,
     console: Rc<DemoConsole>,
+    gateway: Option<DemoGateway>,
 }
 
 impl Demo {
     async fn start(
         &mut self,
+        args: &DemoArgs,
         configs: &[NodeConfig],
         backup: Option<(&Path, Contents)>,
     ) -> Result<(), Failure> {
+        let faults = self.home.client_faults_path();
+        ClientFaults::create(&faults).map_err(|e| Failure::local(faults.display(), &e))?;
         for config in configs {
             let Addresses { client, peer, http } = config.listen.clone();
             let mut child = self.home.spawn(config.node, Some(&self.parent_pipe))?;
@@ -181,7 +212,7 @@ impl Demo {
         }
         for node in &self.nodes {
             let runs = || self.home.state(node) != State::Gone;
-            if !cluster::wait_ready(&node.http, runs).await {
+            if !cluster::wait_ready(&node.http, START_WITHIN, runs).await {
                 return Err(self.not_ready(node, runs()));
             }
         }
@@ -196,12 +227,16 @@ impl Demo {
             backup::restore_all(path, &contents, None, &Client::connect(options).await?, &Tally::default())
                 .await?;
         }
-        self.home.write(&DemoFile { v: 1, endpoints, nodes: self.nodes.clone() })
+        if args.redis {
+            self.gateway = Some(DemoGateway::start(&self.home, &configs[0], &self.parent_pipe).await?);
+        }
+        let redis = self.gateway.as_ref().map(|gateway| gateway.address.clone());
+        self.home.write(&DemoFile { v: 1, endpoints, nodes: self.nodes.clone(), redis })
     }
 
     fn not_ready(&self, node: &DemoNode, runs: bool) -> Failure {
         let what = if runs {
-            format!("wasn't ready after {} s", cluster::READY_WITHIN.as_secs())
+            format!("wasn't ready after {} s", START_WITHIN.as_secs())
         } else {
             "exited during startup".to_owned()
         };
@@ -258,14 +293,18 @@ impl Demo {
         }
     }
 
-    async fn stop(&self) {
+    async fn stop(&mut self) {
+        if let Some(gateway) = &mut self.gateway {
+            let _gone = gateway.child.kill().await;
+        }
         self.console.stop().await;
         // Nodes that `fault start` has started are listed only in demo.json. After a failed start there is no
         // such file.
         let mut nodes = self.home.read().map(|file| file.nodes).unwrap_or_default();
         nodes.extend(self.nodes.iter().cloned());
         stop_nodes(&self.home, &nodes).await;
-        self.home.forget();
+        // Another `kvctl` may have started a node meanwhile.
+        stop_nodes(&self.home, &self.home.forget()).await;
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use client_faults::ClientFaults;
 use daemon::ports::backlog::Unfinished;
 use daemon::ports::middleware::{GrpcService, Middleware, ResponseFuture};
 use daemon::refusal::CODE_KEY;
@@ -13,6 +14,8 @@ use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, Request};
 use wire::traceparent;
 
+use crate::clients::answers::Answers;
+use crate::clients::faults;
 use crate::clients::ticket::Ticket;
 use crate::node::context::NodeContext;
 use crate::stats::Stats;
@@ -24,6 +27,7 @@ use crate::stats::spans::CallSpan;
 pub(super) struct MeteredSink<S> {
     pub(super) sink: Arc<S>,
     pub(super) stats: Arc<Stats>,
+    pub(super) answers: Arc<Answers>,
     pub(super) calls: Box<[MeteredCall]>,
     pub(super) began: Instant,
     /// A traced call has a sink of its own.
@@ -38,6 +42,8 @@ pub(super) struct MeteredCall {
     pub(super) ticket: Ticket,
     /// How long the client waits, or 0 if that is unknown.
     pub(super) timeout_ms: u32,
+    /// Set if an injected fault may drop the reply.
+    pub(super) reply_loss: Option<ClientFaults>,
 }
 
 impl<S: Sink<Machine>> Sink<Machine> for MeteredSink<S> {
@@ -47,11 +53,14 @@ impl<S: Sink<Machine>> Sink<Machine> for MeteredSink<S> {
     }
 
     fn answer(&self, index: u64, mut result: CallResult<Machine>, log_time: u64) {
-        let MeteredCall { id, op, ref ticket, .. } = self.calls[index as usize];
+        let MeteredCall { id, op, ref ticket, ref reply_loss, .. } = self.calls[index as usize];
         let code = ticket.settle(&mut result, &self.stats.usage);
         self.stats.calls.record(op, code, self.began.elapsed());
         if let Some(span) = &self.span {
             span.end(code);
+        }
+        if code == ResultCode::Ok && reply_loss.as_ref().is_some_and(ClientFaults::take_reply) {
+            self.answers.fail(faults::lost_reply());
         }
         self.sink.answer(id, result, log_time);
     }

@@ -4,6 +4,7 @@
 pub(crate) mod admission;
 pub(crate) mod answers;
 pub(crate) mod executor;
+pub(crate) mod faults;
 pub(crate) mod forward;
 mod forward_queue;
 pub(crate) mod large;

@@ -47,7 +47,7 @@ const RELAYED: &str = "synod.v1.Relayed";
 /// but refuses this path.
 const AS_USER: &str = "/as/";
 /// The headers that are relayed. The token isn't, since the peer port may be unencrypted.
-const HEADERS: [&str; 4] = ["content-type", "te", "grpc-timeout", NODE_KEY];
+const HEADERS: [&str; 5] = ["content-type", "te", "grpc-timeout", NODE_KEY, wire::NO_CLIENT_FAULTS_KEY];
 /// Maximum number of calls that a node relays at the same time.
 const CALLS_MAX: u32 = 2048;
 /// Maximum size of the part of a response that waits here for its client, in bytes.

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use client_faults::ClientFaults;
 use daemon::config::Serving;
 use daemon::lifecycle::Phase;
 use daemon::ports::access::restricted_caller;
@@ -31,6 +32,7 @@ use wire::v1::client_server::Client;
 
 use crate::clients::admission::{Admitted, admit};
 use crate::clients::answers::{Answers, Kind, Outgoing};
+use crate::clients::faults::{self, DelayedFrames};
 use crate::clients::large::{COPIES, LargeAnswers, bytes_of, connection_of, large_read};
 use crate::clients::metering::{MeteredCall, MeteredSink};
 use crate::clients::rate_limit::Large;
@@ -60,11 +62,22 @@ pub(crate) struct Streams {
     calls_max: u32,
     /// Maximum size of the queued answers of a stream, in bytes.
     answer_bytes: usize,
+    faults: Option<ClientFaults>,
 }
 
 impl Streams {
     pub(crate) fn new(gate: Gate, large: Arc<LargeAnswers>, serving: &Serving) -> Streams {
-        Streams { gate, large, calls_max: serving.stream_calls, answer_bytes: serving.answer_bytes }
+        Streams {
+            gate,
+            large,
+            calls_max: serving.stream_calls,
+            answer_bytes: serving.answer_bytes,
+            faults: None,
+        }
+    }
+
+    pub(crate) fn with_faults(self, faults: Option<ClientFaults>) -> Streams {
+        Streams { faults, ..self }
     }
 }
 
@@ -88,7 +101,7 @@ impl Client for Streams {
         let connection = connection_of(&request);
         let restricted = restricted_caller(request.extensions()).cloned();
         let incoming = Incoming { connection, restricted, ..Incoming::new(self.clone(), answers) };
-        context.env.spawn(read(incoming, request.into_inner(), sent));
+        context.env.spawn(read(incoming, DelayedFrames::new(request, self.faults.clone()), sent));
         Ok(Response::new(outgoing))
     }
 }
@@ -109,11 +122,7 @@ async fn hello(context: &NodeContext) -> Result<v1::Hello, Status> {
 }
 
 /// Reads a stream to its end. `sent` says whether its first message had the cluster's id, and which role.
-async fn read(
-    mut incoming: Incoming,
-    mut frames: Streaming<v1::ClientFrame>,
-    sent: (bool, Option<v1::MirrorRole>),
-) {
+async fn read(mut incoming: Incoming, mut frames: DelayedFrames, sent: (bool, Option<v1::MirrorRole>)) {
     let (mut is_named, mut role) = sent;
     let context = incoming.context.clone();
     let answers = incoming.answers.clone();
@@ -122,7 +131,7 @@ async fn read(
     let mut keepalive = interval(KEEPALIVE);
     keepalive.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut version = context.directory.version();
-    while !answers.has_ended() {
+    while !answers.has_ended() || frames.has_delayed() {
         tokio::select! {
             biased;
             () = &mut closed => return answers.close(),
@@ -146,8 +155,11 @@ async fn read(
             },
             _ = keepalive.tick() => answers.raise_log_time(context.log_time()),
             // This is the last branch, since there may always be another frame.
-            frame = frames.message() => match frame {
-                Ok(Some(frame)) => incoming.on_any_frame(frame).await,
+            frame = frames.next() => match frame {
+                Ok(Some(frame)) => {
+                    incoming.reply_loss = frames.reply_loss();
+                    incoming.on_any_frame(frame).await;
+                }
                 Ok(None) => return answers.no_more_calls(),
                 Err(status) => return answers.fail(status),
             },
@@ -168,6 +180,8 @@ struct Incoming {
     restricted: Option<Arc<Caller>>,
     /// The calls to each group that the stream has called so far.
     by_group: Vec<GroupCalls>,
+    /// Set if an injected fault may drop replies to the current frame.
+    reply_loss: Option<ClientFaults>,
 }
 
 /// Calls of one stream to one group.
@@ -193,6 +207,7 @@ impl Incoming {
             connection: None,
             restricted: None,
             by_group: Vec::new(),
+            reply_loss: None,
         }
     }
 
@@ -273,7 +288,8 @@ impl Incoming {
         span: Option<&Arc<CallSpan>>,
     ) -> Result<(), Denial> {
         let ticket = self.gate.check(self.restricted.as_deref(), id, group, &mut admitted)?;
-        let Admitted { call, op, about, .. } = admitted;
+        let Admitted { call, op, about, cost } = admitted;
+        let reply_loss = self.reply_loss.clone().filter(|_| faults::is_counted(op, cost));
         let calls_max = self.calls_max;
         let of = self.calls_to(group).ok_or(Denial::Rejected(Rejected::UnknownGroup))?;
         if of.sink.in_flight.load(Ordering::Relaxed) >= calls_max {
@@ -283,7 +299,7 @@ impl Incoming {
         if matches!(call, Call::Write { .. }) {
             of.sink.begin_sample(id);
         }
-        of.push(MeteredCall { id, op, ticket, timeout_ms }, call, span);
+        of.push(MeteredCall { id, op, ticket, timeout_ms, reply_loss }, call, span);
         about.count(&self.stats.loads);
         Ok(())
     }
@@ -324,6 +340,7 @@ impl GroupCalls {
         let mut sink: Arc<dyn Sink<Machine>> = Arc::new(MeteredSink {
             sink: self.sink.clone(),
             stats: self.sink.stats.clone(),
+            answers: self.sink.answers.clone(),
             calls: self.ids.drain(..).collect(),
             began: Instant::now(),
             span: span.cloned(),

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use client_faults::ClientFaults;
 use daemon::lifecycle::Phase;
 use daemon::ports::access::{caller_of, restricted_caller};
 use daemon::ports::backlog::{BacklogPermit, Unfinished};
@@ -33,6 +34,7 @@ use wire::v1;
 use wire::v1::kv_server::Kv;
 
 use crate::clients::admission::{admit_query, admit_write, check_txn, consistency};
+use crate::clients::faults;
 use crate::clients::forward::{CallBudget, Destination, Forwarder, GroupAnswer};
 use crate::clients::large::{LargeAnswers, bytes_of, connection_of, with_room};
 use crate::clients::page::{Merge, fit_page, scan_response};
@@ -216,6 +218,7 @@ impl Unary {
             op => self.shard_of(op.key().unwrap_or_default())?,
         };
         let has_session = session.is_some();
+        let reply_loss = head.extensions.get::<ClientFaults>().filter(|_| faults::is_op_counted(&op));
         let reply = match session {
             Some(session) => {
                 budget.in_a_session();
@@ -236,10 +239,11 @@ impl Unary {
             }
         };
         match reply {
-            Reply::Written { .. } | Reply::Deleted { .. } | Reply::Number { .. } => Ok(reply),
-            Reply::Txn(_) | Reply::Expires { .. } => Ok(reply),
-            reply => Err(budget.end(status_of_reply(&reply, !has_session && budget.is_only_try()))),
+            Reply::Written { .. } | Reply::Deleted { .. } | Reply::Number { .. } => {}
+            Reply::Txn(_) | Reply::Expires { .. } => {}
+            reply => return Err(budget.end(status_of_reply(&reply, !has_session && budget.is_only_try()))),
         }
+        if reply_loss.is_some_and(ClientFaults::take_reply) { Err(faults::lost_reply()) } else { Ok(reply) }
     }
 
     /// Lets a shard drop the replies that it stores for this node's session. If that fails, the next write does it.

@@ -1,7 +1,8 @@
-//! The admin service of the package `synod.v2`: the state of the upgrade, and overloads. It never needs a quorum.
+//! The admin service of the package `synod.v2`: the upgrade, overloads, and one injected fault. It never needs a quorum.
 
 use std::sync::Arc;
 
+use daemon::ports::connections::{Connection, Connections};
 use runtime::api::ReplicaStatus;
 use runtime::upgrade::{Hold, Upgrade};
 use tonic::{Request, Response, Status};
@@ -15,14 +16,19 @@ const PREVIOUS_RELEASE: &str = "0.4.0";
 const OVERLOAD_WRITES_MIN: u64 = 10;
 
 /// The service.
-pub(crate) struct AdministrationV2(pub(crate) Arc<NodeContext>);
+pub(crate) struct AdministrationV2 {
+    pub(crate) context: Arc<NodeContext>,
+    /// The connections of the client port, if faults may be injected.
+    pub(crate) breakable: Option<Arc<Connections>>,
+}
 
 #[tonic::async_trait]
 impl v2::admin_server::Admin for AdministrationV2 {
     async fn status(&self, _: Request<v2::StatusRequest>) -> Result<Response<v2::StatusResponse>, Status> {
-        let status = self.0.status().await.ok_or_else(|| Status::unavailable("the node doesn't answer"))?;
+        let status =
+            self.context.status().await.ok_or_else(|| Status::unavailable("the node doesn't answer"))?;
         Ok(Response::new(v2::StatusResponse {
-            upgrade: Some(encode(&self.0.node.handle().upgrade())),
+            upgrade: Some(encode(&self.context.node.handle().upgrade())),
             overloads: status.replicas.iter().filter_map(overload_of).collect(),
         }))
     }
@@ -30,11 +36,22 @@ impl v2::admin_server::Admin for AdministrationV2 {
     async fn set_hold(&self, request: Request<v2::SetHoldRequest>) -> Result<Response<v2::Upgrade>, Status> {
         let v2::SetHoldRequest { held, decision } = request.into_inner();
         // Otherwise a single call could take the last number, and no later decision would count.
-        if decision > u64::from(u32::MAX).saturating_add(self.0.node.handle().upgrade().hold.number) {
+        if decision > u64::from(u32::MAX).saturating_add(self.context.node.handle().upgrade().hold.number) {
             return Err(Status::invalid_argument("the number of the decision is far above the last one"));
         }
-        let saved = self.0.node.handle().set_hold(Hold { number: decision, is_held: held }).await;
+        let saved = self.context.node.handle().set_hold(Hold { number: decision, is_held: held }).await;
         Ok(Response::new(encode(&saved.map_err(Status::unavailable)?)))
+    }
+
+    async fn disconnect(
+        &self,
+        request: Request<v2::DisconnectRequest>,
+    ) -> Result<Response<v2::DisconnectResponse>, Status> {
+        let Some(connections) = &self.breakable else {
+            return Err(Status::permission_denied("this node was started without faults.enabled"));
+        };
+        connections.close_others(request.extensions().get::<Arc<Connection>>().map(|own| own.number()));
+        Ok(Response::new(v2::DisconnectResponse {}))
     }
 }
 

@@ -175,8 +175,9 @@ impl Builder {
             Mode::Sim => Dir::simulated(),
         };
         let configs = self.configs(mode, dir.path())?;
-        let driver =
-            Driver::start(place.clone(), configs.clone()).map_err(|error| Error::io("a thread", error))?;
+        let faults = place.client_faults(dir.path()).map_err(|error| Error::io("a file", error))?;
+        let driver = Driver::start(place.clone(), configs.clone(), faults)
+            .map_err(|error| Error::io("a thread", error))?;
         let reached = driver.desired.reached(1).await;
         reached.map_err(|why| Error::Node(why, replay.clone()))?;
         Ok(TestCluster::new(mode, self.timeout, configs, driver, dir, place, replay.clone()))

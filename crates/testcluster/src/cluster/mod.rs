@@ -2,6 +2,7 @@
 
 mod builder;
 mod check;
+mod clients;
 mod wait;
 mod workload;
 
@@ -26,6 +27,7 @@ use crate::view::View;
 pub use builder::{Builder, simulated_configs};
 pub(crate) use builder::{mode, small_disks, temporary, world};
 pub use check::{Check, CheckError, Report};
+pub use clients::ClientLinks;
 pub use wait::Wait;
 pub use workload::{Summary, Workload};
 
@@ -388,6 +390,11 @@ impl TestCluster {
         }
     }
 
+    /// Injects faults between the cluster and its clients: lost replies, delayed requests and broken connections.
+    pub fn client_links(&self) -> ClientLinks<'_> {
+        ClientLinks::new(self)
+    }
+
     /// Injects a random fault. It leaves a working majority if there are at least three nodes. A single node
     /// is paused.
     ///
@@ -416,6 +423,7 @@ impl TestCluster {
     /// # Errors
     /// [`Error::Node`] if a node doesn't come back.
     pub async fn heal(&self) -> Result<(), Error> {
+        self.client_links().heal()?;
         self.reached(self.driver.desired.end(|_, _| true)).await
     }
 

@@ -10,8 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Access, Dialer};
+use client_faults::ClientFaults;
 use kvserver::config::Config;
-use kvserver::{ServeError, serve};
+use kvserver::{ServeError, serve_with_faults};
+use runtime::env::Env;
 
 use process::Process;
 use sim::Simulated;
@@ -72,11 +74,19 @@ impl HostKind {
         }
     }
 
+    /// Creates the faults of clients, for a cluster in this directory.
+    pub(crate) fn client_faults(&self, dir: &Path) -> std::io::Result<ClientFaults> {
+        match self {
+            HostKind::Threads | HostKind::World(_) => Ok(ClientFaults::in_memory()),
+            HostKind::Processes { .. } => ClientFaults::create(&dir.join(client_faults::FILE)),
+        }
+    }
+
     /// Starts a node. Returns before its ports are open.
-    pub(crate) fn start(&self, config: &Config) -> Result<Box<dyn Host>, String> {
+    pub(crate) fn start(&self, config: &Config, faults: ClientFaults) -> Result<Box<dyn Host>, String> {
         Ok(match self {
-            HostKind::World(world) => Box::new(Simulated::start(world, config)),
-            HostKind::Threads => Box::new(start_thread(config)?),
+            HostKind::World(world) => Box::new(Simulated::start(world, config, faults)),
+            HostKind::Threads => Box::new(start_thread(config, faults)?),
             HostKind::Processes { binary } => Box::new(Process::start(binary, config)?),
         })
     }
@@ -107,13 +117,13 @@ pub(crate) trait Host: Send {
     fn stop(&mut self);
 }
 
-fn start_thread(config: &Config) -> Result<Thread, String> {
+fn start_thread(config: &Config, faults: ClientFaults) -> Result<Thread, String> {
     let config = config.clone();
     let (name, data_dir) = (format!("node {}", config.node), config.data_dir.clone());
     Thread::start(name, &data_dir, async move || {
         let mut tries = 0;
         let running = loop {
-            match serve(config.clone()).await {
+            match serve_with_faults(Env::default(), config.clone(), faults.clone()).await {
                 Ok(running) => break running,
                 Err(error) if is_taken(&error) && tries < PORT_TRIES => tries += 1,
                 Err(error) => return Err(error.to_string()),

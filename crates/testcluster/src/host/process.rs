@@ -95,9 +95,13 @@ impl Process {
     pub(crate) fn start(binary: &Path, config: &Config) -> Result<Process, String> {
         let dir = &config.data_dir;
         let (file, log) = (dir.with_extension("toml"), dir.with_extension("log"));
+        let mut program = Command::new(binary);
+        // A test may have moved the data directory out of the cluster's directory.
+        let faults = Some(dir.with_file_name(client_faults::FILE)).filter(|path| path.exists());
+        program.envs(faults.map(|path| (client_faults::VARIABLE, path)));
         let child = fs::create_dir_all(dir)
             .and_then(|()| fs::write(&file, config.to_toml()))
-            .and_then(|()| NodeProcess::spawn(Command::new(binary), &file, &log, &[]))
+            .and_then(|()| NodeProcess::spawn(program, &file, &log, &[]))
             .map_err(|error| format!("{} in {}: {error}", binary.display(), dir.display()))?;
         let (address, began) = (config.listen.client.clone(), Instant::now());
         Ok(Process { child, address, log, began, listens: false, is_paused: false })

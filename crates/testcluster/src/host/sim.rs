@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use client_faults::ClientFaults;
 use kvserver::config::Config;
-use kvserver::serve_in;
+use kvserver::serve_with_faults;
 use parking_lot::Mutex;
 use simulated::{Machine, World};
 use tokio::sync::oneshot;
@@ -28,13 +29,13 @@ pub(crate) struct Simulated {
 }
 
 impl Simulated {
-    pub(crate) fn start(world: &World, config: &Config) -> Simulated {
+    pub(crate) fn start(world: &World, config: &Config, faults: ClientFaults) -> Simulated {
         let machine = world.machine(config.node);
         let (env, config, phase) = (machine.boot(), config.clone(), Arc::new(Mutex::default()));
         let (stop, stopped) = oneshot::channel();
         let reported: Arc<Mutex<Phase>> = phase.clone();
         machine.spawn(async move {
-            match serve_in(env, config).await {
+            match serve_with_faults(env, config, faults).await {
                 Ok(running) => {
                     *reported.lock() = Phase::Serves;
                     if stopped.await.is_ok() {

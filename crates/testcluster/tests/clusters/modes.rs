@@ -35,6 +35,7 @@ in_both_modes!(
     p7_a_lie_is_found_and_the_seed_is_told,
     a_fault_that_outlives_its_cluster_hangs_nobody,
     an_operation_survives_doubled_and_shuffled_messages,
+    p9_a_write_runs_once_although_its_replies_are_lost,
 );
 
 async fn small(mode: Mode) -> TestCluster {
@@ -176,4 +177,16 @@ async fn an_operation_survives_doubled_and_shuffled_messages(mode: Mode) {
     assert_eq!(summary.done, 120, "{summary:?}");
     cluster.heal().await.unwrap();
     cluster.check().all().await.unwrap();
+}
+
+async fn p9_a_write_runs_once_although_its_replies_are_lost(mode: Mode) {
+    let cluster = small(mode).await;
+    let client = cluster.client().await.unwrap();
+    let links = cluster.client_links();
+    links.drop_replies(3).unwrap();
+    let _down = cluster.crash(cluster.wait().leader(1).await.unwrap()).await.unwrap();
+    links.disconnect().await.unwrap();
+    assert_eq!(links.replies_to_drop().unwrap(), 3);
+    assert_eq!(client.incr(b"k", 1).await.unwrap().value, 1);
+    assert_eq!(links.replies_to_drop().unwrap(), 0);
 }

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use crate::budget::Reservation;
 use crate::bus::Mailbox;
+use crate::commands::Command;
 use crate::gateway::Gateway;
 use crate::limits::{STALL_TIMEOUT, STRING_BYTES_MAX, UNREAD_MESSAGE_BYTES_MAX};
 use crate::peer::Peer;
@@ -45,6 +46,8 @@ pub(super) struct Link {
     memory: Reservation,
     is_over_budget: bool,
     has_missed_message: bool,
+    /// Whether an injected fault has dropped a reply. No further one is sent, and the connection must end.
+    has_dropped_reply: bool,
 }
 
 impl Link {
@@ -62,6 +65,7 @@ impl Link {
             output_peak: 0,
             is_over_budget: false,
             has_missed_message: false,
+            has_dropped_reply: false,
             mailbox: None,
             shutdown,
             socket,
@@ -69,7 +73,37 @@ impl Link {
         }
     }
 
+    /// Applies the injected faults of a demo to commands that are about to run.
+    pub(super) async fn hold_back(&self) -> io::Result<()> {
+        match &self.peer.faults {
+            Some(faults) if !Box::pin(faults.hold_back()).await => Err(io::ErrorKind::ConnectionReset.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Counts commands that have run, if they are writes. An injected fault may then drop their reply.
+    pub(super) fn count_write(&mut self, commands: &[Command], reply: &Reply) {
+        if let Some(faults) = &self.peer.faults
+            && commands.iter().any(|command| command.spec.may_write())
+            && !matches!(reply, Reply::Error(_) | Reply::NullArray)
+        {
+            self.has_dropped_reply |= faults.take_reply();
+        }
+    }
+
+    /// Fails if a reply was dropped, after it has sent the earlier ones.
+    pub(super) async fn break_after_drop(&mut self) -> io::Result<()> {
+        if !self.has_dropped_reply {
+            return Ok(());
+        }
+        self.drain().await?;
+        Err(io::ErrorKind::ConnectionReset.into())
+    }
+
     pub(super) fn send(&mut self, reply: &Reply) {
+        if self.has_dropped_reply {
+            return;
+        }
         let size = reply.size();
         let peak = self.output_peak.max(self.output.len() + size);
         if self.memory.resize(peak).is_err() {

@@ -63,6 +63,9 @@ impl Pipeline {
 
     /// Runs and answers all units.
     pub(super) async fn flush(&mut self, engine: &Arc<Engine>, link: &mut Link) -> std::io::Result<()> {
+        if self.commands > 0 {
+            link.hold_back().await?;
+        }
         let mut runs_alone = false;
         let mut deadline = Instant::now() + link.gateway.reply_timeout;
         while let Some(first) = self.units.front() {
@@ -76,6 +79,7 @@ impl Pipeline {
             let verdict = link.send_during(pin!(self.run(engine, &job, deadline))).await;
             runs_alone |= matches!(verdict, Verdict::Split);
             let answered = self.answer(&job, verdict, link);
+            link.break_after_drop().await?;
             for unit in job.units[answered..].iter().rev() {
                 self.units.push_front(unit.clone());
             }
@@ -155,7 +159,8 @@ impl Pipeline {
             Verdict::Split => 0,
             Verdict::Done(replies, database) => {
                 link.peer.state.lock().database = database;
-                for reply in &replies {
+                for (unit, reply) in job.units.iter().zip(&replies) {
+                    link.count_write(unit.commands(), reply);
                     link.send(reply);
                 }
                 replies.len()

@@ -1,7 +1,7 @@
 //! Decides what each command of a connection does, and keeps the connection's user, `MULTI`, `WATCH` and subscriptions.
 
-use std::io;
 use std::sync::Arc;
+use std::{io, slice};
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -204,10 +204,13 @@ impl Session {
 
     async fn block(&mut self, command: Command, wait: Wait) -> io::Result<()> {
         self.flush().await?;
+        self.link.hold_back().await?;
         let blocked =
             Blocked { engine: &self.login_engine(), link: &mut self.link, pipeline: &mut self.pipeline };
-        match blocked.run(command, wait).await {
+        match blocked.run(command.clone(), wait).await {
             Ok((reply, receipt)) => {
+                self.link.count_write(&[command], &reply);
+                self.link.break_after_drop().await?;
                 self.answer(reply);
                 self.keep(receipt);
             }
@@ -251,12 +254,16 @@ impl Session {
     /// Runs a command outside of a round, after all earlier ones.
     async fn run_alone(&mut self, command: &Command) -> io::Result<()> {
         self.flush().await?;
+        if matches!(command.spec.run, Run::Scan(_)) {
+            self.link.hold_back().await?;
+        }
         let reply = commands::finish(Box::pin(self.execute(command)).await).unwrap_or_else(|abort| {
             self.pipeline.on_abort(&abort);
             abort.reply()
         });
+        self.link.count_write(slice::from_ref(command), &reply);
         self.answer(reply);
-        Ok(())
+        self.link.break_after_drop().await
     }
 
     async fn execute(&mut self, command: &Command) -> Outcome {

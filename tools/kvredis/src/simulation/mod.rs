@@ -51,6 +51,7 @@ impl TestGateway {
     fn start(cluster: &TestCluster, flags: &str) -> TestGateway {
         let cli = Cli::parse_from(format!("kvredis --script-threads 1 {flags}").split_whitespace());
         let upstream = Upstream {
+            faults: None,
             options: ClientOptions {
                 endpoints: cluster.endpoints(),
                 access: cluster.access().clone(),

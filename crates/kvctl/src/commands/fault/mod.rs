@@ -1,8 +1,9 @@
-//! `fault`: kills, pauses and restarts the nodes of a demo cluster, and cuts the links between them.
+//! `fault`: kills, pauses and restarts the nodes of a demo cluster, and disturbs their links and their clients.
 //!
 //! This works only for demo clusters. The processes are those listed in the demo's directory, and link faults
 //! need nodes that were started with `faults.enabled`.
 
+mod clients;
 mod links;
 mod processes;
 
@@ -27,11 +28,12 @@ Examples:
   kvctl fault kill leader --group g2    kill the node that leads group 2
   kvctl fault partition 'n1,n2|n3'      then: kvctl fault heal
   kvctl fault oneway n1 n2              drop the messages from n1 to n2
+  kvctl fault drop-replies 1            execute the next write, but lose its reply
 
 A node is named by its id (n1 or 1) or by its role (leader or follower).
 Faults work only on demo clusters: in the shell of `kvctl demo`, or with KVCTL_DEMO=DIR.";
 
-/// Timeout of a fault call to a running node over loopback.
+/// Timeout of a fault call to a running node over loopback, unless `--timeout` is longer.
 const CALL_WITHIN: Duration = Duration::from_secs(2);
 
 /// Arguments of `fault`.
@@ -112,7 +114,24 @@ enum FaultCommand {
         #[arg(value_name = "PCT", value_parser = loss_percent)]
         percent: u32,
     },
-    /// Restore all links; nodes that are down or paused stay so
+    /// Execute the next N writes of clients, but drop their replies; 0 ends the loss
+    #[command(after_help = "Example:\n  kvctl fault drop-replies 1")]
+    DropReplies {
+        /// Number of writes, over all nodes and the gateway; each retry counts
+        #[arg(value_name = "N")]
+        count: u32,
+    },
+    /// Delay each read and write of clients by MS milliseconds; 0 ends the delay
+    #[command(after_help = "Example:\n  kvctl fault delay-requests 2s")]
+    DelayRequests {
+        /// Delay, in milliseconds or with a unit such as 1.5s
+        #[arg(value_name = "MS", value_parser = delay_ms)]
+        delay_ms: u32,
+    },
+    /// Break the connections of all clients once; they can connect again at once
+    #[command(after_help = "Example:\n  kvctl fault disconnect")]
+    Disconnect,
+    /// Restore all links, also those of clients; nodes that are down or paused stay so
     #[command(after_help = "Example:\n  kvctl fault heal")]
     Heal,
     /// Show the processes of the nodes and the faults of their links
@@ -175,7 +194,13 @@ pub(crate) async fn run(args: &FaultArgs, context: &Context) -> Result<(), Failu
             demo.cut(&LinkFault::Slow { a: ids[0], b: ids[1], delay_ms: *delay_ms }).await
         }
         FaultCommand::Loss { percent } => demo.cut(&LinkFault::Loss(*percent)).await,
-        FaultCommand::Heal => demo.cut(&LinkFault::Heal).await,
+        FaultCommand::DropReplies { count } => clients::drop_replies(&demo, *count),
+        FaultCommand::DelayRequests { delay_ms } => clients::delay_requests(&demo, *delay_ms),
+        FaultCommand::Disconnect => clients::disconnect(&demo).await,
+        FaultCommand::Heal => {
+            clients::heal(&demo)?;
+            demo.cut(&LinkFault::Heal).await
+        }
         FaultCommand::List => demo.list().await,
     }
 }
@@ -212,6 +237,13 @@ impl Demo<'_> {
             let all = self.ids().iter().map(u32::to_string).collect::<Vec<_>>().join(", ");
             Failure::usage(format!("there is no node {id}")).hint(format!("the nodes are {all}"))
         })
+    }
+
+    fn call_options(&self) -> CallOptions {
+        let settings = &self.context.settings;
+        let mut options = CallOptions::plain(settings.timeout.max(CALL_WITHIN));
+        options.access = settings.access.clone();
+        options
     }
 
     fn print_result(&self, did: &str) -> Result<(), Failure> {
@@ -253,7 +285,7 @@ impl Demo<'_> {
                 State::Running => {
                     let mut faults = self.faults(node).await?;
                     fault.apply(node.id, &all, &mut faults);
-                    call(node.client.clone(), CallOptions::plain(CALL_WITHIN), |mut admin| async move {
+                    call(node.client.clone(), self.call_options(), |mut admin| async move {
                         admin.set_faults(faults).await
                     })
                     .await
@@ -266,7 +298,7 @@ impl Demo<'_> {
     }
 
     async fn faults(&self, node: &DemoNode) -> Result<Faults, Failure> {
-        call(node.client.clone(), CallOptions::plain(CALL_WITHIN), |mut admin| async move {
+        call(node.client.clone(), self.call_options(), |mut admin| async move {
             admin.get_faults(FaultsRequest {}).await
         })
         .await
@@ -328,10 +360,11 @@ impl Demo<'_> {
                 "links": faults.as_ref().map(links::json),
             }));
         }
+        let clients = clients::summary(self)?;
         if self.context.is_json() {
-            output::object(json!({ "nodes": entries }))
+            output::object(json!({ "nodes": entries, "clients": clients }))
         } else {
-            output::line(table.to_string())
+            output::line([vec![table.to_string()], clients.describe()].concat().join("\n"))
         }
     }
 }

@@ -65,10 +65,10 @@ impl Demo<'_> {
         for node in &down {
             let mut child = self.home.spawn(node.id, self.context.parent_pipe.as_deref())?;
             let pid = child.id().unwrap_or(0);
+            // Record the pid immediately, so that the demo can stop the node. If the demo has ended, nobody would.
+            self.home.set_pid(node.id, pid).inspect_err(|_| drop(child.start_kill()))?;
             // Collects the exit code. If this process ends first, init does so.
             tokio::spawn(async move { child.wait().await });
-            // Record the pid immediately, so that the demo can stop the node whatever happens.
-            self.home.set_pid(node.id, pid)?;
             started.push(DemoNode { pid, ..(*node).clone() });
         }
         if !self.has_majority(&started) {
@@ -82,7 +82,7 @@ impl Demo<'_> {
         }
         for node in &started {
             let runs = || self.home.state(node) != State::Gone;
-            if !cluster::wait_ready(&node.http, runs).await {
+            if !cluster::wait_ready(&node.http, cluster::READY_WITHIN, runs).await {
                 let what = if runs() { "is running but isn't ready" } else { "exited during startup" };
                 let tail = self.home.log_tail(node.id, TAIL_LINES);
                 let message = format!("node {} {what}; its log ends with:\n{}", node.id, tail.trim_end());
