@@ -7,6 +7,7 @@ grpcio and protobuf. Every round starts new clusters of three nodes.
 """
 
 import argparse
+import asyncio
 import json
 import os
 import random
@@ -57,6 +58,23 @@ def put_from_python(endpoint: str, threads: int, batch_size: int, seconds: float
     with synod.Client(endpoint) as client, ThreadPoolExecutor(threads) as pool:
         client.put(KEYS[0], VALUE)
         return sum(pool.map(work, range(threads))) / seconds
+
+
+async def put_from_tasks(endpoint: str, tasks: int, seconds: float) -> float:
+    """Returns puts per second."""
+    start = time.monotonic() + WARM_UP_S
+
+    async def work() -> int:
+        count = 0
+        while True:
+            await client.put(random.choice(KEYS), VALUE)
+            elapsed = time.monotonic() - start
+            if elapsed > seconds:
+                return count
+            count += elapsed > 0
+
+    async with synod.aio.Client(endpoint) as client:
+        return sum(await asyncio.gather(*(work() for _ in range(tasks)))) / seconds
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
@@ -150,10 +168,15 @@ def measure_python(args: argparse.Namespace, is_new: bool) -> dict[str, float]:
             env = os.environ | {"MEASURED_PACKAGE": str(package.resolve())}
             return float(subprocess.check_output(command, env=env, cwd=Path(__file__).parent))
 
+        def run_tasks(tasks: int) -> float:
+            return asyncio.run(put_from_tasks(cluster.endpoints[node - 1], tasks, args.seconds)) if is_new else threaded
+
         threaded = run(64, 1, args.seconds)
         return {
             "puts/s, 1 Python thread": run(1, 1, args.seconds / 4),
             "puts/s, 64 Python threads": threaded,
+            "puts/s, 64 asyncio tasks (baseline: 64 threads)": run_tasks(64),
+            "puts/s, 2,000 asyncio tasks (baseline: 64 threads)": run_tasks(2000),
             "puts/s, 4 threads with batches of 500 (baseline: 64 threads)": run(4, 500, args.seconds)
             if is_new
             else threaded,

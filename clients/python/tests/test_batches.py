@@ -145,7 +145,7 @@ def test_each_thread_gets_its_own_result_whatever_the_sizes(client: Client, key:
 def test_a_stuck_call_delays_no_other_and_ends_with_its_client(
     relay: Relay, relayed: Client, key: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    [gatherer] = relayed._caller._gatherers.values()
+    gatherer = relayed._caller._find_gatherer(relayed._caller.transport.nodes.preferred)
     relay.faults.append(Fault(executes=True, hangs=True, results=1))
     with ThreadPoolExecutor(3) as pool:
         with monkeypatch.context() as patch:

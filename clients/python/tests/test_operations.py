@@ -144,7 +144,7 @@ def test_a_deadline_is_compared_and_kept(client: Client, key: bytes) -> None:
 
 
 def test_a_scan_ends_at_its_limit(client: Client, key: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("synod._client._PAGE_ENTRIES_MAX", 2)
+    monkeypatch.setattr("synod._operations._PAGE_ENTRIES_MAX", 2)
     keys = [key + bytes([letter]) for letter in b"abcde"]
     for name in keys:
         client.put(name, "")

@@ -1,8 +1,10 @@
 """Installation, test clusters, and the code in the manual."""
 
 import importlib.metadata
+import os
 import re
 import shutil
+import subprocess
 import sys
 from pathlib import Path
 
@@ -47,12 +49,20 @@ def test_the_code_of_the_manual_runs(shared: Cluster, tmp_path: Path) -> None:
     code = "\n".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL))
     code, replaced = re.subn(r'"127\.0\.0\.1:7101.*?"', repr(shared.endpoints), code)
     assert replaced == 1
-    code = re.sub(r"(synod\.Client\(.*?)\)", rf"\1, timeout={TIMEOUT_S})", code)
-    (tmp_path / "test_page.py").write_text(code)
-    output = run(sys.executable, "-m", "pytest", "-qs", "--basetemp", tmp_path / "temp", cwd=tmp_path)
+    code = re.sub(r"(synod(?:\.aio)?\.Client\(.*?)\)", rf"\1, timeout={TIMEOUT_S})", code)
+    output = run(sys.executable, "-c", code, cwd=tmp_path)
     assert output.startswith("\n".join(re.findall(r"print\(.*\)  # (.*)", code)))
-    assert "1 passed" in output
-    assert processes_in(tmp_path) == []
+
+
+@pytest.mark.slow
+def test_a_killed_pytest_leaves_nothing(tmp_path: Path) -> None:
+    (tmp_path / "test_killed.py").write_text("import os\ndef test(synod_cluster):\n    os.killpg(0, 9)\n")
+    temporary = tmp_path / "tmp"
+    temporary.mkdir()
+    env = os.environ | {"TMPDIR": str(temporary)}
+    done = subprocess.run([sys.executable, "-m", "pytest"], cwd=tmp_path, env=env, start_new_session=True)
+    assert done.returncode == -9
+    until(lambda: not processes_in(temporary) and not list(temporary.iterdir()))
 
 
 @pytest.mark.slow

@@ -1,5 +1,6 @@
-"""Tests this client with `tests/fixtures/situations.txt`, the table that also tests the Rust client."""
+"""Tests both clients with `tests/fixtures/situations.txt`, the table that also tests the Rust client."""
 
+import asyncio
 import json
 import os
 import signal
@@ -9,6 +10,7 @@ from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack
 from typing import Any
 
+import bridge
 import pytest
 from mirrors import start_mirror
 from support import PACKAGE, TIMEOUT_S, next_event, program, until
@@ -82,6 +84,8 @@ class User:
                 client.put(self.stuck, "")
             case "count beside stuck calls":
                 self.count_beside_stuck_calls()
+            case "count after interrupted calls" if Client is not synod.Client:
+                asyncio.run(self.count_after_cancelled_calls())
             case "count after interrupted calls":
                 self.count_after_interrupted_calls()
             case "watch":
@@ -120,6 +124,13 @@ class User:
             for count in range(1, COUNT + 1):
                 assert not wait(stuck, PATIENCE_S).done
                 assert client.incr(self.key) == 1 + count
+
+    async def count_after_cancelled_calls(self) -> None:
+        async with synod.aio.Client(self.endpoints, timeout=LONG_S) as client:
+            for count in range(1, COUNT + 1):
+                with pytest.raises(asyncio.TimeoutError):
+                    await asyncio.wait_for(client.incr(self.stuck), count / 1000)
+                assert await client.incr(self.key) == 1 + count
 
     def count_after_interrupted_calls(self) -> None:
         code = f"""
@@ -229,7 +240,9 @@ def await_error(code: str, endpoints: list[str], call: Callable[[Client], object
 
 @pytest.mark.slow
 @pytest.mark.parametrize("situation", dict.fromkeys(row[0] for row in ROWS))
-def test_the_client_reacts_as_the_table_says(situation: str) -> None:
+@pytest.mark.parametrize("connect", [Client, bridge.connect], ids=["blocking", "asyncio"])
+def test_the_client_reacts_as_the_table_says(situation: str, connect: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(globals(), "Client", connect)
     rows = [row for row in ROWS if row[0] == situation]
     with ThreadPoolExecutor(len(rows)) as pool, ExitStack() as stack:
         world = World(situation, stack)

@@ -1,4 +1,7 @@
-"""Client for Synod, a replicated, sharded key-value store. Begin with `Client`."""
+"""Client for Synod, a replicated, sharded key-value store. Begin with `Client`, or `aio.Client` for asyncio."""
+
+import importlib
+from typing import TYPE_CHECKING
 
 from ._batch import Batch
 from ._client import Client
@@ -19,7 +22,7 @@ from ._lock import Lock
 from ._read_keys import KeysRead, KeyState
 from ._tls import Tls
 from ._txn import Txn, TxnResult
-from ._values import Entry
+from ._values import Consistency, Entry
 from ._watch import Event, EventKind, Watch
 
 __version__ = "0.5.0"
@@ -30,6 +33,7 @@ __all__ = [
     "BatchError",
     "Client",
     "ClosedError",
+    "Consistency",
     "Entry",
     "Error",
     "Event",
@@ -49,3 +53,13 @@ __all__ = [
     "UnavailableError",
     "Watch",
 ]
+
+if TYPE_CHECKING:
+    from . import aio as aio
+else:
+
+    def __getattr__(name: str) -> object:
+        # Programs without asyncio shouldn't pay for its import.
+        if name == "aio":
+            return importlib.import_module(".aio", __name__)
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable
 from operator import attrgetter
 from typing import Any
@@ -76,19 +77,21 @@ class Batch:
         return self
 
 
-def execute(caller: Caller, batch: Batch) -> list[Any]:
+async def execute(caller: Caller, batch: Batch, consistency: pb.Consistency) -> list[Any]:
     if len(batch) > OPERATIONS_MAX:
         raise LimitError("TOO_LARGE", f"the batch has {len(batch)} operations, but may have only {OPERATIONS_MAX}")
     request = pb.BatchRequest()
     add = request.operations.add
     for name, fields in batch._operations:
-        add(**{name: fields})
+        operation = add(**{name: fields})
+        if consistency and name == "get":
+            operation.get.consistency = consistency
     if (size := request.ByteSize()) > _BYTES_MAX:
         raise LimitError("TOO_LARGE", f"the batch has {size} bytes, but may have only 17 MiB")
     session = _sessions.take()
     try:
         session.begin_writes(request.session, len(batch))
-        results = _run(caller, request, size) if batch else []
+        results = await _run(caller, request, size) if batch else []
     finally:
         _sessions.give_back(session)
     failed = []
@@ -111,13 +114,13 @@ def execute(caller: Caller, batch: Batch) -> list[Any]:
     return results
 
 
-def _run(caller: Caller, request: pb.BatchRequest, size: int) -> list[Any]:
+async def _run(caller: Caller, request: pb.BatchRequest, size: int) -> list[Any]:
     """Returns the response or the last error of each operation. Retries that are due together share a call."""
     transport = caller.transport
     deadline = now() + caller.timeout
     timeout = caller.first_attempt_s(size)
     route = Route(transport.nodes)
-    results = _attempt(caller, route, request, timeout, deadline)
+    results = await _attempt(caller, route, request, timeout, deadline)
     pending = {index: Attempts(caller, timeout, deadline) for index, it in enumerate(results) if isinstance(it, Error)}
     transport.retry_budget.record_success(took_token=False, count=len(results) - len(pending))
     for index, attempts in pending.items():
@@ -126,7 +129,7 @@ def _run(caller: Caller, request: pb.BatchRequest, size: int) -> list[Any]:
     while pending:
         starts = [attempts.next_start for attempts in pending.values()]
         latest = min(starts) + min(_RETRY_SPREAD_S, caller.timeout / 8)
-        transport.closed.wait(max(start for start in starts if start <= latest) - now())
+        await caller.sleep(max(start for start in starts if start <= latest) - now())
         due = []
         for index, attempts in list(pending.items()):
             if attempts.is_over():
@@ -136,7 +139,7 @@ def _run(caller: Caller, request: pb.BatchRequest, size: int) -> list[Any]:
         if due:
             again = pb.BatchRequest(operations=[request.operations[index] for index in due])
             timeout = max(pending[index].timeout for index in due)
-            for index, result in zip(due, _attempt(caller, route, again, timeout, deadline), strict=True):
+            for index, result in zip(due, await _attempt(caller, route, again, timeout, deadline), strict=True):
                 if isinstance(result, Error):
                     pending[index].record_failure(result)
                 else:
@@ -145,11 +148,17 @@ def _run(caller: Caller, request: pb.BatchRequest, size: int) -> list[Any]:
     return results
 
 
-def _attempt(caller: Caller, route: Route, request: pb.BatchRequest, timeout: float, deadline: float) -> list[Any]:
+async def _attempt(
+    caller: Caller, route: Route, request: pb.BatchRequest, timeout: float, deadline: float
+) -> list[Any]:
     """Returns the response or the error of each operation. The route moves on if that may help one of them."""
     results: list[Any] = [None] * len(request.operations)
     exchange = Exchange(caller.transport, route.node, request, results.__setitem__)
-    exchange.run(route.choose_lane(request.ByteSize()), timeout, deadline - now())
+    lane = route.choose_lane(request.ByteSize())
+    try:
+        await caller.offload(lambda: exchange.run(lane, timeout, deadline - now()), deadline)
+    except Error as error:
+        return [copy.copy(error) for _ in results]
     movable = [it for it in results if isinstance(it, Error) and may_pass_elsewhere(it)]
     if len(movable) < len(results):
         route.record_service()

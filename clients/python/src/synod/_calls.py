@@ -1,8 +1,9 @@
 """Retries unary calls, and tracks the outcome of a write over all its attempts."""
 
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import grpc
 from google.protobuf.message import Message
@@ -11,7 +12,8 @@ from . import _gather, _releases, _sessions
 from ._clock import backoff, now
 from ._errors import Error, LimitError, Outcome
 from ._retries import Retries
-from ._routes import Connection, Node, Route
+from ._routes import Connection, Lane, Node, Route
+from ._threads import Result
 from ._transport import MESSAGE_BYTES_MAX, Transport
 from .generated import synod_pb2 as pb
 
@@ -36,7 +38,7 @@ Write = pb.PutRequest | pb.AppendRequest | pb.DeleteRequest | pb.CasRequest | pb
 
 @dataclass
 class Caller:
-    """Makes calls of the service `Kv`, each within `timeout` seconds.
+    """Makes calls of the service `Kv`, each within `timeout` seconds. It blocks, unlike its subclass for asyncio.
 
     The calls for a lock have their own `session`. Those of its holder carry `lock_token`, so that no rate refuses them.
     """
@@ -46,27 +48,26 @@ class Caller:
     session: _sessions.Session | None = None
     lock_token: int | None = None
     retries_throttled: bool = True
-    _gatherers: dict[Node, _gather.Gatherer] = field(init=False)
+    _gatherers: dict[Node, _gather.Gatherer] = field(init=False, default_factory=dict)
     # The start of each first attempt in progress. Changes of a list are atomic.
     _running: list[float] = field(init=False, default_factory=list)
 
     def __post_init__(self) -> None:
         if not 0 < self.timeout <= TIMEOUT_S_MAX:
             raise ValueError(f"timeout must be above 0 and at most {TIMEOUT_S_MAX} seconds, not {self.timeout}")
-        self._gatherers = {node: _gather.Gatherer(self.transport, node) for node in self.transport.nodes.all}
 
-    def read(self, method: str, request: Message, response: type[Response]) -> Response:
+    async def read(self, method: str, request: Message, response: type[Response]) -> Response:
         try:
-            return self._call(method, request, response)
+            return await self._call(method, request, response)
         except Error as error:
             error.outcome = Outcome.NOT_EXECUTED
             raise
 
-    def write(self, method: str, request: Write | pb.TxnRequest, response: type[Response]) -> Response:
+    async def write(self, method: str, request: Write | pb.TxnRequest, response: type[Response]) -> Response:
         session = self.session or _sessions.take()
         try:
             session.begin_writes(request.session, 1)
-            return self._call(method, request, response)
+            return await self._call(method, request, response)
         finally:
             if not self.session:
                 _sessions.give_back(session)
@@ -74,22 +75,27 @@ class Caller:
     def first_attempt_s(self, size: int) -> float:
         return min(ATTEMPT_S + size * _TRANSFER_S_PER_BYTE, self.timeout / 2)
 
-    def _call(self, method: str, request: Message, response: type[Response]) -> Response:
-        encoded = request.SerializeToString()
-        size = len(encoded)
+    async def sleep(self, seconds: float) -> None:
+        """Ends early if the client is closed."""
+        self.transport.closed.wait(seconds)
+
+    async def offload(self, work: Callable[[], Result], deadline: float) -> Result:
+        """Runs an attempt, which blocks. Raises an `Error` if that can't begin by the deadline."""
+        return work()
+
+    async def finish(self, cleanup: Coroutine[Any, Any, Result]) -> Result:
+        """Runs a cleanup that a cancellation must not stop."""
+        return await cleanup
+
+    async def _call(self, method: str, request: Message, response: type[Response]) -> Response:
+        size = request.ByteSize()
         if size > MESSAGE_BYTES_MAX:
             raise LimitError("TOO_LARGE", f"the request has {size} bytes, but a value may have only 8 MiB")
-        began = now()
-        deadline = began + self.timeout
+        deadline = now() + self.timeout
         timeout = self.first_attempt_s(size)
         route = Route(self.transport.nodes)
-        result: Response | None = None
         try:
-            self._running.append(began)
-            if self._should_gather(method, size, began) and route.node.knows_batches():
-                result = self._gatherers[route.node].attempt(method, request, size, timeout, deadline)
-            if result is None:
-                result = response.FromString(self._attempt(route, method, encoded, timeout, deadline))
+            result = await self._attempt(route, method, request, response, timeout, deadline)
         except Error as error:
             route.record_failure(error)
             attempts = Attempts(self, timeout, deadline)
@@ -98,34 +104,58 @@ class Caller:
             route.record_service()
             self.transport.retry_budget.record_success(took_token=False)
             return result
-        finally:
-            with suppress(ValueError):
-                self._running.remove(began)
-        return response.FromString(self._retry(route, method, encoded, attempts))
+        return await self._retry(route, method, request, response, attempts)
 
-    def _should_gather(self, method: str, size: int, began: float) -> bool:
-        fits = size <= _gather.REQUEST_BYTES_MAX and method not in ("Scan", "ReadKeys") and not self.lock_token
-        newest = self._running[-_GATHERED_CALLS_MIN:]
-        return fits and len(newest) == _GATHERED_CALLS_MIN and newest[0] > began - _CONCURRENT_S
-
-    def _retry(self, route: Route, method: str, request: bytes, attempts: "Attempts") -> bytes:
+    async def _retry(
+        self, route: Route, method: str, request: Message, response: type[Response], attempts: "Attempts"
+    ) -> Response:
         while True:
             if (pause := attempts.next_start - now()) > 0:
-                self.transport.closed.wait(pause)
+                await self.sleep(pause)
             if attempts.is_over():
                 raise attempts.final_error()
             if attempts.try_begin():
                 try:
-                    response = self._attempt(route, method, request, attempts.timeout, attempts.deadline)
+                    result = await self._attempt(route, method, request, response, attempts.timeout, attempts.deadline)
                 except Error as error:
                     route.record_failure(error)
                     attempts.record_failure(error)
                 else:
                     route.record_service()
                     attempts.record_success()
-                    return response
+                    return result
 
-    def _attempt(self, route: Route, method: str, request: bytes, timeout: float, deadline: float) -> bytes:
+    async def _attempt(
+        self, route: Route, method: str, request: Message, response: type[Response], timeout: float, deadline: float
+    ) -> Response:
+        encoded = request.SerializeToString()
+        if route.choose_lane(len(encoded)) is not Lane.FIRST:
+            return response.FromString(self._send(route, method, encoded, timeout, deadline))
+        began = now()
+        result: Response | None = None
+        try:
+            self._running.append(began)
+            if self._is_concurrent(began) and self._may_gather(route.node, method, len(encoded)):
+                result = self._find_gatherer(route.node).attempt(method, request, len(encoded), timeout, deadline)
+            if result is None:
+                result = response.FromString(self._send(route, method, encoded, timeout, deadline))
+            return result
+        finally:
+            with suppress(ValueError):
+                self._running.remove(began)
+
+    def _is_concurrent(self, began: float) -> bool:
+        newest = self._running[-_GATHERED_CALLS_MIN:]
+        return len(newest) == _GATHERED_CALLS_MIN and newest[0] > began - _CONCURRENT_S
+
+    def _may_gather(self, node: Node, method: str, size: int) -> bool:
+        fits = size <= _gather.REQUEST_BYTES_MAX and method not in ("Scan", "ReadKeys")
+        return fits and not self.lock_token and node.knows_batches()
+
+    def _find_gatherer(self, node: Node) -> _gather.Gatherer:
+        return self._gatherers.get(node) or self._gatherers.setdefault(node, _gather.Gatherer(self.transport, node))
+
+    def _send(self, route: Route, method: str, request: bytes, timeout: float, deadline: float) -> bytes:
         mark = (("synod-lock-token", str(self.lock_token)),) if self.lock_token else ()
 
         def send(connection: Connection, timeout: float) -> bytes:

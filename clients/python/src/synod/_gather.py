@@ -22,11 +22,11 @@ from .generated import synod_pb2 as pb
 # Maximum size of a gathered request. A larger one would delay the others.
 REQUEST_BYTES_MAX = 8 << 10
 # Maximum size of the requests in a batch, apart from its last one. They can't exceed a node's limit of fields.
-_BATCH_BYTES_MAX = 96 << 10
+BATCH_BYTES_MAX = 96 << 10
 # Maximum time for which callers rely on a sender that hasn't begun. The caller that starts it may be interrupted.
 _START_S = 0.1
 # Maximum time for which a batch grows while the previous one runs. A stuck operation delays others no longer.
-_LINGER_S = 0.005
+LINGER_S = 0.005
 
 
 class _Call:
@@ -90,7 +90,7 @@ class Gatherer:
 
     def _send(self, timeout: float, waits: bool) -> None:
         if waits:
-            self._last_ended.wait(_LINGER_S)
+            self._last_ended.wait(LINGER_S)
         ended = self._last_ended = Flag()
         self._sender_expected_until = 0.0
         calls = self._take()
@@ -120,7 +120,7 @@ class Gatherer:
         calls: list[_Call] = []
         size = 0
         with suppress(IndexError):
-            while len(calls) < OPERATIONS_MAX and size < _BATCH_BYTES_MAX:
+            while len(calls) < OPERATIONS_MAX and size < BATCH_BYTES_MAX:
                 calls.append(self._queue.popleft())
                 size += calls[-1].bytes
         return calls

@@ -14,8 +14,10 @@ import threading
 import weakref
 from contextlib import suppress
 from dataclasses import replace
+from typing import TypeVar
 
 from . import _sessions
+from ._blocking import run
 from ._calls import ATTEMPT_S, Caller
 from ._clock import backoff, now
 from ._errors import ClosedError, Error, LockHeldError, LockLostError, Outcome, UnavailableError
@@ -28,14 +30,16 @@ from .generated import synod_pb2 as pb
 TTL_S_MIN = 9
 # Pause between two checks whether another client has removed the key.
 _CHECK_S = 0.25
+# Maximum time until a waiting holder notices that its lock is lost.
+TICK_S = 0.1
 # The codes of errors that can end while a client waits for a lock, apart from those of an `UnavailableError`.
 _TEMPORARY = ("DISK_FULL", "OLD_RELEASE", "QUOTA_EXCEEDED", "STATE_FULL")
 
 _log = logging.getLogger("synod")
 
 
-class Lock:
-    """A lock that this process has acquired. `token` is its fencing token: each later holder has a higher one."""
+class BaseLock:
+    """The state of a lock, and the thread that renews it. A busy event loop can't delay that thread."""
 
     def __init__(self, caller: Caller, name: bytes, token: int, ttl: float, since: float) -> None:
         self.name = name
@@ -63,42 +67,39 @@ class Lock:
         """The error of the last check, renewal or release, until the next one succeeds. It is also logged."""
         return next(iter(self._errors.copy().values()), None)
 
-    def wait_lost(self, timeout: Seconds = math.inf) -> bool:
-        """Waits until the lock is lost or released. Returns false if it is still held after `timeout` seconds."""
-        deadline = now() + to_seconds(timeout, "timeout")
-        while self.is_held and now() < deadline:
-            self._ended.wait(min(0.1, deadline - now()))
-        return not self.is_held
-
     def guard(self) -> Txn:
         """Begins a transaction whose condition is that the lock still belongs to this holder."""
         return Txn().when_version(self.name, "==", self.token)
 
-    def release(self) -> bool:
-        """Releases the lock, and returns whether it was held until then. If the request fails, the key expires."""
+    async def _release(self) -> bool:
         if self._was_held is None:
             self._was_held = self.is_held
             self._ended.set()
             try:
-                self._was_held &= execute(self._caller, self.guard().delete(self.name)).held
+                self._was_held &= (await execute(self._caller, self.guard().delete(self.name))).held
                 self._errors.clear()
             except Error as error:
                 self._report("release", error)
         return self._was_held
 
-    def __enter__(self) -> Lock:
+    def _enter(self) -> None:
         if not self._entered.acquire(blocking=False) or self._was_held is not None:
             raise RuntimeError("a Lock serves one `with` block: call Client.lock again")
-        return self
 
-    def __exit__(self, exception: type[BaseException] | None, *_: object) -> None:
-        if not self.release() and exception is None:
-            raise LockLostError("LOCK_LOST", f"the lock {self.name!r} was lost before its release", Outcome.UNKNOWN)
+    def _lost_error(self) -> Error:
+        return LockLostError("LOCK_LOST", f"the lock {self.name!r} was lost before its release", Outcome.UNKNOWN)
+
+    def _wait_lost(self, seconds: float) -> bool:
+        deadline = now() + seconds
+        while self.is_held and now() < deadline:
+            self._ended.wait(min(TICK_S, deadline - now()))
+        return not self.is_held
 
     def _keep(self) -> None:
         # Short calls keep a slow check from delaying the renewal.
-        caller = replace(self._caller, timeout=min(self._ttl / 4, 10), retries_throttled=False)
-        while not self.wait_lost(_CHECK_S):
+        timeout = min(self._ttl / 4, 10)
+        caller = Caller(self._caller.transport, timeout, self._caller.session, self.token, retries_throttled=False)
+        while not self._wait_lost(_CHECK_S):
             request = "check" if now() - self._renewed < self._ttl / 4 else "renewal"
             try:
                 if not (self._check(caller) if request == "check" else self._renew(caller)):
@@ -111,7 +112,7 @@ class Lock:
 
     def _check(self, caller: Caller) -> bool:
         try:
-            return _read(caller, self.name).version == self.token
+            return run(_read(caller, self.name)).version == self.token
         except UnavailableError as error:
             # Release 0.3.0 throttles checks, and every release throttles large values. None throttles a renewal.
             if error.code != "THROTTLED":
@@ -120,7 +121,7 @@ class Lock:
 
     def _renew(self, caller: Caller) -> bool:
         sent = now()
-        if not (execute(caller, self.guard().expire(self.name, self._ttl)) and self.is_held):
+        if not (run(execute(caller, self.guard().expire(self.name, self._ttl))) and self.is_held):
             return False
         self._renewed = sent
         self._errors.clear()
@@ -132,7 +133,30 @@ class Lock:
         self._errors[request] = error
 
 
-def acquire(caller: Caller, name: bytes, ttl: float, wait: float) -> Lock:
+class Lock(BaseLock):
+    """A lock that this process has acquired. `token` is its fencing token: each later holder has a higher one."""
+
+    def wait_lost(self, timeout: Seconds = math.inf) -> bool:
+        """Waits until the lock is lost or released. Returns false if it is still held after `timeout` seconds."""
+        return self._wait_lost(to_seconds(timeout, "timeout"))
+
+    def release(self) -> bool:
+        """Releases the lock, and returns whether it was held until then. If the request fails, the key expires."""
+        return run(self._release())
+
+    def __enter__(self) -> Lock:
+        self._enter()
+        return self
+
+    def __exit__(self, exception: type[BaseException] | None, *_: object) -> None:
+        if not self.release() and exception is None:
+            raise self._lost_error()
+
+
+AnyLock = TypeVar("AnyLock", bound=BaseLock)
+
+
+async def acquire(kind: type[AnyLock], caller: Caller, name: bytes, ttl: float, wait: float) -> AnyLock:
     if not (TTL_S_MIN <= ttl < math.inf and wait >= 0):
         raise ValueError(f"a lock needs a ttl of at least {TTL_S_MIN} seconds, and a wait of at least 0")
     # `kvctl lock list` recognizes this form. The random part identifies a claim whose response was lost.
@@ -143,7 +167,7 @@ def acquire(caller: Caller, name: bytes, ttl: float, wait: float) -> Lock:
     try:
         while True:
             try:
-                return _claim(caller, name, holder, ttl)
+                return await _claim(kind, caller, name, holder, ttl)
             except Error as error:
                 is_temporary = isinstance(error, LockHeldError | UnavailableError) or error.code in _TEMPORARY
                 if not is_temporary or now() >= deadline:
@@ -151,27 +175,36 @@ def acquire(caller: Caller, name: bytes, ttl: float, wait: float) -> Lock:
                 if error.code in _TEMPORARY and not is_reported:
                     _log.warning("waiting for the lock %r: %s", name, error)
                     is_reported = True
-            caller.transport.closed.wait(min(next(pauses), deadline - now()))
+            await caller.sleep(min(next(pauses), deadline - now()))
+    except GeneratorExit:
+        # The event loop has ended, so no call is possible.
+        raise
     except BaseException as failure:
         if isinstance(failure, Error) and not isinstance(failure, UnavailableError):
             raise
-        # A claim that succeeded unnoticed would block others until it expires.
-        with suppress(Error):
-            undo = Txn().when_value(name, "==", holder).delete(name)
-            execute(Caller(caller.transport, min(ATTEMPT_S, caller.timeout)), undo)
+        # The pool returns the session of the last claim. Its next write keeps that claim from succeeding later.
+        await caller.finish(_undo(caller, _sessions.take(), name, holder))
         raise
 
 
-def _claim(caller: Caller, name: bytes, holder: bytes, ttl: float) -> Lock:
+async def _undo(caller: Caller, session: _sessions.Session, name: bytes, holder: bytes) -> None:
+    """A claim that succeeded unnoticed would block others until it expires."""
+    caller = replace(caller, timeout=min(ATTEMPT_S, caller.timeout), session=session)
+    with suppress(Error):
+        await execute(caller, Txn().when_value(name, "==", holder).delete(name))
+    _sessions.give_back(session)
+
+
+async def _claim(kind: type[AnyLock], caller: Caller, name: bytes, holder: bytes, ttl: float) -> AnyLock:
     # The lock keeps the session that took it, because the shard may have no room for another one later.
     session = _sessions.take()
     caller = replace(caller, session=session)
     try:
-        token, since = _take(caller, name, holder, ttl)
+        token, since = await _take(caller, name, holder, ttl)
     except BaseException:
         _sessions.give_back(session)
         raise
-    lock = Lock(replace(caller, lock_token=token), name, token, ttl, since)
+    lock = kind(replace(caller, lock_token=token), name, token, ttl, since)
     weakref.finalize(lock, _sessions.give_back, session)
     try:
         start("synod-lock", lock._keep)
@@ -182,18 +215,17 @@ def _claim(caller: Caller, name: bytes, holder: bytes, ttl: float) -> Lock:
     return lock
 
 
-def _take(caller: Caller, name: bytes, holder: bytes, ttl: float) -> tuple[int, float]:
+async def _take(caller: Caller, name: bytes, holder: bytes, ttl: float) -> tuple[int, float]:
     """Returns the token, and the time from which the key lives for `ttl`."""
     taken = LockHeldError("LOCK_HELD", f"another client holds the lock {name!r}")
-    found = _read(caller, name)
+    found = await _read(caller, name)
     token = found.version
     since = -math.inf
     if not found.found:
         since = now()
         try:
-            token = caller.write(
-                "Cas", pb.CasRequest(key=name, value=holder, ttl_ms=to_ms(ttl)), pb.WriteResponse
-            ).version
+            request = pb.CasRequest(key=name, value=holder, ttl_ms=to_ms(ttl))
+            token = (await caller.write("Cas", request, pb.WriteResponse)).version
         except Error as error:
             raise (taken if error.code == "MISMATCH" else error) from None
     elif found.value != holder:
@@ -201,10 +233,11 @@ def _take(caller: Caller, name: bytes, holder: bytes, ttl: float) -> tuple[int, 
     # After a late or lost response, the key may be about to expire.
     while now() - since > ttl / 4:
         since = now()
-        if not execute(replace(caller, lock_token=token), Txn().when_version(name, "==", token).expire(name, ttl)):
+        renewal = Txn().when_version(name, "==", token).expire(name, ttl)
+        if not await execute(replace(caller, lock_token=token), renewal):
             raise taken
     return token, since
 
 
-def _read(caller: Caller, name: bytes) -> pb.GetResponse:
-    return caller.read("Get", pb.GetRequest(key=name), pb.GetResponse)
+async def _read(caller: Caller, name: bytes) -> pb.GetResponse:
+    return await caller.read("Get", pb.GetRequest(key=name), pb.GetResponse)

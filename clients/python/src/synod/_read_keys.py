@@ -24,11 +24,12 @@ class KeysRead:
     is_atomic: bool
 
 
-def read_keys(caller: Caller, keys: list[bytes]) -> KeysRead:
+async def read_keys(caller: Caller, keys: list[bytes], consistency: pb.Consistency) -> KeysRead:
     states: dict[bytes, KeyState | None] = {}
     is_atomic = True
     while unread := [key for key in keys if key not in states]:
-        response = caller.read("ReadKeys", pb.ReadKeysRequest(keys=unread), pb.ReadKeysResponse)
+        request = pb.ReadKeysRequest(keys=unread, consistency=consistency)
+        response = await caller.read("ReadKeys", request, pb.ReadKeysResponse)
         is_atomic &= response.atomic
         states.update((unread[state.index], _decode(state)) for state in response.states)
     return KeysRead([states[key] for key in keys], is_atomic)

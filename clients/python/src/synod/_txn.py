@@ -113,12 +113,12 @@ class Txn:
         return self
 
 
-def execute(caller: Caller, txn: Txn) -> TxnResult:
+async def execute(caller: Caller, txn: Txn) -> TxnResult:
     # Each execution has its own session, and threads may share a transaction.
     request = pb.TxnRequest()
     request.CopyFrom(txn._request)
     try:
-        response = caller.write("Txn", request, pb.TxnResponse)
+        response = await caller.write("Txn", request, pb.TxnResponse)
     except Error as error:
         only_reads = not request.expiries and all(op.HasField("get") for op in (*request.then, *request.otherwise))
         if only_reads and error.outcome is Outcome.UNKNOWN:

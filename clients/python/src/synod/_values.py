@@ -2,10 +2,11 @@
 
 import math
 from datetime import timedelta
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 Data = str | bytes
 Seconds = float | timedelta
+Consistency = Literal["linearizable", "lease", "stale"]
 
 
 class Entry(NamedTuple):

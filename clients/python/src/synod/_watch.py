@@ -7,6 +7,7 @@ import logging
 import math
 import weakref
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -19,7 +20,7 @@ from ._retries import Retries
 from ._routes import Connection, Lane, Route
 from ._streams import stream
 from ._threads import Flag, has_eventlet, shield, start
-from ._transport import Transport
+from ._transport import MESSAGE_BYTES_MAX, Transport
 from ._values import Seconds, to_seconds
 from .generated import synod_pb2 as pb
 
@@ -53,37 +54,27 @@ class Event:
     previous: bytes | None
 
 
-class Watch:
-    """An iterator over events, for one thread. Any thread may close it, which ends the iteration.
+class BaseWatch:
+    """The position of a watch, and the thread that reads for it. That thread calls `notify` if it has news."""
 
-    `cursor` lets a later watch continue. It advances with the last event of each batch, so it never skips one.
-    """
-
-    def __init__(self, caller: Caller, request: pb.WatchRequest) -> None:
-        if has_eventlet():
-            raise RuntimeError("a watch would block the process, as grpcio doesn't support eventlet: use gevent")
+    def __init__(self, transport: Transport, request: pb.WatchRequest, notify: Callable[[], object]) -> None:
         self.cursor = request.cursor
-        self._reader = _Reader(caller.transport, request)
+        self._reader = _Reader(transport, request, notify)
         weakref.finalize(self, self._reader.stop)
-        try:
-            start("synod-watch", self._reader.run)
-            page = self._reader.peek(now() + caller.timeout)
-            if not page:
-                raise self.error or UnavailableError("TIMEOUT", "no node began the watch in time")
-            if not page.events:
-                self.cursor = page.cursor
-        except BaseException:
-            self.close()
-            raise
 
     @property
     def error(self) -> Error | None:
         """The last failure while the watch is interrupted. It becomes `None` within seconds of the recovery."""
         return self._reader.error
 
-    def poll(self, timeout: Seconds = 0) -> Event | None:
-        """Returns the next event, or `None` after `timeout` seconds. Raises `ClosedError` if the watch is closed."""
-        deadline = now() + to_seconds(timeout, "timeout")
+    def _confirm_start(self, deadline: float) -> None:
+        page = self._reader.peek(deadline)
+        if not page:
+            raise self.error or UnavailableError("TIMEOUT", "no node began the watch in time")
+        if not page.events:
+            self.cursor = page.cursor
+
+    def _poll(self, deadline: float) -> Event | None:
         while page := self._reader.peek(deadline):
             if page.events:
                 event = _decode(page.events[0])
@@ -95,6 +86,28 @@ class Watch:
             self.cursor = page.cursor
             self._reader.drop_page()
         return None
+
+
+class Watch(BaseWatch):
+    """An iterator over events, for one thread. Any thread may close it, which ends the iteration.
+
+    `cursor` lets a later watch continue. It advances with the last event of each batch, so it never skips one.
+    """
+
+    def __init__(self, caller: Caller, request: pb.WatchRequest) -> None:
+        if has_eventlet():
+            raise RuntimeError("a watch would block the process, as grpcio doesn't support eventlet: use gevent")
+        super().__init__(caller.transport, request, lambda: None)
+        try:
+            start("synod-watch", self._reader.run)
+            self._confirm_start(now() + caller.timeout)
+        except BaseException:
+            self.close()
+            raise
+
+    def poll(self, timeout: Seconds = 0) -> Event | None:
+        """Returns the next event, or `None` after `timeout` seconds. Raises `ClosedError` if the watch is closed."""
+        return self._poll(now() + to_seconds(timeout, "timeout"))
 
     def close(self) -> None:
         """Ends the watch."""
@@ -131,8 +144,9 @@ class _Page:
 class _Reader:
     """It has no reference to its `Watch`, so that a forgotten watch is collected and closed."""
 
-    def __init__(self, transport: Transport, request: pb.WatchRequest) -> None:
+    def __init__(self, transport: Transport, request: pb.WatchRequest, notify: Callable[[], object]) -> None:
         self.error: Error | None = None
+        self._notify = notify
         self._transport = transport
         self._request = request
         self._pages: deque[_Page] = deque()
@@ -183,6 +197,7 @@ class _Reader:
                 self._transport.closed.wait(pause)
         finally:
             self._has_ended = True
+            self._notify()
 
     def _cancel(self) -> None:
         if (call := self._call) and not self._transport.is_forked():
@@ -247,6 +262,19 @@ class _Reader:
             self._page_dropped.wait(_TICK_S)
         self._pages.append(page)
         self._page_added.set()
+        self._notify()
+
+
+def build_request(prefix: bytes, exact: bool, with_state: bool, previous: bool, cursor: bytes) -> pb.WatchRequest:
+    # With this limit, no event comes in pieces.
+    request = pb.WatchRequest(
+        cursor=cursor, with_state=with_state, previous=previous, max_response_bytes=MESSAGE_BYTES_MAX
+    )
+    if exact:
+        request.key = prefix
+    else:
+        request.prefix = prefix
+    return request
 
 
 def _decode(event: pb.WatchEvent) -> Event:

@@ -1,0 +1,170 @@
+"""The operations of the store. The client for asyncio inherits them, and the blocking client wraps them."""
+
+import math
+import sys
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Any
+
+from . import _batch
+from ._batch import Batch
+from ._calls import Caller
+from ._errors import PreconditionError
+from ._read_keys import KeysRead, read_keys
+from ._txn import Txn, TxnResult, execute
+from ._values import Consistency, Data, Entry, Seconds, encode, to_ms, to_seconds
+from .generated import synod_pb2 as pb
+
+# Maximum number of entries that a node returns at once.
+_PAGE_ENTRIES_MAX = 1000
+_CONSISTENCIES = {"linearizable": pb.LINEARIZABLE, "lease": pb.LEASE, "stale": pb.STALE}
+
+
+class Operations:
+    """The `timeout` and `consistency` of a call replace those of the client."""
+
+    def __init__(self, caller: Caller, consistency: Consistency) -> None:
+        self._caller = caller
+        self._consistency = _parse(consistency)
+
+    async def get(
+        self, key: Data, *, timeout: Seconds | None = None, consistency: Consistency | None = None
+    ) -> bytes | None:
+        """Returns the value, or `None` if the key is absent."""
+        entry = await self.get_entry(key, timeout=timeout, consistency=consistency)
+        return entry.value if entry else None
+
+    async def get_entry(
+        self, key: Data, *, timeout: Seconds | None = None, consistency: Consistency | None = None
+    ) -> Entry | None:
+        """Returns the value with its version, or `None` if the key is absent."""
+        request = pb.GetRequest(key=encode(key), consistency=self._choose(consistency))
+        response = await self._within(timeout).read("Get", request, pb.GetResponse)
+        return Entry(encode(key), response.value, response.version) if response.found else None
+
+    async def mget(
+        self, keys: Data | Iterable[Data], /, *more: Data, timeout: Seconds | None = None
+    ) -> list[bytes | None]:
+        """Reads up to 4,096 keys atomically, given as a list or one by one. An absent key has `None` as its value."""
+        txn = Txn()
+        names = [encode(keys), *more] if isinstance(keys, str | bytes | bytearray) else [*keys, *more]
+        for key in names:
+            txn.get(key)
+        results = (await self.txn(txn, timeout=timeout)).results if names else []
+        return [found.value if isinstance(found, Entry) else None for found in results]
+
+    async def read_keys(
+        self, keys: Data | Iterable[Data], *, timeout: Seconds | None = None, consistency: Consistency | None = None
+    ) -> KeysRead:
+        """Reads up to 4,096 keys with their versions and deadlines. It makes one call for each of their groups."""
+        names = [keys] if isinstance(keys, str | bytes | bytearray) else keys
+        return await read_keys(self._within(timeout), [encode(key) for key in names], self._choose(consistency))
+
+    async def put(self, key: Data, value: Data, *, ttl: Seconds | None = None, timeout: Seconds | None = None) -> int:
+        """Sets a key, and returns its version. Without `ttl`, the key becomes permanent."""
+        request = pb.PutRequest(key=encode(key), value=encode(value), ttl_ms=to_ms(ttl))
+        return (await self._within(timeout).write("Put", request, pb.WriteResponse)).version
+
+    async def append(self, key: Data, value: Data, *, timeout: Seconds | None = None) -> int:
+        """Appends to a value, and returns the new length. An absent key counts as empty."""
+        request = pb.AppendRequest(key=encode(key), value=encode(value))
+        return (await self._within(timeout).write("Append", request, pb.WriteResponse)).length
+
+    async def incr(self, key: Data, by: int = 1, *, timeout: Seconds | None = None) -> int:
+        """Adds to a decimal 64-bit number, and returns the sum. An absent key counts as 0."""
+        return (
+            await self._within(timeout).write("Incr", pb.IncrRequest(key=encode(key), by=by), pb.IncrResponse)
+        ).value
+
+    async def delete(self, key: Data, *, timeout: Seconds | None = None) -> bool:
+        """Removes a key, and returns whether it existed."""
+        return (
+            await self._within(timeout).write("Delete", pb.DeleteRequest(key=encode(key)), pb.DeleteResponse)
+        ).existed
+
+    async def cas(
+        self,
+        key: Data,
+        expected: Data | None,
+        value: Data,
+        *,
+        ttl: Seconds | None = None,
+        timeout: Seconds | None = None,
+    ) -> bool:
+        """Sets a key if it has the value `expected`, where `None` means absent. Returns whether it did."""
+        if expected is not None and ttl is not None:
+            txn = Txn().when_value(key, "==", expected).put(key, value).expire(key, ttl)
+            return (await self.txn(txn, timeout=timeout)).held
+        old = None if expected is None else encode(expected)
+        request = pb.CasRequest(key=encode(key), expected=old, value=encode(value), ttl_ms=to_ms(ttl))
+        try:
+            await self._within(timeout).write("Cas", request, pb.WriteResponse)
+        except PreconditionError as error:
+            if error.code != "MISMATCH":
+                raise
+            return False
+        return True
+
+    async def expire(self, key: Data, ttl: Seconds | None, *, timeout: Seconds | None = None) -> bool:
+        """Lets a key expire after `ttl`, or never if that is `None`. Returns whether the key exists."""
+        request = pb.ExpireRequest(key=encode(key), ttl_ms=to_ms(ttl))
+        return (await self._within(timeout).write("Expire", request, pb.ExpireResponse)).exists
+
+    async def ttl(
+        self, key: Data, *, timeout: Seconds | None = None, consistency: Consistency | None = None
+    ) -> float | None:
+        """Returns the time until a key expires: `math.inf` if it is permanent, and `None` if it is absent."""
+        request = pb.TtlRequest(key=encode(key), consistency=self._choose(consistency))
+        response = await self._within(timeout).read("Ttl", request, pb.TtlResponse)
+        if not response.exists:
+            return None
+        return response.ttl_ms / 1000 if response.HasField("ttl_ms") else math.inf
+
+    async def txn(self, txn: Txn, *, timeout: Seconds | None = None) -> TxnResult:
+        """Executes a transaction atomically."""
+        return await execute(self._within(timeout), txn)
+
+    async def batch(
+        self, batch: Batch, *, timeout: Seconds | None = None, consistency: Consistency | None = None
+    ) -> list[Any]:
+        """Executes independent operations concurrently and in any order. Returns their results in the batch's order.
+
+        If some fail, the others still run, and `BatchError` has the result or the error of each.
+        """
+        return await _batch.execute(self._within(timeout), batch, self._choose(consistency))
+
+    def _within(self, timeout: Seconds | None) -> Caller:
+        return self._caller if timeout is None else replace(self._caller, timeout=to_seconds(timeout, "timeout"))
+
+    def _choose(self, consistency: Consistency | None) -> pb.Consistency:
+        return self._consistency if consistency is None else _parse(consistency)
+
+
+class Scan:
+    """Reads entries page by page."""
+
+    def __init__(
+        self, caller: Caller, consistency: pb.Consistency, prefix: Data, after: Data, keys_only: bool, limit: int | None
+    ) -> None:
+        if limit is not None and (not isinstance(limit, int) or limit < 0):
+            raise ValueError(f"limit is a whole number of at least 0, not {limit!r}")
+        self.left = sys.maxsize if limit is None else limit
+        self._caller = caller
+        self._request = pb.ScanRequest(
+            prefix=encode(prefix), after=encode(after), keys_only=keys_only, consistency=consistency
+        )
+
+    async def read_page(self) -> list[Entry]:
+        self._request.limit = min(self.left, _PAGE_ENTRIES_MAX)
+        page = await self._caller.read("Scan", self._request, pb.ScanResponse)
+        entries = [Entry(pair.key, pair.value, pair.version) for pair in page.pairs[: self.left]]
+        if entries:
+            self._request.after = entries[-1].key
+        self.left = 0 if page.done else self.left - len(entries)
+        return entries
+
+
+def _parse(consistency: Consistency) -> pb.Consistency:
+    if consistency not in _CONSISTENCIES:
+        raise ValueError(f"consistency is one of {', '.join(_CONSISTENCIES)}, not {consistency!r}")
+    return _CONSISTENCIES[consistency]

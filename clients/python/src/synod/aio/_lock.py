@@ -1,0 +1,33 @@
+"""Locks for asyncio."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+
+from .._clock import now
+from .._lock import TICK_S, BaseLock
+from .._values import Seconds, to_seconds
+
+
+class Lock(BaseLock):
+    """Like `synod.Lock`, for `async with`."""
+
+    async def wait_lost(self, timeout: Seconds = math.inf) -> bool:
+        """Waits until the lock is lost or released. Returns false if it is still held after `timeout` seconds."""
+        deadline = now() + to_seconds(timeout, "timeout")
+        while self.is_held and now() < deadline:
+            await asyncio.sleep(min(TICK_S, deadline - now()))
+        return not self.is_held
+
+    async def release(self) -> bool:
+        """Releases the lock, even if the task is cancelled. Returns whether it was held until then."""
+        return await self._caller.finish(self._release())
+
+    async def __aenter__(self) -> Lock:
+        self._enter()
+        return self
+
+    async def __aexit__(self, exception: type[BaseException] | None, *_: object) -> None:
+        if not await self.release() and exception is None:
+            raise self._lost_error()
