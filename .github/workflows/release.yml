@@ -1,4 +1,4 @@
-# Builds the image and the packages for a tag such as v1.2.3, and attaches them to a draft release.
+# Builds the image, the packages and the wheels for a tag such as v1.2.3, and attaches them to a draft release.
 name: Release
 
 on:
@@ -27,6 +27,11 @@ jobs:
         run: |
           docker cp "$(docker create "synod:$VERSION"):/usr/bin" "$RUNNER_TEMP/programs"
           cargo x package --programs "$RUNNER_TEMP/programs"
+      - name: Start a cluster from the wheels
+        run: |
+          python3 -m venv "$RUNNER_TEMP/venv"
+          "$RUNNER_TEMP/venv/bin/pip" install target/package/*.whl
+          "$RUNNER_TEMP/venv/bin/kvctl" demo --redis --exec 'put a 1'
       - name: Add the image
         working-directory: target/package
         run: |

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Writes the archive, the Debian package, the chart and their checksums. `cargo x package` runs it in the repository.
+# Writes the archive, the Debian package, the chart, the wheels and their checksums. `cargo x package` runs it in the
+# repository.
 set -euo pipefail
 umask 022
 version=$1 programs=$2 out=$3
@@ -8,19 +9,12 @@ trap 'rm -rf "$work"' EXIT
 mkdir -p "$work/out" "$out"
 
 name=synod-$version-linux-$(uname -m)
-mkdir -p "$work/$name/bin"
-for program in kvserver kvctl kvmon kvmirror kvredis; do
-  if [ "$program" = kvredis ] && [ ! -e "$programs/$program" ]; then continue; fi
-  found=$("$programs/$program" --version)
-  [ "$found" = "$program $version" ] || { echo "$programs has $found; build version $version" >&2; exit 1; }
-  strip -o "$work/$name/bin/$program" "$programs/$program"
-done
+bash deploy/package/programs.sh "$version" "$programs" "$work/$name/bin"
 # Takes only these parts of deploy/ansible, because an operator may keep an inventory and keys there.
 monitoring=(prometheus alertmanager grafana/dashboards)
 cp -RL --parents --no-preserve=mode LICENSE-* CHANGELOG.md deploy/{systemd,ansible/{site.yml,roles}} \
   "${monitoring[@]/#/deploy/}" "$work/$name"
 { git describe --always --dirty --abbrev=12 --exclude '*' 2>/dev/null || echo unknown; } >"$work/$name/COMMIT"
-chmod 755 "$work/$name"/bin/*
 tar -C "$work" --sort=name --owner=0 --group=0 -czf "$work/out/$name.tar.gz" "$name"
 
 root=$work/debian/synod
@@ -55,6 +49,10 @@ dpkg-deb --root-owner-group -Zgzip -z6 --build "$root" "$work/out" >/dev/null
 
 cp -RL deploy/helm/synod "$work/chart"
 helm package "$work/chart" --version "$version" --app-version "$version" --destination "$work/out" >/dev/null
+
+# A machine without Python or PyPI still gets the other files.
+bash deploy/package/wheels.sh "$version" "$programs" "$work/out" >/dev/null || [ $? = 5 ]
+rm -f "$out/synod_programs-${version/-/}"-*.whl
 
 cd "$work/out"
 cp -- * "$out"

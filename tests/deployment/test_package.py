@@ -16,7 +16,7 @@ target.endpoints = ["127.0.0.1:8101"]"""
 
 
 def test_the_checksums_cover_all_files():
-    assert run("sha256sum", "--check", f"synod-{VERSION}.sha256", cwd=PACKAGES).count(": OK") == 3
+    assert run("sha256sum", "--check", f"synod-{VERSION}.sha256", cwd=PACKAGES).count(": OK") == 5
 
 
 def test_the_package_serves_and_neither_restarts_a_node_nor_deletes_its_data(new_host):

@@ -1,5 +1,5 @@
 //! `cargo x package`: writes the files of a release. This module checks the arguments and the tools, and builds
-//! the programs. `deploy/package/build.sh` lays the files out.
+//! the programs. The scripts in `deploy/package` lay the files out.
 
 use std::env;
 use std::ffi::OsString;
@@ -11,6 +11,7 @@ use crate::{in_root, run, say_to, target_dir, usage_error};
 
 pub(crate) const HELP: &str = concat!(
     "  --programs DIR   takes the programs from DIR instead of building them; kvredis is optional\n",
+    "  --only wheels    writes only the wheels, which need just binutils, and Python with venv\n",
     "  --out DIR        writes to DIR [default: target/package]\n\n",
     "Needs Linux, Helm, and the Debian packages binutils and dpkg-dev. See docs/how-to/deploy.md."
 );
@@ -25,36 +26,44 @@ const TOOLS: &[(&str, &str)] = &[
     ("dpkg-shlibdeps", "dpkg-dev"),
     ("helm", "Helm"),
 ];
+const WHEEL_TOOLS: &[(&str, &str)] = &[("strip", "binutils"), ("python3", "Python")];
 
 struct Options {
     programs: Option<PathBuf>,
     out: PathBuf,
+    only_wheels: bool,
 }
 
 pub(crate) fn package(args: &[OsString]) -> Result<(), u8> {
     let Some(options) = parse(args) else {
         return usage_error(&format!("usage: cargo x package [ARGS]\n\n{HELP}\n"));
     };
+    let (script, tools, required) = if options.only_wheels {
+        ("deploy/package/wheels.sh", WHEEL_TOOLS, &["kvserver", "kvctl"][..])
+    } else {
+        ("deploy/package/build.sh", TOOLS, &PROGRAMS[..])
+    };
     // The build takes minutes, so a missing tool is reported first.
-    let missing = TOOLS.iter().filter(|(tool, _)| !is_installed(tool));
+    let missing = tools.iter().filter(|(tool, _)| !is_installed(tool));
     report(missing.map(|(tool, source)| format!("{tool} isn't in PATH; install {source}")))?;
 
     let programs = options.programs.map_or_else(build, Ok)?;
-    let missing = PROGRAMS.iter().filter(|name| !programs.join(name).is_file());
+    let missing = required.iter().filter(|name| !programs.join(name).is_file());
     report(missing.map(|name| format!("{} has no {name}; build it first", programs.display())))?;
 
-    let mut script = in_root("bash", &["deploy/package/build.sh", env!("CARGO_PKG_VERSION")]);
+    let mut script = in_root("bash", &[script, env!("CARGO_PKG_VERSION")]);
     run(script.arg(programs).arg(options.out))
 }
 
 /// Makes all paths absolute, because the script runs in another directory.
 fn parse(args: &[OsString]) -> Option<Options> {
-    let mut options = Options { programs: None, out: target_dir().join("package") };
+    let mut options = Options { programs: None, out: target_dir().join("package"), only_wheels: false };
     for pair in args.chunks(2) {
         let directory = path::absolute(pair.get(1)?).ok()?;
         match pair[0].to_str()? {
             "--programs" => options.programs = Some(directory),
             "--out" => options.out = directory,
+            "--only" if pair[1] == "wheels" => options.only_wheels = true,
             _ => return None,
         }
     }
