@@ -8,7 +8,7 @@ use crate::setting::{Exercise, KEYS, Name};
 
 /// The commands, for a learner who mistyped one.
 pub const HELP: &str = "call CLIENT NODE REQUEST, retry CLIENT NODE, deliver|drop|duplicate FROM->TO TYPE [N], \
-    deliver all [but NODE], drop all, timer NODE NAME, crash|restart|suspect NODE, move KEY GROUP, \
+    deliver all [but NODE], drop all, timer|timeout NODE NAME, crash|restart|suspect NODE, move KEY GROUP, \
     keep only GROUP, settle";
 
 /// One event.
@@ -28,6 +28,8 @@ pub enum Action {
     DropAll,
     /// A timer of a node fires.
     Timer(Name, Rc<str>),
+    /// A timer fires again and again, until its node sends something. Some programs count ticks before they act.
+    Timeout(Name, Rc<str>),
     /// A node loses its state and its timers.
     Crash(Name),
     /// A crashed node starts with its disk.
@@ -64,7 +66,7 @@ pub struct Selector {
 impl Command {
     /// Reads the form that `Display` writes.
     pub fn parse(exercise: Exercise, words: &[&str]) -> Option<Command> {
-        let node = |word: &str| exercise.nodes().into_iter().find(|name| *name == word);
+        let node = |word: &str| exercise.possible_nodes().iter().copied().find(|name| *name == word);
         let client = |word: &str| exercise.clients().iter().copied().find(|name| *name == word);
         Some(Command::Single(match words {
             ["settle"] => return Some(Command::Settle),
@@ -82,6 +84,7 @@ impl Command {
             ["drop", message @ ..] => Action::Drop(Selector::parse(exercise, message)?),
             ["duplicate", message @ ..] => Action::Duplicate(Selector::parse(exercise, message)?),
             ["timer", name, timer] => Action::Timer(node(name)?, (*timer).into()),
+            ["timeout", name, timer] => Action::Timeout(node(name)?, (*timer).into()),
             ["crash", name] => Action::Crash(node(name)?),
             ["restart", name] => Action::Restart(node(name)?),
             ["suspect", name] => Action::Suspect(node(name)?),
@@ -93,7 +96,7 @@ impl Command {
 
 impl Selector {
     fn parse(exercise: Exercise, words: &[&str]) -> Option<Selector> {
-        let party = |word: &str| exercise.parties().find(|name| *name == word);
+        let party = |word: &str| exercise.parties(exercise.possible_nodes()).find(|name| *name == word);
         let older = match words {
             [_, _] => 0,
             [_, _, number] => number.parse::<usize>().ok()?.checked_sub(1)?,
@@ -126,6 +129,7 @@ impl fmt::Display for Action {
             Action::Duplicate(message) => write!(f, "duplicate {message}"),
             Action::DropAll => write!(f, "drop all"),
             Action::Timer(node, name) => write!(f, "timer {node} {name}"),
+            Action::Timeout(node, name) => write!(f, "timeout {node} {name}"),
             Action::Crash(node) => write!(f, "crash {node}"),
             Action::Restart(node) => write!(f, "restart {node}"),
             Action::Suspect(node) => write!(f, "suspect {node}"),

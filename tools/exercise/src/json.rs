@@ -1,6 +1,5 @@
 //! The learner's JSON and text, which the judge stores without understanding it, and shows safely.
 
-use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 
 use serde_json::Value;
@@ -50,12 +49,6 @@ impl Json {
             }
             other => vec![printable(&format!("{name} = {other}"))],
         }
-    }
-}
-
-impl Hash for Json {
-    fn hash<H: Hasher>(&self, hasher: &mut H) {
-        hasher.write_u64(self.digest);
     }
 }
 

@@ -1,33 +1,52 @@
-//! The four stages of the judge, and its report. Budgets count calls and events, so the verdict is the same on
+//! The three stages of the judge, and its report. Budgets count calls and events, so the verdict is the same on
 //! every machine.
 
+mod dice;
+mod failure;
+mod leaders;
 mod random;
 mod scenarios;
-mod search;
 mod shrink;
 
 use serde::Serialize;
 
+pub use self::failure::Failure;
+use self::leaders::Habits;
 use self::random::Archive;
-use crate::action::Command;
-use crate::recording::Recording;
+use crate::action::{Action, Command};
+use crate::rules::{Milestone, Rules};
 use crate::run::Run;
 use crate::setting::Exercise;
 use crate::solution::{Program, Solution};
-use crate::violation::{Violation, was_possible};
+use crate::violation::{Property, Violation, was_possible};
 use crate::world::{Context, World};
 
 /// The cost of a call of the program. An event whose answer is cached costs 1.
 const CALL_COST: u64 = 60;
 /// Maximum cost of the random runs, unless the learner sets their number.
 const COST_MAX: u64 = 4_000_000;
-/// The same for the store, whose mistakes lie deeper.
+/// The same for Paxos and for the early milestones of the store, where three strategies share it.
+const QUORUM_COST_MAX: u64 = 5_000_000;
+/// The same for the whole store, whose mistakes lie deeper.
 const STORE_COST_MAX: u64 = 20_000_000;
-/// Maximum size of the answers in a script. The laboratory opens 512 KiB.
-const RECORDING_BYTES_MAX: usize = 450 << 10;
+/// Minimum cost of the runs that look for a clearer counterexample: about a second.
+const SECOND_LOOK_COST_MIN: u64 = 300_000;
 
-/// Plays the random run of a seed.
-type Play<'a> = &'a mut dyn FnMut(&mut Run<'_>, u64) -> Result<(), Violation>;
+/// A way to play a random run.
+#[derive(Clone, Copy)]
+enum Strategy {
+    Faults,
+    Turns,
+    Leaders,
+    Outage,
+}
+
+/// The end of a series of random runs.
+#[derive(Clone, Copy)]
+enum Budget {
+    Runs(u64),
+    Cost(u64),
+}
 
 /// The settings of [`judge`].
 #[derive(Default)]
@@ -38,6 +57,8 @@ pub struct Options {
     pub seed: u64,
     /// Number of random runs, instead of as many as fit into the budget.
     pub runs: Option<u64>,
+    /// The variant of the exercise.
+    pub rules: Rules,
 }
 
 /// The state of a running judge.
@@ -69,21 +90,6 @@ pub struct Passed {
     pub summary: String,
 }
 
-/// A shrunk counterexample.
-#[derive(Debug, Serialize)]
-pub struct Failure {
-    /// The scenario, run or search that found it.
-    pub stage: String,
-    /// The name of the violated property.
-    pub property: &'static str,
-    /// Sentences that explain it. A stack trace has several lines.
-    pub evidence: Vec<String>,
-    /// Its events, with the numbers of their steps.
-    pub trace: Vec<String>,
-    /// Its commands and the program's answers, for the laboratory.
-    pub script: String,
-}
-
 /// A run that violates a property with its last command.
 #[derive(Clone)]
 struct Counterexample {
@@ -91,166 +97,196 @@ struct Counterexample {
     violation: Violation,
 }
 
+impl Counterexample {
+    fn crashes(&self) -> usize {
+        self.commands.iter().filter(|command| matches!(command, Command::Single(Action::Crash(_)))).count()
+    }
+}
+
 struct Judge<'a> {
     /// The world after all nodes have started.
     start: World,
     context: Context,
-    /// The scenario, run or search that is running.
+    options: &'a Options,
+    /// The scenario or run that is running.
     place: String,
     passed: Vec<Passed>,
+    /// The cost of all runs so far.
+    cost: u64,
+    /// Whether a failure is known, so that only wrong results are of interest.
+    has_failed: bool,
     on_progress: &'a mut dyn FnMut(Progress),
 }
 
-/// Judges a program, and stops at its first failure.
+/// Judges a program, and reports one failure.
 pub fn judge(
     exercise: Exercise,
     program: Box<dyn Program>,
     options: &Options,
     on_progress: &mut dyn FnMut(Progress),
 ) -> Report {
-    let context = Context { solution: Solution::attached(program), trace: None };
     let mut judge = Judge {
-        start: World::new(exercise),
-        context,
+        start: World::with_rules(exercise, options.rules),
+        context: Context { solution: Solution::attached(program), trace: None },
+        options,
         place: "the first step".to_string(),
         passed: Vec::new(),
+        cost: 0,
+        has_failed: false,
         on_progress,
     };
-    let failure = judge.run_stages(options).err().map(|found| judge.explain(found));
+    let failure = judge.run_stages().err().map(|found| judge.explain(found));
     Report { stages: judge.passed, failure }
 }
 
 impl Judge<'_> {
-    fn run_stages(&mut self, options: &Options) -> Result<(), Counterexample> {
-        let exercise = self.start.exercise;
+    fn run_stages(&mut self) -> Result<(), Counterexample> {
         (self.on_progress)(Progress { stage: "scenarios", done: 0, total: 1 });
         was_possible(self.start.start(&mut self.context))
             .map_err(|violation| Counterexample { commands: Vec::new(), violation })?;
-        let scenarios = scenarios::all(exercise, &options.earlier);
+        let scenarios = scenarios::all(self.start.exercise, &self.options.earlier);
+        let mut lacks_terms = self.start.election.is_some();
         for (name, commands) in &scenarios {
             self.place = format!("the scenario \"{name}\"");
-            self.try_run(|run| {
-                commands.iter().try_for_each(|command| run.attempt(command.clone()).map(drop))?;
-                random::read_back(run, 0)
-            })?;
+            let end = self.try_script(commands)?;
+            lacks_terms &= !end.election.is_some_and(|election| election.has_terms());
         }
-        self.passed.push(Passed { name: "scenarios", summary: format!("{} passed", scenarios.len()) });
+        let mut summary = format!("{} passed", scenarios.len());
+        if lacks_terms {
+            summary += "; no reply had a `leader_term`, so two leaders of one term would go unnoticed";
+        }
+        self.passed.push(Passed { name: "scenarios", summary });
 
-        let mut archive = Archive::default();
-        let mut kinds: [Play<'_>; 2] =
-            [&mut random::with_faults, &mut |run, seed| random::with_turns(run, seed, &mut archive)];
-        let count = if exercise.tolerated_failures() > 0 { 2 } else { 1 };
-        let runs = self.random_runs("random runs", options, 1, &mut kinds[..count])?;
+        let runs = self.random_runs("random runs", self.budget(1), self.strategies())?;
         let summary = format!("{runs} passed, with lost, late and repeated messages, partitions and crashes");
         self.passed.push(Passed { name: "random runs", summary });
 
-        let runs = self.random_runs("progress", options, 10, &mut [&mut random::with_outage])?;
-        self.passed.push(Passed {
-            name: "progress",
-            summary: format!("every request was answered after each of {runs} outages"),
-        });
-
-        self.place = "the search".to_string();
-        let summary = search::search(&self.start, &mut self.context, self.on_progress)?;
-        self.passed.push(Passed { name: "search", summary });
+        let runs = self.random_runs("progress", self.budget(10), &[(Strategy::Outage, 1)])?;
+        let summary = format!("every request was answered after each of {runs} outages");
+        self.passed.push(Passed { name: "progress", summary });
         Ok(())
     }
 
-    /// Returns the number of events.
-    fn try_run(
+    fn budget(&self, divisor: u64) -> Budget {
+        match self.options.runs {
+            Some(runs) => Budget::Runs(runs.div_ceil(divisor)),
+            None => Budget::Cost(self.cost_max() / divisor),
+        }
+    }
+
+    fn cost_max(&self) -> u64 {
+        match self.start.exercise {
+            Exercise::Store if self.start.rules.milestone == Milestone::Reads => STORE_COST_MAX,
+            Exercise::Store | Exercise::Paxos => QUORUM_COST_MAX,
+            Exercise::Once | Exercise::Backup | Exercise::Move | Exercise::Commit => COST_MAX,
+        }
+    }
+
+    /// Returns the strategies of the random runs, each with its share of the cost.
+    fn strategies(&self) -> &'static [(Strategy, u64)] {
+        match self.start.exercise {
+            Exercise::Paxos => &[(Strategy::Leaders, 1), (Strategy::Faults, 1), (Strategy::Turns, 3)],
+            Exercise::Store => &[(Strategy::Leaders, 2), (Strategy::Faults, 1), (Strategy::Turns, 1)],
+            Exercise::Once | Exercise::Backup | Exercise::Move | Exercise::Commit => &[(Strategy::Faults, 1)],
+        }
+    }
+
+    /// Runs the commands that are possible, reads all keys, and returns the last world.
+    fn try_script(&mut self, commands: &[Command]) -> Result<World, Counterexample> {
+        self.try_run(|run| {
+            for command in commands {
+                run.attempt(command.clone())?;
+            }
+            random::read_back(run, 0)?;
+            Ok(run.world.clone())
+        })
+    }
+
+    fn try_run<T>(
         &mut self,
-        play: impl FnOnce(&mut Run<'_>) -> Result<(), Violation>,
-    ) -> Result<u64, Counterexample> {
+        play: impl FnOnce(&mut Run<'_>) -> Result<T, Violation>,
+    ) -> Result<T, Counterexample> {
         if self.context.solution.is_full() {
             self.context.solution.forget();
         }
+        let Solution { calls, requests, .. } = self.context.solution;
         let mut run = Run::new(self.start.clone(), &mut self.context);
-        play(&mut run).map_err(|violation| Counterexample { commands: run.commands, violation })?;
-        Ok(run.actions.len() as u64)
+        if self.has_failed {
+            run.ignore_stalls();
+        }
+        let outcome = play(&mut run);
+        // A timeout is one action with many requests, and a lost message is an action without any.
+        let events = (run.context.solution.requests - requests).max(run.actions.len() as u64);
+        self.cost += events.max(1) + CALL_COST * (run.context.solution.calls - calls);
+        outcome.map_err(|violation| Counterexample { commands: run.commands, violation })
     }
 
-    /// Divides the budget by `divisor`, and spends it. A second kind of runs gets three quarters.
-    /// Returns the number of runs.
+    /// Spends a budget, and returns the number of runs.
     fn random_runs(
         &mut self,
         stage: &'static str,
-        options: &Options,
-        divisor: u64,
-        kinds: &mut [Play<'_>],
+        budget: Budget,
+        strategies: &[(Strategy, u64)],
     ) -> Result<u64, Counterexample> {
-        let budget = if self.start.exercise == Exercise::Store { STORE_COST_MAX } else { COST_MAX };
-        let total = options.runs.unwrap_or(budget).div_ceil(divisor);
-        let mut costs = vec![0; kinds.len()];
+        let mut archive = Archive::default();
+        let mut habits = None;
+        let mut costs = vec![0; strategies.len()];
         let mut runs = 0;
         loop {
-            let done = if options.runs.is_some() { runs } else { costs.iter().sum() };
+            let (done, total) = match budget {
+                Budget::Runs(total) => (runs, total),
+                Budget::Cost(total) => (costs.iter().sum(), total),
+            };
             if done >= total {
                 return Ok(runs);
             }
             (self.on_progress)(Progress { stage, done, total });
-            let kind = (0..kinds.len()).min_by_key(|kind| costs[*kind] / [1, 3][*kind]).unwrap_or_default();
-            let calls = self.context.solution.calls;
+            let index =
+                (0..costs.len()).min_by_key(|index| costs[*index] / strategies[*index].1).unwrap_or_default();
             runs += 1;
-            self.place = format!("the stage \"{stage}\" (run {runs} of seed {})", options.seed);
-            costs[kind] +=
-                self.try_run(|run| kinds[kind](run, crate::json::digest(options.seed, runs.to_le_bytes())))?;
-            costs[kind] += CALL_COST * (self.context.solution.calls - calls);
+            self.place = format!("the stage \"{stage}\" (run {runs} of seed {})", self.options.seed);
+            let seed = crate::json::digest(self.options.seed, runs.to_le_bytes());
+            let before = self.cost;
+            match (strategies[index].0, &habits) {
+                (Strategy::Faults, _) => self.try_run(|run| random::with_faults(run, seed))?,
+                (Strategy::Turns, _) => self.try_run(|run| random::with_turns(run, seed, &mut archive))?,
+                (Strategy::Outage, _) => self.try_run(|run| random::with_outage(run, seed))?,
+                (Strategy::Leaders, None) => habits = Some(self.try_run(Habits::observe)?),
+                (Strategy::Leaders, Some(habits)) => {
+                    self.try_run(|run| leaders::with_changes(run, seed, habits))?
+                }
+            }
+            costs[index] += self.cost - before;
         }
     }
 
+    /// Shrinks and describes a counterexample, or a clearer one if there is one.
     fn explain(&mut self, mut found: Counterexample) -> Failure {
-        (self.on_progress)(Progress { stage: "shrinking", done: 0, total: 1 });
-        found = shrink::shrink(&self.start, &mut self.context, found);
-        // State outside of `state` and `disk` causes violations that make no sense, so all calls are repeated.
-        self.context.solution.is_suspected = true;
-        self.replay(&found.commands);
-        self.context.solution.is_suspected = false;
-        self.context.solution.recording = Some(Recording::default());
-        let (steps, violation) = self.replay(&found.commands);
-        let Violation { property, evidence } = violation.unwrap_or(found.violation);
-
-        let mut script = Vec::new();
-        let mut trace = Vec::new();
-        for (number, (command, lines)) in (1..).zip(&steps) {
-            script.push(format!("> {command}"));
-            // Most commands only repeat the first line of their trace.
-            let is_single = number > 1 && matches!(found.commands[number - 2], Command::Single(_));
-            let mut lines = Some(command).filter(|_| lines.is_empty() || !is_single).into_iter().chain(lines);
-            trace.extend(lines.next().map(|line| format!("{number:3}  {line}")));
-            trace.extend(lines.map(|line| format!("     {line}")));
-        }
-        let recording = self.context.solution.recording.take().unwrap_or_default().lines();
-        if recording.iter().map(String::len).sum::<usize>() <= RECORDING_BYTES_MAX {
-            script.extend(recording);
-        } else {
-            script.insert(
-                0,
-                "# The answers were too large to record, so this script needs its program.".to_string(),
-            );
-        }
-        Failure {
-            stage: self.place.clone(),
-            property: property.name(),
-            evidence: evidence.iter().map(|(step, text)| format!("Step {}: {text}", step + 1)).collect(),
-            trace,
-            script: script.join("\n") + "\n",
-        }
-    }
-
-    /// Runs commands from the very start up to a violation. Returns each one with its trace.
-    fn replay(&mut self, commands: &[Command]) -> (Vec<(String, Vec<String>)>, Option<Violation>) {
-        let exercise = self.start.exercise;
-        self.context.trace = Some(Vec::new());
-        let mut run = Run::new(World::new(exercise), &mut self.context);
-        let lines = |run: &mut Run<'_>| run.context.trace.replace(Vec::new()).unwrap_or_default();
-        let mut outcome = was_possible(run.world.start(run.context));
-        let mut steps = vec![(format!("exercise {}", exercise.name()), lines(&mut run))];
-        for command in commands {
-            if outcome.is_ok() {
-                outcome = run.attempt(command.clone());
-                steps.push((command.to_string(), lines(&mut run)));
+        self.has_failed = true;
+        // A mistake that was hard to find is hard to find again.
+        let budget = Budget::Cost(self.cost.clamp(SECOND_LOOK_COST_MIN, self.cost_max() / 4));
+        loop {
+            (self.on_progress)(Progress { stage: "shrinking", done: 0, total: 1 });
+            found = shrink::shrink(&self.start, &mut self.context, found);
+            // The description comes first, because the program may fail for good in a later run.
+            let failure = failure::describe(&self.start, &mut self.context, &mut found, &self.place);
+            match self.look_again(&found, budget) {
+                Err(clearer) if clearer.violation.property != Property::Program => found = clearer,
+                Ok(()) | Err(_) => return failure,
             }
         }
-        (steps, outcome.err())
+    }
+
+    /// Looks for a wrong result behind a stall, or for one that needs fewer crashes.
+    fn look_again(&mut self, found: &Counterexample, budget: Budget) -> Result<(), Counterexample> {
+        let property = found.violation.property;
+        if property == Property::Progress {
+            self.try_script(&found.commands)?;
+        } else if property != Property::Program && found.crashes() > 0 {
+            self.start.crashes_left = found.crashes() - 1;
+        } else {
+            return Ok(());
+        }
+        self.random_runs("second look", budget, self.strategies()).map(drop)
     }
 }

@@ -14,7 +14,7 @@ const PRECONDITION_FAILED: u64 = 22;
 const ABORTED: u64 = 14;
 
 /// A request. Keys are indexes into [`KEYS`].
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Proposes a value, and returns the chosen one.
     Propose(String),
@@ -31,7 +31,7 @@ pub enum Operation {
 }
 
 /// The result of an operation.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Value(Value),
     Done,

@@ -17,7 +17,7 @@ pub enum Exercise {
     Backup,
     /// Agreement on one value.
     Paxos,
-    /// A linearizable store on three nodes.
+    /// A linearizable store on three or five nodes.
     Store,
     /// Groups, and a shardmaster.
     Move,
@@ -59,13 +59,19 @@ impl Exercise {
         }
     }
 
-    /// Returns the nodes that run the learner's program.
+    /// Returns the nodes that run the learner's program by default.
     pub fn nodes(self) -> [Name; 3] {
+        std::array::from_fn(|index| self.possible_nodes()[index])
+    }
+
+    /// Returns the nodes of its largest cluster.
+    pub(crate) fn possible_nodes(self) -> &'static [Name] {
         match self {
-            Self::Once => ["c1", "c2", "n1"],
-            Self::Backup | Self::Paxos | Self::Store => ["n1", "n2", "n3"],
-            Self::Move => ["g1", "g2", "g3"],
-            Self::Commit => ["g1", "g2", "coord"],
+            Self::Once => &["c1", "c2", "n1"],
+            Self::Backup => &["n1", "n2", "n3"],
+            Self::Paxos | Self::Store => &["n1", "n2", "n3", "n4", "n5"],
+            Self::Move => &["g1", "g2", "g3"],
+            Self::Commit => &["g1", "g2", "coord"],
         }
     }
 
@@ -83,9 +89,9 @@ impl Exercise {
         }
     }
 
-    /// Returns everybody who can receive a message.
-    pub fn parties(self) -> impl Iterator<Item = Name> {
-        self.clients().iter().copied().chain(self.nodes()).chain(self.service())
+    /// Returns everybody who can receive a message in a cluster of these nodes.
+    pub(crate) fn parties(self, nodes: &[Name]) -> impl Iterator<Item = Name> {
+        self.clients().iter().copied().chain(nodes.iter().copied()).chain(self.service())
     }
 
     /// Returns the properties that the judge checks.
@@ -100,8 +106,8 @@ impl Exercise {
         }
     }
 
-    /// Returns the number of nodes that may stay down while clients must get answers.
-    pub(crate) fn tolerated_failures(self) -> usize {
-        usize::from(matches!(self, Self::Paxos | Self::Store))
+    /// Whether clients must get answers while a minority of the nodes is down.
+    pub(crate) fn has_quorums(self) -> bool {
+        matches!(self, Self::Paxos | Self::Store)
     }
 }

@@ -40,6 +40,8 @@ pub struct Output {
 /// The arguments of the learner's function.
 pub(crate) struct Request<'a> {
     pub(crate) node: Name,
+    /// All nodes of the cluster.
+    pub(crate) cluster: &'a [Name],
     pub(crate) state: &'a Json,
     pub(crate) disk: &'a Json,
     pub(crate) sender: Option<Name>,
@@ -75,10 +77,12 @@ pub struct Solution {
     /// The reactions by the keys of their requests, each with the number of its uses.
     cache: HashMap<u64, (Reaction, u32)>,
     cached_bytes: usize,
-    /// The keys of the first start of the three nodes.
+    /// The keys of the first start of the nodes.
     first_keys: Vec<u64>,
     /// Number of times that the cache was emptied.
     pub(crate) generation: u64,
+    /// Number of requests, including those that the cache answered.
+    pub(crate) requests: u64,
     /// Number of calls of the program.
     pub(crate) calls: u64,
     /// Number of requests for which there was neither a program nor a record.
@@ -115,6 +119,7 @@ impl Solution {
     /// Returns the reaction to a request, or `None` if there is neither a program nor a record.
     pub(crate) fn step(&mut self, exercise: Exercise, request: &Request<'_>) -> Option<Reaction> {
         let key = request.key();
+        self.requests += 1;
         let reaction = if let Some((reaction, uses)) = self.cache.get_mut(&key) {
             *uses = uses.saturating_add(1);
             let is_due = self.is_suspected || self.calls < CHECKED_CALLS || *uses == CHECKED_USE;
@@ -125,7 +130,7 @@ impl Solution {
         } else {
             let reaction = self.call(exercise, request);
             self.misses += u64::from(reaction.is_none());
-            self.store(key, reaction?)
+            self.store(request, reaction?)
         };
         if let Some(Recording(records)) = &mut self.recording {
             records.insert(
@@ -172,15 +177,16 @@ impl Solution {
             Some(Err(fault)) => Some(fault),
             Some(Ok(_)) | None => None,
         };
-        fault.map_or(Ok(first), |fault| self.store(request.key(), Err(fault)))
+        fault.map_or(Ok(first), |fault| self.store(request, Err(fault)))
     }
 
-    fn store(&mut self, key: u64, reaction: Reaction) -> Reaction {
+    fn store(&mut self, request: &Request<'_>, reaction: Reaction) -> Reaction {
+        let key = request.key();
         match &reaction {
             Ok(answer) => self.cached_bytes += answer.line.len() + answer.log.len(),
             Err(_) => self.program = None,
         }
-        if self.first_keys.len() < 3 {
+        if self.first_keys.len() < request.cluster.len() {
             self.first_keys.push(key);
         }
         self.cache.insert(key, (reaction.clone(), 0));

@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use crate::rules::Rules;
 use crate::setting::Exercise;
 
 /// A language that has starters.
@@ -79,14 +80,17 @@ pub struct Mistake {
 
 /// Returns a program, if the language has this variant.
 pub fn source(exercise: Exercise, language: Language, variant: Variant) -> Option<Source> {
+    match variant {
+        Variant::Starter => program(&format!("{}_starter", exercise.name()), language),
+        Variant::Reference => program(exercise.name(), language),
+        Variant::Broken => mistakes(exercise, language).into_iter().next().map(|mistake| mistake.source),
+    }
+}
+
+/// Returns a program by the stem of its file's name, such as `store_ticks`.
+pub fn program(stem: &str, language: Language) -> Option<Source> {
     let read = |stem: &str| file(&format!("{}/{stem}.{}", language.name(), language.extension()));
-    let text = match variant {
-        Variant::Starter => read(&format!("{}_starter", exercise.name()))?,
-        Variant::Reference => read(exercise.name())?,
-        Variant::Broken => {
-            return mistakes(exercise, language).into_iter().next().map(|mistake| mistake.source);
-        }
-    };
+    let text = read(stem)?;
     let shared = read("node")?;
     let (given, import, last) = match language {
         Language::Python => {
@@ -105,15 +109,20 @@ pub fn source(exercise: Exercise, language: Language, variant: Variant) -> Optio
 }
 
 /// Returns the mistakes of `mistakes.txt` for a reference.
+pub fn mistakes(exercise: Exercise, language: Language) -> Vec<Mistake> {
+    mistakes_of(exercise.name(), language, Rules::default())
+}
+
+/// Returns the mistakes of any [`program`] that are listed for these rules.
 ///
 /// # Panics
 /// If a mistake doesn't fit its reference. The tests run them all.
-pub fn mistakes(exercise: Exercise, language: Language) -> Vec<Mistake> {
-    let heading = format!("{}.{}] ", exercise.name(), language.extension());
+pub fn mistakes_of(stem: &str, language: Language, rules: Rules) -> Vec<Mistake> {
+    let heading = format!("{stem}.{}{rules}] ", language.extension());
     let parse = |block: &str| {
         let mut lines = block.strip_prefix(&heading)?.trim_end().lines();
         let (property, title) = lines.next()?.split_once(": ")?;
-        let mut source = source(exercise, language, Variant::Reference)?;
+        let mut source = program(stem, language)?;
         while let Some((old, new)) = lines.next().zip(lines.next()) {
             let [old, new] = [old, new].map(|line| line.get(2..).unwrap_or_default().replace("\\n", "\n"));
             assert!(source.own.contains(&old), "the mistake \"{title}\" doesn't find: {old}");

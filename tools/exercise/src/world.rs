@@ -1,5 +1,6 @@
 //! The state of nodes, network and clients, and the effect of one event on it. A clone is cheap.
 
+mod election;
 mod explain;
 pub mod history;
 pub mod network;
@@ -9,6 +10,7 @@ use std::rc::Rc;
 
 use serde_json::json;
 
+use self::election::Election;
 use self::explain::WrongResult;
 use self::history::History;
 use self::network::Network;
@@ -17,19 +19,22 @@ use crate::action::Action;
 use crate::json::{Json, printable};
 use crate::message::{Message, Timer};
 use crate::operation::Operation;
+use crate::rules::{Milestone, Rules};
 use crate::setting::{Exercise, Name};
 use crate::solution::{Request, Solution, Transition};
 use crate::violation::{Property, Stop};
 
 /// Maximum number of timers that are set at a time.
 const TIMERS_MAX: usize = 1000;
+/// Maximum number of times that `timeout` fires a timer: enough for 300 ms, counted in milliseconds. Scripts rely on it.
+const TICKS_MAX: usize = 320;
 const REPEATED_KEY: &str =
     "WARNING: a key occurs twice. JSON turns the key 1 into \"1\", so use string keys.";
 const NOT_RECORDED: &str = "the script has no recorded answer for this move; to try it, attach the program with \
                             `cargo lab FILE -- COMMAND`";
 
 /// A node that runs the learner's program.
-#[derive(Clone, Hash)]
+#[derive(Clone)]
 pub struct Node {
     /// Its name.
     pub name: Name,
@@ -40,7 +45,7 @@ pub struct Node {
 }
 
 /// Whether a node runs.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Status {
     /// It runs.
     Up,
@@ -54,6 +59,10 @@ impl Node {
     /// Returns a line for each field of its disk and state.
     pub fn facts(&self) -> Vec<String> {
         [self.disk.fields("disk"), self.state.fields("state")].concat()
+    }
+
+    pub(crate) fn digests(&self) -> [u64; 2] {
+        [self.state.digest, self.disk.digest]
     }
 }
 
@@ -79,8 +88,9 @@ impl Context {
 pub struct World {
     /// The exercise.
     pub exercise: Exercise,
+    pub(crate) rules: Rules,
     /// The learner's nodes.
-    pub nodes: [Node; 3],
+    pub nodes: Vec<Node>,
     /// The timers, in the order in which they were last set.
     pub timers: Vec<Rc<Timer>>,
     /// The messages in transit.
@@ -89,6 +99,10 @@ pub struct World {
     pub history: Rc<History>,
     /// The judge's service.
     pub service: Rc<Service>,
+    /// It is present only in the milestone `election`.
+    pub(crate) election: Option<Rc<Election>>,
+    /// Number of crashes that may still happen. The judge lowers it to look for a simpler counterexample.
+    pub(crate) crashes_left: usize,
     /// The index of the running command, for evidence. The caller sets it.
     pub step: usize,
 }
@@ -96,15 +110,39 @@ pub struct World {
 impl World {
     /// Creates a world whose nodes haven't started.
     pub fn new(exercise: Exercise) -> World {
+        World::with_rules(exercise, Rules::default())
+    }
+
+    /// Creates the world of a script's first command, such as `exercise store nodes=5`.
+    ///
+    /// # Errors
+    /// A sentence for the learner.
+    pub fn parse(words: &[&str]) -> Result<World, &'static str> {
+        let usage = "begin with a command such as `exercise paxos` or `exercise store nodes=5`";
+        let ["exercise", name, options @ ..] = words else { return Err(usage) };
+        let exercise = Exercise::named(name).ok_or(usage)?;
+        let mut rules = Rules::default();
+        for option in options {
+            let (option, value) = option.split_once('=').ok_or(usage)?;
+            rules.set(exercise, option, value)?;
+        }
+        Ok(World::with_rules(exercise, rules))
+    }
+
+    pub(crate) fn with_rules(exercise: Exercise, rules: Rules) -> World {
+        let names = rules.nodes(exercise);
         let null = Json::new("null");
         let node = |name| Node { name, status: Status::Crashed, state: null.clone(), disk: null.clone() };
         World {
             exercise,
-            nodes: exercise.nodes().map(node),
+            rules,
+            nodes: names.iter().copied().map(node).collect(),
             timers: Vec::new(),
             network: Network::default(),
             history: Rc::new(History::new(exercise)),
             service: Rc::new(Service::new(exercise)),
+            election: (rules.milestone == Milestone::Election).then(|| Rc::new(Election::new(names))),
+            crashes_left: usize::MAX,
             step: 0,
         }
     }
@@ -114,12 +152,38 @@ impl World {
     /// # Errors
     /// If the program fails.
     pub fn start(&mut self, context: &mut Context) -> Result<(), Stop> {
-        self.exercise.nodes().into_iter().try_for_each(|name| self.restart(name, context))
+        self.names().iter().try_for_each(|name| self.restart(name, context))
+    }
+
+    /// Returns the names of the nodes.
+    pub fn names(&self) -> &'static [Name] {
+        self.rules.nodes(self.exercise)
+    }
+
+    /// Returns the properties that the judge checks.
+    pub fn properties(&self) -> Vec<Property> {
+        let of_election = self.election.as_ref().map(|_| Property::Agreement);
+        of_election.into_iter().chain(self.exercise.properties().iter().copied()).collect()
+    }
+
+    /// Returns the number of nodes that may stay down while clients must get answers.
+    pub(crate) fn tolerated_failures(&self) -> usize {
+        if self.exercise.has_quorums() { self.nodes.len() / 2 } else { 0 }
+    }
+
+    /// Returns a request that the milestone has instead of this one, if it lacks this one.
+    pub(crate) fn substitute(&self, operation: &Operation) -> Option<Operation> {
+        let is_read = matches!(operation, Operation::Read(_));
+        match self.rules.milestone {
+            Milestone::Election => (!is_read).then(|| Operation::Read(operation.key())),
+            Milestone::Replication | Milestone::Restarts => is_read.then(|| self.next_write(operation.key())),
+            Milestone::Reads => None,
+        }
     }
 
     /// Returns the nodes to which a client may send a request.
     pub fn receivers(&self, client: Name, operation: &Operation) -> Vec<Name> {
-        let nodes = self.exercise.nodes();
+        let nodes = self.names();
         match (self.exercise, operation) {
             (Exercise::Once, _) => vec![nodes[usize::from(client != self.exercise.clients()[0])]],
             (Exercise::Commit, Operation::Read(key)) => vec![OWNERS[*key]],
@@ -155,9 +219,9 @@ impl World {
                 Action::Move(1, name),
             ]
         };
-        self.exercise
-            .nodes()
-            .into_iter()
+        self.names()
+            .iter()
+            .copied()
             .flat_map(of_node)
             .filter(|action| self.refusal(action).is_none())
             .collect()
@@ -168,7 +232,19 @@ impl World {
         let is_once = self.exercise == Exercise::Once;
         let has_lost_groups =
             self.exercise != Exercise::Backup && self.nodes.iter().any(|node| node.status == Status::Gone);
+        let down = self.nodes.iter().filter(|node| node.status != Status::Up).count();
         Some(match (action, &*self.service) {
+            (Action::Crash(name), _) if !self.names().contains(name) => "the cluster has no such node",
+            (Action::Crash(_), _) if self.crashes_left == 0 => "this run has no further crashes",
+            (Action::Crash(_), _) if !self.rules.has_restarts() && down == self.tolerated_failures() => {
+                "a majority must stay up"
+            }
+            (Action::Restart(_), _) if !self.rules.has_restarts() => {
+                "this step of the exercise has no restarts"
+            }
+            (Action::Call(.., operation), _) if self.substitute(operation).is_some() => {
+                "this step of the exercise has no such request"
+            }
             (Action::Call(client, ..), _) if self.history.pending(client).is_some() => {
                 "the client is still waiting for a reply"
             }
@@ -238,12 +314,8 @@ impl World {
                 self.network.send(message, self.step);
             }
             Action::DropAll => self.network.packets.clear(),
-            Action::Timer(node, name) => {
-                let index = self.timers.iter().position(|timer| timer.node == *node && timer.name == *name);
-                let timer = self.timers.remove(index.ok_or("no such timer is set")?);
-                context.note(|| format!("{node} timer {name}"));
-                self.run_node(node, None, &timer.body, context)?;
-            }
+            Action::Timer(node, name) => self.fire(node, name, context)?,
+            Action::Timeout(node, name) => self.time_out(node, name, context)?,
             Action::Crash(name) if self.exercise == Exercise::Backup => {
                 self.stop(name, Status::Gone, context);
                 self.decide(action, context);
@@ -253,6 +325,39 @@ impl World {
             Action::Suspect(_) | Action::Move(..) => self.decide(action, context),
         }
         Ok(())
+    }
+
+    fn fire(&mut self, node: Name, name: &str, context: &mut Context) -> Result<(), Stop> {
+        let index = self.find_timer(node, name).ok_or("no such timer is set")?;
+        let timer = self.timers.remove(index);
+        context.note(|| format!("{node} timer {name}"));
+        self.run_node(node, None, &timer.body, context)
+    }
+
+    /// Fires a timer for as long as it changes the node and sends nothing. The trace shows all ticks as one event.
+    fn time_out(&mut self, node: Name, name: &str, context: &mut Context) -> Result<(), Stop> {
+        self.find_timer(node, name).ok_or("no such timer is set")?;
+        let sent = self.network.sent;
+        let first_line = context.trace.as_ref().map_or(0, Vec::len);
+        let mut ticks = 0;
+        while ticks < TICKS_MAX && self.network.sent == sent && self.find_timer(node, name).is_some() {
+            let before = self.node(node).digests();
+            self.fire(node, name, context)?;
+            ticks += 1;
+            if self.node(node).digests() == before {
+                break;
+            }
+        }
+        if let Some(trace) = context.trace.as_mut().filter(|_| ticks > 1) {
+            let lines = trace.split_off(first_line);
+            trace.push(format!("{node} timer {name} ×{ticks}"));
+            trace.extend(last_effects(lines));
+        }
+        Ok(())
+    }
+
+    fn find_timer(&self, node: Name, name: &str) -> Option<usize> {
+        self.timers.iter().position(|timer| timer.node == node && *timer.name == *name)
     }
 
     /// Clients and services are always up.
@@ -267,6 +372,7 @@ impl World {
     pub(crate) fn stop(&mut self, name: Name, status: Status, context: &mut Context) {
         context
             .note(|| format!("{name} {}", if status == Status::Gone { "stops for good" } else { "crashes" }));
+        self.crashes_left = self.crashes_left.saturating_sub(1);
         self.timers.retain(|timer| timer.node != name);
         let node = self.node(name);
         node.status = status;
@@ -276,7 +382,7 @@ impl World {
     fn restart(&mut self, name: Name, context: &mut Context) -> Result<(), Stop> {
         context.note(|| format!("{name} starts"));
         self.node(name).status = Status::Up;
-        let mut body = json!({ "type": "init", "node_ids": self.exercise.nodes() });
+        let mut body = json!({ "type": "init", "node_ids": self.names() });
         if matches!(self.exercise, Exercise::Move | Exercise::Commit) {
             body["owners"] = json!({ "x": OWNERS[0], "y": OWNERS[1] });
         }
@@ -341,6 +447,9 @@ impl World {
         } else if self.exercise.clients().contains(&to) {
             self.check_reply(message)
         } else {
+            if let Some(election) = &mut self.election {
+                Rc::make_mut(election).on_message(message);
+            }
             self.run_node(to, Some(from), &message.body, context)
         }
     }
@@ -362,8 +471,9 @@ impl World {
                 format!("{name} received `{}`{from}.\n{fault}", printable(&body.text)),
             )
         };
+        let cluster = self.names();
         let node = self.node(name);
-        let request = Request { node: name, state: &node.state, disk: &node.disk, sender, body };
+        let request = Request { node: name, cluster, state: &node.state, disk: &node.disk, sender, body };
         let answer =
             context.solution.step(exercise, &request).ok_or(NOT_RECORDED)?.map_err(|fault| failed(&fault))?;
         let before = context.trace.is_some().then(|| node.facts());
@@ -421,6 +531,9 @@ impl World {
         else {
             return Ok(());
         };
+        if let Some(election) = &mut self.election {
+            Rc::make_mut(election).on_result(message.from, &reply, self.step)?;
+        }
         let checked = match &call.reply {
             Some((first, _)) if *first == outcome => Ok(()),
             Some((first, _)) => Err(vec![first.clone()]),
@@ -446,4 +559,16 @@ impl World {
             format!("{} sent `{message}` to {}. {rule}", message.from, message.to),
         )
     }
+}
+
+/// Returns the effects in the trace of several events, with only the last value of each field.
+fn last_effects(lines: Vec<String>) -> Vec<String> {
+    let mut effects: Vec<String> = Vec::new();
+    for line in lines.into_iter().filter(|line| line.starts_with(' ')) {
+        if !line.starts_with("  -> ") {
+            effects.retain(|earlier| earlier.split(" = ").next() != line.split(" = ").next());
+        }
+        effects.push(line);
+    }
+    effects
 }

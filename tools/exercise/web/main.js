@@ -14,6 +14,7 @@ import { earlier, hasUnstored, read, remember, write } from "./storage.js";
 const element = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
 
 const editor = new Editor(element("editor"), keep);
+const choices = [...document.querySelectorAll("select")];
 /** @type {{ name: string, key: string, source: Source }} The open draft. */
 let draft;
 /** @type {AbortController | undefined} Stops the running judge. */
@@ -45,6 +46,7 @@ function follow(catalog) {
     [link(`${draft.name}/starter`, "Write your own"), link(`${draft.name}/broken`, "Repair a broken one")],
     element("variants"),
   );
+  for (const choice of choices) choice.hidden = !choice.dataset.exercises?.split(" ").includes(draft.name);
   element("given").textContent = draft.source.given;
   editor.open(read(draft.key) ?? draft.source.own);
   stop("Press Judge to test this code.");
@@ -112,6 +114,7 @@ async function start() {
     exercise: draft.name,
     source: { ...draft.source, own: judged },
     earlier: earlier(draft.name),
+    choices: choices.filter(({ hidden }) => !hidden).map(({ name, value }) => [name, value]),
   };
   try {
     const result = await judge(job, {
@@ -161,6 +164,7 @@ try {
   element("stop").onclick = () => running && stop("Stopped");
   element("reset").onclick = reset;
   element("download").onclick = save;
+  for (const choice of choices) choice.onchange = () => stop("Press Judge to test this code.");
   addEventListener(
     "keydown",
     ({ key, ctrlKey, metaKey, repeat }) => key === "Enter" && (ctrlKey || metaKey) && !repeat && start(),

@@ -19,6 +19,8 @@ export interface Job {
   source: Source;
   /** The scripts of earlier counterexamples. */
   earlier: string[];
+  /** The options `step` and `nodes`, each with its value, if the exercise has them. */
+  choices: string[][];
   /** The first call whose start and end the worker reports. Call 0 loads the solution. */
   watched?: number;
   /** A call that is known to hang. It fails with this error. */

@@ -35,7 +35,7 @@ async function run(module, job) {
       const message = JSON.parse(decoder.decode(new Uint8Array(memory.buffer, address, length)));
       let value = null;
       if (message.kind === "call") value = call?.(message.value);
-      else if (message.kind === "job") value = [job?.exercise, job?.earlier];
+      else if (message.kind === "job") value = [job?.exercise, job?.earlier, job?.choices];
       else post(message);
       reply = encoder.encode(JSON.stringify(value));
       return reply.length;

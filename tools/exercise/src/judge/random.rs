@@ -5,7 +5,6 @@
 //! later. Each run draws its own mix of faults (Groce et al., "Swarm Testing", 2012).
 
 mod archive;
-mod dice;
 mod player;
 mod situation;
 mod traffic;
@@ -16,7 +15,7 @@ use self::traffic::Traffic;
 use crate::action::{Action, Command};
 use crate::operation::Operation;
 use crate::run::Run;
-use crate::setting::{Exercise, KEYS};
+use crate::setting::{Exercise, KEYS, Name};
 use crate::violation::Violation;
 use crate::world::Status;
 
@@ -64,7 +63,7 @@ pub(super) fn with_turns(run: &mut Run<'_>, seed: u64, archive: &mut Archive) ->
 pub(super) fn with_outage(run: &mut Run<'_>, seed: u64) -> Outcome {
     let mut player = Player::new(run, !seed, Traffic::mixed);
     play(&mut player, 8)?;
-    for node in player.run.world.exercise.nodes() {
+    for node in player.run.world.names() {
         if player.dice.chance(40) {
             player.reboot(node)?;
         }
@@ -80,12 +79,19 @@ pub(super) fn with_outage(run: &mut Run<'_>, seed: u64) -> Outcome {
 pub(super) fn read_back(run: &mut Run<'_>, choice: usize) -> Outcome {
     run.attempt(Command::Settle)?;
     let exercise = run.world.exercise;
-    let client = exercise.clients()[1];
     let is_used = |key: &usize| {
         exercise == Exercise::Commit
             || run.world.history.calls.iter().any(|call| call.operation.key() == *key)
     };
-    for key in (0..KEYS.len()).filter(is_used).collect::<Vec<_>>() {
+    let mut keys: Vec<_> = (0..KEYS.len()).filter(is_used).collect();
+    // Half of an unanswered transfer shows only if the new balance is read before the old one.
+    if run.world.history.calls.iter().any(|call| call.reply.is_none()) {
+        keys = keys.repeat(2);
+    }
+    for key in keys {
+        let clients = exercise.clients();
+        let is_idle = |client: &&Name| run.world.history.pending(client).is_none();
+        let Some(client) = clients[1..].iter().chain(clients).find(is_idle) else { break };
         let read = if exercise == Exercise::Paxos { run.world.next_write(key) } else { Operation::Read(key) };
         let mut nodes = run.world.receivers(client, &read);
         nodes.retain(|node| run.world.status(node) == Status::Up);
@@ -117,5 +123,12 @@ fn finish(player: &mut Player<'_, '_>) -> Outcome {
     if player.dice.chance(50) {
         player.act(Action::Crash(player.active))?;
     }
-    read_back(player.run, player.dice.below(3))
+    for _ in 1..player.run.world.tolerated_failures() {
+        if player.dice.chance(50) {
+            let node = player.any_node();
+            player.act(Action::Crash(node))?;
+        }
+    }
+    let choice = player.dice.below(player.run.world.nodes.len());
+    read_back(player.run, choice)
 }

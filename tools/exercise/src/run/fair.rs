@@ -119,7 +119,7 @@ impl<'a, 'b> Scheduler<'a, 'b> {
             world.nodes.iter().filter(|node| node.status == Status::Crashed).map(|node| node.name).collect();
         let mut waiting: Vec<_> =
             world.history.calls.iter().filter(|call| call.reply.is_none()).cloned().collect();
-        for name in crashed.into_iter().skip(world.exercise.tolerated_failures()) {
+        for name in crashed.into_iter().skip(world.tolerated_failures()) {
             self.apply(Action::Restart(name))?;
         }
         self.deliver_all(None)?;

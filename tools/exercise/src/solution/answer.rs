@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 use super::{Output, Request};
 use crate::json::Json;
 use crate::message::{Message, Timer};
-use crate::setting::{Exercise, Name};
+use crate::setting::Exercise;
 
 /// Maximum length of an answer.
 pub const ANSWER_BYTES_MAX: usize = 256 << 10;
@@ -100,7 +100,7 @@ impl Answer {
         let update = |old: &Json, new: Option<&RawValue>| {
             new.map(RawValue::get).filter(|new| **new != *old.text).map_or_else(|| old.clone(), Json::new)
         };
-        let messages = envelopes.iter().map(|envelope| envelope.message(exercise, request.node));
+        let messages = envelopes.iter().map(|envelope| envelope.message(exercise, request));
         Ok(Answer {
             state: update(request.state, fields.state),
             disk: update(request.disk, fields.disk),
@@ -113,18 +113,18 @@ impl Answer {
 }
 
 impl Envelope<'_> {
-    fn message(&self, exercise: Exercise, from: Name) -> Result<Rc<Message>, String> {
+    fn message(&self, exercise: Exercise, request: &Request<'_>) -> Result<Rc<Message>, String> {
         let body = self.body.get();
         let dest = self.dest.as_deref().unwrap_or("null");
-        let Some(to) = exercise.parties().find(|name| *name == dest) else {
-            let names = exercise.parties().collect::<Vec<_>>().join(", ");
+        let Some(to) = exercise.parties(request.cluster).find(|name| *name == dest) else {
+            let names = exercise.parties(request.cluster).collect::<Vec<_>>().join(", ");
             return Err(format!(
                 "The program sent a message to `{dest}`, but `dest` must be one of {names}:\n{body}"
             ));
         };
         match serde_json::from_str::<Body>(body) {
             Ok(Body { r#type }) if is_name(&r#type) && body.starts_with('{') => {
-                Ok(Message::new(from, to, &r#type, body))
+                Ok(Message::new(request.node, to, &r#type, body))
             }
             _ => Err(format!(
                 "The program sent a body without a `type` of 1 to {NAME_BYTES_MAX} bytes:\n{body}"

@@ -4,7 +4,6 @@
 //! just-in-time linearization, "Testing for Linearizability", 2017). So it fails at the first wrong reply, and knows
 //! which replies would have been right.
 
-use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 
 use serde_json::Value;
@@ -35,7 +34,7 @@ impl Call {
 }
 
 /// A state in which a single server could be.
-#[derive(Clone, PartialEq, Hash)]
+#[derive(Clone, PartialEq)]
 struct Candidate {
     values: [Value; 2],
     /// The unanswered calls that have taken effect, by ascending index, with their results.
@@ -124,16 +123,6 @@ impl History {
             done += 1;
         }
         all
-    }
-}
-
-/// Leaves out the numbers of steps, which don't affect the future.
-impl Hash for History {
-    fn hash<H: Hasher>(&self, hasher: &mut H) {
-        self.candidates.hash(hasher);
-        for call in &self.calls {
-            (call.client, &call.operation, call.reply.is_some()).hash(hasher);
-        }
     }
 }
 

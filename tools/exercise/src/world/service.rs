@@ -9,7 +9,7 @@ use crate::setting::{Exercise, Name};
 pub(super) const OWNERS: [Name; 2] = ["g1", "g2"];
 
 /// The service of an exercise.
-#[derive(Clone, Hash)]
+#[derive(Clone)]
 pub enum Service {
     /// The exercise has none.
     Absent,

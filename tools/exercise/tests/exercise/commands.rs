@@ -12,6 +12,10 @@ fn wrong_arguments_name_the_remedy() {
     assert_says(&run("raft -- true"), 2, &["choose from once, backup, paxos, store, move, commit"]);
     assert_says(&run("paxos python3 paxos.py"), 2, &["put your program after `--`"]);
     assert_says(&run("paxos --timeout 0s -- true"), 2, &["such as 30s"]);
+    assert_says(&run("paxos --nodes 4 -- true"), 2, &["3 or 5"]);
+    assert_says(&run("move --nodes 5 -- true"), 2, &["only `paxos` and `store`"]);
+    assert_says(&run("paxos --step reads -- true"), 2, &["only `store` has steps"]);
+    assert_says(&run("store --step 1 -- true"), 2, &["election, replication, restarts and reads"]);
     assert_says(&run("new paxos --language go mine"), 2, &["python, javascript and rust"]);
     assert_says(&run("paxos -- ./missing --help"), 1, &["`./missing` didn't start"]);
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
@@ -41,6 +45,21 @@ fn an_earlier_counterexample_is_tried_first_and_does_not_blame_a_repair() {
     fs::write(saved, edited.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
     assert_says(&run("broken/once.py"), 9, &["an earlier counterexample"]);
     assert_says(&run("repaired/once.py"), 0, &["PASSED"]);
+}
+
+#[test]
+fn a_counterexample_of_five_nodes_does_not_blame_a_solution_for_three() {
+    let folder = tempfile::tempdir().unwrap();
+    exercise(folder.path(), &["new", "paxos", "--reference", "."]);
+    let file = folder.path().join("paxos.py");
+    let text = fs::read_to_string(&file).unwrap();
+    fs::write(file, text.replace(r#"len(state["nodes"]) // 2 + 1"#, "2")).unwrap();
+    let run = |nodes| {
+        judge(folder.path(), "paxos", &["--nodes", nodes, "--runs", "50", "--", "python3", "paxos.py"])
+    };
+    assert_says(&run("5"), 9, &["exercise paxos nodes=5", "random runs"]);
+    assert_says(&run("5"), 9, &["an earlier counterexample"]);
+    assert_says(&run("3"), 0, &["PASSED", "--nodes 5"]);
 }
 
 #[test]

@@ -5,10 +5,14 @@
 mod commands;
 mod compatibility;
 mod programs;
+mod reports;
 mod solutions;
+mod styles;
 
 use std::path::Path;
 use std::process::Command;
+
+use exercise::sources::{Language, program};
 
 fn command(folder: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_exercise"));
@@ -25,6 +29,26 @@ fn exercise(folder: &Path, args: &[&str]) -> (i32, String) {
 /// Judges with a timeout that no slow machine reaches.
 fn judge(folder: &Path, name: &str, args: &[&str]) -> (i32, String) {
     exercise(folder, &[&[name, "--timeout", "10m"], args].concat())
+}
+
+/// Judges a Python program of `exercises/` after some replacements.
+fn judge_edited(stem: &str, options: &str, edits: &[(&str, &str)]) -> (i32, String) {
+    let mut text = program(stem, Language::Python).unwrap().text();
+    for (old, new) in edits {
+        assert!(text.contains(old), "{old}");
+        text = text.replace(old, new);
+    }
+    judge_text(stem, options, Language::Python, &text)
+}
+
+/// Judges a program for the exercise with which `stem` begins.
+fn judge_text(stem: &str, options: &str, language: Language, text: &str) -> (i32, String) {
+    let command =
+        if language == Language::Python { ["--", "python3", "-c", text] } else { ["--", "node", "-e", text] };
+    let args: Vec<_> = options.split_whitespace().chain(command).collect();
+    let (code, report) = judge(tempfile::tempdir().unwrap().path(), stem.split('_').next().unwrap(), &args);
+    // The last line repeats the program.
+    (code, report.split("See it in the laboratory").next().unwrap().to_string())
 }
 
 #[track_caller]

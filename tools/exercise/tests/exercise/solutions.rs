@@ -4,7 +4,7 @@ use std::path::Path;
 
 use exercise::Exercise;
 
-use crate::{assert_says, exercise, judge};
+use crate::{assert_says, exercise, judge, judge_edited};
 
 const INTERPRETERS: [[&str; 3]; 2] = [["python", "python3", "py"], ["javascript", "node", "mjs"]];
 
@@ -43,7 +43,7 @@ fn check_references([language, interpreter, extension]: [&str; 3]) {
         let args: Vec<_> = options.split_whitespace().chain(["--", interpreter, &file]).collect();
         let verdict = judge(folder.path(), name, &args);
         println!("{file} {options}\n{}", verdict.1);
-        assert_says(&verdict, 0, &["PASSED", "  complete for ", "; incomplete for "]);
+        assert_says(&verdict, 0, &["PASSED"]);
     }
 }
 
@@ -55,30 +55,6 @@ fn the_references_in_python_pass() {
 #[test]
 fn the_references_in_javascript_pass() {
     check_references(INTERPRETERS[1]);
-}
-
-/// Judges a reference after some replacements.
-fn judge_edited(name: &str, runs: &str, edits: &[(&str, &str)]) -> (i32, String) {
-    let folder = tempfile::tempdir().unwrap();
-    exercise(folder.path(), &["new", name, "--reference", "."]);
-    let file = folder.path().join(format!("{name}.py"));
-    let mut text = std::fs::read_to_string(&file).unwrap();
-    for (old, new) in edits {
-        assert!(text.contains(old), "{old}");
-        text = text.replace(old, new);
-    }
-    std::fs::write(&file, text).unwrap();
-    judge(folder.path(), name, &["--runs", runs, "--", "python3", file.to_str().unwrap()])
-}
-
-#[test]
-fn the_search_finds_a_mistake_without_random_runs() {
-    let verdict = judge_edited(
-        "once",
-        "0",
-        &[("node.disk.setdefault(\"sessions\"", "node.state.setdefault(\"sessions\"")],
-    );
-    assert_says(&verdict, 9, &["in the search", "n1 crashes", "FAILED: Exactly once"]);
 }
 
 #[test]
@@ -93,7 +69,7 @@ def slow(node, src, body):
 run(slow)
 "#;
     for name in ["once", "backup", "store", "move", "commit"] {
-        assert_says(&judge_edited(name, "100", &[("\nrun(step)\n", slow)]), 0, &["PASSED"]);
+        assert_says(&judge_edited(name, "--runs 100", &[("\nrun(step)\n", slow)]), 0, &["PASSED"]);
     }
 }
 
@@ -109,5 +85,7 @@ def eager(node, src, body):
         step(node, src, body)
 run(eager)
 "#;
-    assert_says(&judge_edited("paxos", "300", &[("\nrun(step)\n", eager)]), 0, &["PASSED"]);
+    for options in ["--runs 300", "--runs 100 --nodes 5"] {
+        assert_says(&judge_edited("paxos", options, &[("\nrun(step)\n", eager)]), 0, &["PASSED"]);
+    }
 }

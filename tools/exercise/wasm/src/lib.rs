@@ -22,7 +22,7 @@ unsafe extern "C" {
 #[derive(Serialize)]
 #[serde(tag = "kind", content = "value", rename_all = "snake_case")]
 enum Message<'a> {
-    /// Asks for the name of the exercise, and for the earlier counterexamples.
+    /// Asks for the name of the exercise, the earlier counterexamples, and the options of its variant.
     Job,
     /// Asks for the solution's answer and log, or for its error.
     Call(&'a str),
@@ -47,9 +47,12 @@ pub extern "C" fn exercise_catalog() {
 #[cfg_attr(target_arch = "wasm32", unsafe(no_mangle))]
 pub extern "C" fn exercise_judge() {
     std::panic::set_hook(Box::new(|panic| send(&Message::Error(format!("The judge has a bug: {panic}")))));
-    let (name, earlier): (String, _) = ask(&Message::Job);
+    let (name, earlier, choices): (String, _, Vec<[String; 2]>) = ask(&Message::Job);
     let exercise = Exercise::named(&name).expect("the name is from the catalog");
-    let options = Options { earlier, ..Options::default() };
+    let mut options = Options { earlier, ..Options::default() };
+    for [option, value] in choices {
+        options.rules.set(exercise, &option, &value).expect("the page offers only valid choices");
+    }
     let mut shown = None;
     let mut on_progress = |progress: Progress| {
         let percent = (progress.stage, progress.done * 100 / progress.total.max(1));

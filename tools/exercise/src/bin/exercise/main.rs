@@ -8,7 +8,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use exercise::sources::{Language, Variant};
 use exercise::{Exercise, Options};
 use lexopt::prelude::*;
@@ -26,7 +26,9 @@ Write a protocol of the course in any language, and have it judged. See docs/gui
   --reference   a correct solution
 
 The judge exits with 0 if the solution passes, and with 9 if it fails:
-  --runs N      the number of random runs [default: as many as fit into a fixed budget]
+  --step S      judges a part of `store`: election, replication, restarts or reads [default: reads, which is all]
+  --nodes N     3, or 5 for `paxos` and `store` [default: 3]
+  --runs N      the number of random runs [default: as many as fit into a fixed budget; a pass prints it]
   --seed N      the seed of the random runs [default: 0]
   --timeout T   the time limit of one step [default: 5s]
   --save DIR    the folder for counterexamples [default: counterexamples]
@@ -118,6 +120,15 @@ fn parse_judge(exercise: Exercise, mut parser: lexopt::Parser, command: Vec<OsSt
     };
     while let Some(arg) = parser.next()? {
         match arg {
+            Long(option @ ("nodes" | "step")) => {
+                let option = option.to_string();
+                let value = parser.value()?.string()?;
+                request
+                    .options
+                    .rules
+                    .set(exercise, &option, &value)
+                    .map_err(|rule| anyhow!("--{option}: {rule}"))?;
+            }
             Long("runs") => {
                 request.options.runs = Some(parser.value()?.parse().context("--runs takes a number")?)
             }

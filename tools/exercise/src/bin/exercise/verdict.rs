@@ -65,7 +65,11 @@ impl Request {
         match &report.failure {
             _ if self.json => lines = vec![serde_json::to_string(&report)?],
             Some(failure) => lines.extend(self.describe(failure, saved)),
-            None => lines.push("\nPASSED: the judge found no mistake.".to_string()),
+            None => {
+                let next = self.options.rules.next_options(self.exercise);
+                lines.extend(next.map(|options| format!("\nThe next challenge is `{options}`.")));
+                lines.push("\nPASSED: the judge found no mistake.".to_string());
+            }
         }
         Ok((lines.join("\n").trim_start().to_string(), if report.failure.is_some() { FAILED } else { 0 }))
     }

@@ -5,9 +5,9 @@
 
 use std::collections::HashMap;
 
-use super::dice::Dice;
 use super::situation::{is_contested, situation};
 use crate::action::Command;
+use crate::judge::dice::Dice;
 use crate::run::Run;
 use crate::world::World;
 

@@ -1,9 +1,9 @@
 //! The clients, timers and crashes of a random run.
 
-use super::dice::Dice;
 use super::situation::{is_fragile, rivals};
 use super::traffic::Traffic;
 use crate::action::Action;
+use crate::judge::dice::Dice;
 use crate::operation::Operation;
 use crate::run::Run;
 use crate::setting::{Exercise, Name};
@@ -53,7 +53,7 @@ impl<'a, 'b> Player<'a, 'b> {
         let mix = Mix {
             switch: dice.pick(&[8, 25, 40, 60, 90]),
             // Without a majority to carry on, most partitions would only stop everything.
-            partition: dice.pick(&[0, 70, 100, 100]) / if exercise.tolerated_failures() > 0 { 1 } else { 3 },
+            partition: dice.pick(&[0, 70, 100, 100]) / if exercise.has_quorums() { 1 } else { 3 },
             // Servers that never restart would soon be used up.
             crash: dice.pick(&[0, 0, 10, 40]) / if exercise == Exercise::Backup { 8 } else { 1 },
             decision: dice.pick(&[10, 20, 40]),
@@ -61,7 +61,7 @@ impl<'a, 'b> Player<'a, 'b> {
             read: dice.pick(&[0, 25, 50]),
             second_key: if exercise == Exercise::Commit { 40 } else { dice.pick(&[0, 0, 0, 40]) },
         };
-        let active = dice.pick(&exercise.nodes());
+        let active = dice.pick(run.world.names());
         Player { run, dice, mix, traffic: traffic(Dice::new(!seed)), active, former_owner: active, exercise }
     }
 
@@ -74,7 +74,7 @@ impl<'a, 'b> Player<'a, 'b> {
         self.inject_faults()?;
         let mut is_busy = self.traffic.maybe_release(self.run) && self.dice.chance(60);
         if !is_busy && (self.dice.chance(self.mix.timer) || (is_switch && self.dice.chance(60))) {
-            let node = if self.exercise.tolerated_failures() > 0 { self.active } else { self.any_node() };
+            let node = if self.exercise.has_quorums() { self.active } else { self.any_node() };
             is_busy = self.fire_timers(node)?;
         }
         if !is_busy {
@@ -133,6 +133,9 @@ impl<'a, 'b> Player<'a, 'b> {
     }
 
     pub(super) fn reboot(&mut self, node: Name) -> Outcome {
+        if !self.run.world.rules.has_restarts() {
+            return Ok(());
+        }
         self.act(Action::Crash(node))?;
         self.act(Action::Restart(node))
     }
@@ -178,7 +181,7 @@ impl<'a, 'b> Player<'a, 'b> {
         for node in self.run.world.receivers(client, &read) {
             let isolated =
                 self.dice.chance(if self.exercise == Exercise::Store { 70 } else { 30 }).then_some(node);
-            self.aside(isolated, |player| {
+            self.aside(isolated.as_slice(), |player| {
                 let sent = player.run.world.network.sent;
                 player.act(Action::Call(client, node, read.clone()))?;
                 player.traffic.flow(player.run)?;
@@ -196,7 +199,7 @@ impl<'a, 'b> Player<'a, 'b> {
                 let mut old: Vec<_> = packets.map(|(index, _)| world.network.selector(index)).collect();
                 for _ in 0..old.len().min(OLD_MESSAGES_MAX) {
                     let message = old.swap_remove(player.dice.below(old.len()));
-                    player.aside(Some(node), |player| {
+                    player.aside(&[node], |player| {
                         player.act(Action::Deliver(message))?;
                         player.traffic.flow(player.run)
                     })?;
@@ -208,10 +211,10 @@ impl<'a, 'b> Player<'a, 'b> {
     }
 
     /// Plays something on a calm network, and takes it back unless it violates a property.
-    fn aside(&mut self, isolated: Option<Name>, play: impl FnOnce(&mut Self) -> Outcome) -> Outcome {
+    fn aside(&mut self, isolated: &[Name], play: impl FnOnce(&mut Self) -> Outcome) -> Outcome {
         let world = self.run.world.clone();
         let length = self.run.commands.len();
-        let traffic = std::mem::replace(&mut self.traffic, Traffic::calm(isolated));
+        let traffic = std::mem::replace(&mut self.traffic, Traffic::calm(isolated.to_vec()));
         play(self)?;
         self.traffic = traffic;
         self.run.world = world;
@@ -224,10 +227,11 @@ impl<'a, 'b> Player<'a, 'b> {
         if is_fragile(&self.run.world) {
             self.ask_majorities()?;
         }
-        let disks = |player: &Self| player.run.world.nodes.each_ref().map(|node| node.disk.digest);
+        let disks =
+            |player: &Self| player.run.world.nodes.iter().map(|node| node.disk.digest).collect::<Vec<_>>();
         let before = disks(self);
         for message in rivals(&self.run.world).into_iter().take(2 * OLD_MESSAGES_MAX) {
-            self.aside(None, |player| {
+            self.aside(&[], |player| {
                 player.act(Action::Deliver(message))?;
                 if disks(player) != before && is_fragile(&player.run.world) {
                     player.ask_majorities()
@@ -239,14 +243,18 @@ impl<'a, 'b> Player<'a, 'b> {
         Ok(())
     }
 
-    /// Restarts each majority in turn, and asks it for the decision.
+    /// Restarts each majority of neighbors in turn, and asks it for the decision.
     fn ask_majorities(&mut self) -> Outcome {
         let Some(client) = self.idle_client() else { return Ok(()) };
-        let [a, b, c] = self.exercise.nodes();
-        for [node, partner, isolated] in [[b, a, c], [c, a, b], [c, b, a]] {
-            self.aside(Some(isolated), |player| {
-                player.reboot(node)?;
-                player.reboot(partner)?;
+        let mut ring = self.run.world.names().to_vec();
+        for _ in 0..ring.len() {
+            ring.rotate_right(1);
+            let (isolated, majority) = ring.split_at(self.run.world.tolerated_failures());
+            let node = *majority.iter().max().expect("a majority isn't empty");
+            self.aside(isolated, |player| {
+                for member in majority {
+                    player.reboot(member)?;
+                }
                 player.act(Action::Call(client, node, Operation::Propose("z".to_string())))?;
                 // The first ballots may be too low.
                 for _ in 0..3 {
@@ -263,17 +271,29 @@ impl<'a, 'b> Player<'a, 'b> {
 
     fn switch(&mut self) {
         let before = self.active;
-        self.active =
-            self.traffic.isolated.filter(|_| self.dice.chance(50)).unwrap_or_else(|| self.any_node());
-        let mut others: Vec<Name> = self.exercise.nodes().into_iter().chain([before; 2]).collect();
+        self.active = self
+            .traffic
+            .isolated
+            .first()
+            .copied()
+            .filter(|_| self.dice.chance(50))
+            .unwrap_or_else(|| self.any_node());
+        let mut others: Vec<Name> = self.run.world.names().iter().copied().chain([before; 2]).collect();
         others.retain(|node| *node != self.active);
-        self.traffic.isolated = self.dice.chance(self.mix.partition).then(|| self.dice.pick(&others));
+        self.traffic.isolated.clear();
+        if self.dice.chance(self.mix.partition) {
+            for _ in 0..self.run.world.nodes.len() / 2 {
+                let node = self.dice.pick(&others);
+                others.retain(|other| *other != node);
+                self.traffic.isolated.push(node);
+            }
+        }
     }
 
     /// Fires the timers of a node until it sends something. Returns whether it did.
     fn fire_timers(&mut self, node: Name) -> Result<bool, Violation> {
         let sent = self.run.world.network.sent;
-        let states = |run: &Run<'_>| run.world.nodes.each_ref().map(|node| node.state.digest);
+        let states = |run: &Run<'_>| run.world.nodes.iter().map(|node| node.state.digest).collect::<Vec<_>>();
         let mut ignored = Vec::new();
         for _ in 0..TICKS_MAX {
             let timers = self.run.world.timers.iter().filter(|timer| timer.node == node);
@@ -283,6 +303,12 @@ impl<'a, 'b> Player<'a, 'b> {
                 break;
             }
             let name = self.dice.pick(&names).clone();
+            // An idle node of a store campaigns at some point. Elsewhere it may count its ticks forever.
+            if self.exercise == Exercise::Store {
+                self.act(Action::Timeout(node, name.clone()))?;
+                ignored.push(name);
+                continue;
+            }
             let before = states(self.run);
             self.act(Action::Timer(node, name.clone()))?;
             ignored.extend((states(self.run) == before).then_some(name));
@@ -318,7 +344,7 @@ impl<'a, 'b> Player<'a, 'b> {
         self.dice.chance(self.mix.second_key).into()
     }
 
-    fn any_node(&mut self) -> Name {
-        self.dice.pick(&self.exercise.nodes())
+    pub(super) fn any_node(&mut self) -> Name {
+        self.dice.pick(self.run.world.names())
     }
 }

@@ -12,7 +12,7 @@ pub(super) fn is_contested(world: &World) -> bool {
 
 /// Whether some majority might come to another decision.
 pub(super) fn is_fragile(world: &World) -> bool {
-    is_contested(world) || first_values(world).len() < 2
+    is_contested(world) || first_values(world).len() <= world.tolerated_failures()
 }
 
 /// Returns the messages in transit that carry another value than the chosen one.
@@ -32,8 +32,8 @@ fn first_values(world: &World) -> Vec<u8> {
 pub(super) fn situation(world: &World) -> u64 {
     let disks = world.nodes.iter().map(|node| digest(0, values([&node.disk])));
     let messages = world.network.packets.iter().map(|packet| &packet.message);
-    let between_nodes = messages
-        .filter(|message| [message.from, message.to].iter().all(|end| world.exercise.nodes().contains(end)));
+    let between_nodes =
+        messages.filter(|message| [message.from, message.to].iter().all(|end| world.names().contains(end)));
     let mut in_transit = values(between_nodes.map(|message| &message.body));
     let stored = values(world.nodes.iter().map(|node| &node.disk));
     in_transit.retain(|value| !stored.contains(value));

@@ -1,7 +1,7 @@
 //! The network of a random run: decides which messages flow now, and which are held back for later.
 
-use super::dice::Dice;
 use crate::action::{Action, Command};
+use crate::judge::dice::Dice;
 use crate::run::Run;
 use crate::setting::Name;
 use crate::violation::Violation;
@@ -36,8 +36,8 @@ struct Faults {
 pub(super) struct Traffic {
     dice: Dice,
     faults: Faults,
-    /// The node that can reach only clients.
-    pub(super) isolated: Option<Name>,
+    /// The nodes that can reach only clients and each other.
+    pub(super) isolated: Vec<Name>,
     /// The node that misses its own messages.
     skipped: Option<Name>,
     /// The node that misses all answers of this episode.
@@ -48,7 +48,7 @@ pub(super) struct Traffic {
 
 impl Traffic {
     /// Creates a network that holds back only what was sent before.
-    pub(super) fn calm(isolated: Option<Name>) -> Traffic {
+    pub(super) fn calm(isolated: Vec<Name>) -> Traffic {
         Traffic {
             dice: Dice::new(0),
             faults: Faults::default(),
@@ -72,7 +72,7 @@ impl Traffic {
             duplicate_call: duplicate,
             reorder: dice.pick(&[0, 0, 30, 100]),
         };
-        Traffic { dice, faults, ..Traffic::calm(None) }
+        Traffic { dice, faults, ..Traffic::calm(Vec::new()) }
     }
 
     /// Draws faults that mostly hit whole broadcasts, so that bare majorities form.
@@ -87,7 +87,7 @@ impl Traffic {
             duplicate_call: 0,
             reorder: dice.pick(&[0, 0, 0, 50]),
         };
-        Traffic { dice, faults, ..Traffic::calm(None) }
+        Traffic { dice, faults, ..Traffic::calm(Vec::new()) }
     }
 
     /// Runs an action if it is possible, and decides which of its messages flow.
@@ -97,12 +97,12 @@ impl Traffic {
         let clients = run.world.exercise.clients();
         let packets = &run.world.network.packets;
         let (old, new) = packets.split_at(packets.partition_point(|packet| packet.id < sent));
-        let nodes = run.world.exercise.nodes();
+        let nodes = run.world.names();
         let is_between_nodes =
             |packet: &&Packet| nodes.contains(&packet.message.from) && nodes.contains(&packet.message.to);
         let receivers: Vec<_> = new.iter().filter(is_between_nodes).map(|packet| packet.message.to).collect();
         let mut missed = Vec::new();
-        let has_quorums = run.world.exercise.tolerated_failures() > 0;
+        let has_quorums = run.world.exercise.has_quorums();
         if receivers.iter().any(|to| !has_quorums || *to != receivers[0]) {
             let sender = new[0].message.from;
             if has_quorums {
@@ -122,7 +122,7 @@ impl Traffic {
             let is_cut = if from == to {
                 self.skipped == Some(to)
             } else {
-                self.unanswered == Some(to) || self.isolated.is_some_and(|node| node == from || node == to)
+                self.unanswered == Some(to) || self.isolated.contains(&from) != self.isolated.contains(&to)
             };
             let is_held =
                 (is_cut || missed.contains(&to)) && !clients.contains(&from) && !clients.contains(&to);
@@ -144,7 +144,7 @@ impl Traffic {
         }
         // Enough real answers would hide that an old one was counted.
         let reached = Some(self.dice.pick(receivers)).filter(|_| receivers.contains(&sender));
-        self.isolated = self.isolated.filter(|node| Some(*node) != reached);
+        self.isolated.retain(|node| Some(*node) != reached);
         receivers.iter().copied().filter(|to| Some(*to) != reached).collect()
     }
 
@@ -155,7 +155,12 @@ impl Traffic {
             return receivers.to_vec();
         } else if self.dice.chance(self.faults.shift) {
             let node = Some(self.dice.pick(receivers));
-            self.isolated = node.filter(|node| *node != sender);
+            self.isolated = node.into_iter().collect();
+            // A bare majority of five nodes lacks two.
+            if receivers.len() > 3 {
+                self.isolated.push(self.dice.pick(receivers));
+            }
+            self.isolated.retain(|node| *node != sender);
             self.skipped = node.filter(|node| *node == sender);
         }
         if !self.dice.chance(self.faults.stall) {
@@ -183,7 +188,7 @@ impl Traffic {
         });
         self.flowing.extend(released.map(|packet| packet.id).take(RELEASED_MAX));
         if self.dice.chance(70) {
-            self.isolated = None;
+            self.isolated.clear();
         }
         true
     }
