@@ -44,10 +44,10 @@ for (const [name, browser] of Object.entries({ Chromium: new Browser(), Firefox:
     await eventually("the laboratory opens", () => browser.text(".program").catch(() => ""));
     await learner.sees(".sentence.broken", "first draft");
 
-    await write("node.state.draft = 'second'");
+    await write("node.state.draft = '<b>second</b>'");
     await learner.use(".bar button", "Back");
     await learner.use(".program button", "Replay");
-    await learner.sees(".cards ins", "second");
+    await learner.sees(".cards ins", "<b>second</b>");
     assert.deepEqual(await learner.texts(".broken"), []);
 
     await write("node.state.draft = 'third'");

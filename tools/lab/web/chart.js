@@ -64,7 +64,6 @@ export function fitChart() {
     chart.dataset.size = size;
     if (chart.scrollHeight <= chart.clientHeight) return;
   }
-  chart.dataset.size = "medium";
 }
 
 /** @type {(view: View, line: ChartLine, lanes: string[], isFocus: boolean) => unknown} */

@@ -3,6 +3,7 @@
 import { html, nothing } from "./console/vendor/lit-html/lit-html.js";
 
 /** @import { Field } from "./protocol.js" */
+/** @typedef {Field["items"][number]} Item */
 
 const COLOURS = ["c-master", "c-1", "c-2", "c-3", "c-4"];
 
@@ -20,8 +21,18 @@ export const field = ({ name, is_durable, is_row, items }) => html`
   <span class=${is_row ? "field list" : "field"}
     >${is_durable ? html`<b>${name}</b>` : name} ${items.length > 0 ? items.map(item) : "[]"}</span> `;
 
-/** @param {Field["items"][number]} item */
-function item({ label, tag, text, change }) {
+/**
+ * Whether two items are the old and the new value of one key, and have no terms. Then they share a cell.
+ * @type {(old?: Item, next?: Item) => boolean}
+ */
+const isUpdate = (old, next) =>
+  old?.change === "removed" && old.label !== "" && old.label === next?.label && !old.tag && !next.tag;
+
+/** @type {(item: Item, index: number, items: Item[]) => unknown} */
+function item({ label, tag, text, change }, index, items) {
+  if (isUpdate(items[index], items[index + 1])) return nothing;
+  if (isUpdate(items[index - 1], items[index]))
+    return html`<ins>${label}: ${items[index - 1].text}→${text}</ins>`;
   const content = [
     label && `${label}: `,
     tag ? html`<b class=${`tag ${colourOf(tag)}`}>${tag}</b>` : nothing,

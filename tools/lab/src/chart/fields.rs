@@ -145,7 +145,7 @@ fn merge(old: &Field, new: &Field) -> Field {
 fn collect(name: &str, value: &Value, term: &str, fields: &mut Vec<Field>) {
     let field = |is_row, items| Field { name: cut(name), is_durable: false, is_row, items };
     match value {
-        _ if is_ballot(value) => fields.push(field(false, vec![item("", value, term)])),
+        Value::Array(_) if is_ballot(value) => fields.push(field(false, vec![item("", value, term)])),
         // A vote, such as `[[2, "n1"], "a"]`, is one cell.
         Value::Array(parts) if parts.len() == 2 && is_ballot(&parts[0]) && !is_ballot(&parts[1]) => {
             fields.push(field(true, vec![item("", value, term)]));
@@ -175,7 +175,7 @@ fn is_ballot(value: &Value) -> bool {
 
 /// Whether an object has further collections under fixed names. The keys of a table have digits, as in `7` or `n1`.
 fn is_wrapper(members: &Map<String, Value>) -> bool {
-    let is_collection = |value: &Value| (value.is_array() || value.is_object()) && !is_ballot(value);
+    let is_collection = |value: &Value| value.is_object() || (value.is_array() && !is_ballot(value));
     members.values().any(is_collection)
         && !members.keys().all(|key| key.contains(|c: char| c.is_ascii_digit()))
 }
@@ -277,6 +277,7 @@ mod tests {
             (json!({"log": [{"era": 2, "op": request}]}), "log +(|2|x+=a)"),
             (json!({"raft": {"book": [[2, "c1", request]]}}), "raft.book +(|2|c1 x+=a)"),
             (json!({"slots": {"10": [[2, "n1"], null], "9": "b"}}), "slots +(9||b) +(10|2.n1|none)"),
+            (json!({"hard": {"era": 2, "vote": "n1"}}), "hard +(era||2) +(vote||n1)"),
             (json!([7, false]), "value +(||7) +(||false)"),
         ] {
             assert_eq!(changes(&Value::Null, &state), row);

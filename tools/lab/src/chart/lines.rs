@@ -22,6 +22,12 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
+    /// Returns the number of the program's steps that it stands for. The trace folds ticks, as in `timer tick ×10`.
+    pub(crate) fn ticks(&self) -> usize {
+        let Input::Other(text) = &self.event.input else { return 1 };
+        text.split(' ').nth(2).and_then(|word| word.strip_prefix('×')?.parse().ok()).unwrap_or(1)
+    }
+
     /// Returns the kind of its line, or `None` for a message that didn't arrive.
     pub(crate) fn kind(&self) -> Option<LineKind> {
         Some(match &self.event.input {

@@ -40,8 +40,7 @@ impl Session {
 
     fn advance(&mut self, words: &[&str]) -> Result<(), Stop> {
         let Some(world) = &mut self.world else {
-            let exercise = if let ["exercise", name] = words { Exercise::named(name) } else { None };
-            let world = world::World::new(exercise.ok_or("begin with a command such as `exercise paxos`")?);
+            let world = world::World::parse(words)?;
             return self.world.insert(world).start(&mut self.context);
         };
         let command = Command::parse(world.exercise, words)
@@ -62,7 +61,7 @@ impl Session {
             let mut entry = Entry { step: self.state.step, event, transition: None };
             if is_node && matches!(entry.kind(), Some(LineKind::Message | LineKind::Timer | LineKind::Start))
             {
-                entry.transition = transitions.next();
+                entry.transition = transitions.nth(entry.ticks().saturating_sub(1));
             }
             self.entries.push(entry);
         }
@@ -288,7 +287,7 @@ fn client_row(world: &world::World, client: Name) -> Row {
         if world.exercise == Exercise::Commit { 2 } else { usize::from(world.exercise != Exercise::Paxos) };
     let operations: Vec<_> =
         [world.next_write(0)].into_iter().chain((0..keys).map(Operation::Read)).collect();
-    for node in world.exercise.nodes() {
+    for node in world.nodes.iter().map(|node| node.name) {
         let calls = operations
             .iter()
             .map(|operation| (operation.to_string(), Action::Call(client, node, operation.clone())));

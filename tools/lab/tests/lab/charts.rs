@@ -91,3 +91,12 @@ fn late_and_repeated_messages_have_warnings_and_lost_ones_have_no_line() {
         arrivals.map(|line| format!("{:?} {}", line.sent_in, line.warnings.concat())).collect();
     assert_eq!(arrivals, ["Some(2) ", "Some(1) acts on era 1 after 2", "Some(2) acts on a repeated message"]);
 }
+
+#[test]
+fn a_timeout_on_the_fifth_node_shows_the_state_after_its_last_tick() {
+    let body = "node.state.age = (node.state.age ?? -1) + 1; node.setTimer('t'); \
+                if (node.state.age === 7) node.send('n4', { type: 'm' });";
+    let chart = chart(body, "exercise store nodes=5; timeout n5 t");
+    assert_eq!(chart.states.len(), 5);
+    assert_eq!(chart.lines[0].changes[0].items[1].text, "7");
+}
