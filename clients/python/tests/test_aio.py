@@ -75,6 +75,29 @@ def test_tasks_share_calls(relay: Relay, key: bytes, monkeypatch: pytest.MonkeyP
     assert relay.count("Batch") == 1
 
 
+@pytest.mark.parametrize("stuck_s", [0.01, 3600])
+def test_calls_queue_unless_those_in_flight_are_stuck(
+    relay: Relay, key: bytes, stuck_s: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("synod.aio._admission.CALLS_MAX", 2)
+    monkeypatch.setattr("synod.aio._admission.STUCK_S", stuck_s)
+    relay.broken["ReadKeys"] = Fault(hangs=True)
+
+    async def use() -> None:
+        async with aio.Client(relay.address, timeout=TIMEOUT_S) as client:
+            stuck = [asyncio.create_task(client.read_keys(key, timeout=1800)) for _ in range(2)]
+            await asyncio.sleep(0)
+            if stuck_s > TIMEOUT_S:
+                with pytest.raises(synod.UnavailableError, match=r"came first.*not executed"):
+                    await client.incr(key, timeout=0.1)
+                stuck[0].cancel()
+            assert sorted(await asyncio.gather(*(client.incr(key) for _ in range(3)))) == [1, 2, 3]
+            for task in stuck:
+                task.cancel()
+
+    asyncio.run(use())
+
+
 def test_a_call_has_its_own_timeout_and_consistency(synod_cluster: Cluster) -> None:
     endpoint = synod_cluster.endpoints[0]
 

@@ -36,7 +36,7 @@ def replies_to_drop(cluster: Cluster) -> int:
 
 def test_all_nodes_together_drop_the_next_replies(synod_cluster: Cluster) -> None:
     synod_cluster.drop_replies(4)
-    synod_cluster.kill(3)
+    assert json.loads(synod_cluster.kvctl("-o", "json", "fault", "kill", "3"))["nodes"] == [3]
     synod_cluster.restart(3)
     with synod.Client(synod_cluster.endpoints, timeout=TIMEOUT_S) as client:
         assert client.mget("a", "b") == [None, None]

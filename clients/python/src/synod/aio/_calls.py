@@ -4,22 +4,26 @@ import asyncio
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from google.protobuf.message import Message
 
-from .._calls import Caller, Response
+from .._calls import Caller, Response, Write
 from .._clock import now
 from .._errors import Error, UnavailableError
 from .._routes import Route
 from .._threads import Result
+from ..generated import synod_pb2 as pb
+from ._admission import Admission
 from ._gather import Call, Gatherer
 from ._threads import in_thread, settle
 
 # Maximum number of concurrent attempts that have a thread of their own, such as scans. More would only compete for
 # the interpreter's lock.
 _THREADS_MAX = 64
+# Part of its timeout for which a call waits for a place. An attempt without enough time would end as unknown.
+_PATIENCE = 0.75
 # Maximum time until a pausing call notices that its client is closed. Only a throttled call pauses for longer.
 _TICK_S = 0.5
 
@@ -29,6 +33,7 @@ class _LoopState:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
+        self.admission = Admission(loop)
         self.gatherer = Gatherer(loop)
         # The loop keeps only weak references to tasks.
         self.cleanups: set[asyncio.Task[Any]] = set()
@@ -68,6 +73,15 @@ class AsyncCaller(Caller):
 
     of_thread: threading.local = field(default_factory=threading.local)
 
+    async def read(self, method: str, request: Message, response: type[Response]) -> Response:
+        return await self._in_turn(lambda caller: Caller.read(caller, method, request, response))
+
+    async def write(self, method: str, request: Write | pb.TxnRequest, response: type[Response]) -> Response:
+        # The writes of a lock don't queue.
+        if self.session:
+            return await super().write(method, request, response)
+        return await self._in_turn(lambda caller: Caller.write(caller, method, request, response))
+
     async def sleep(self, seconds: float) -> None:
         end = now() + seconds
         while True:
@@ -93,6 +107,18 @@ class AsyncCaller(Caller):
         finally:
             self.transport.closed.set()
             await in_thread(self.transport.close)
+
+    async def _in_turn(self, call: Callable[[Caller], Coroutine[Any, Any, Result]]) -> Result:
+        admission = self._find_state().admission
+        place = admission.enter(self.timeout * _PATIENCE)
+        try:
+            if place.done():
+                return await call(self)
+            began = now()
+            await place
+            return await call(replace(self, timeout=self.timeout - min(now() - began, self.timeout * _PATIENCE)))
+        finally:
+            admission.leave(place)
 
     async def _attempt(
         self, route: Route, method: str, request: Message, response: type[Response], timeout: float, deadline: float

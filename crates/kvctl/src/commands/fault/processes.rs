@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use super::Demo;
 use crate::failure::{Exit, Failure};
-use crate::output::message;
+use crate::output::{self, message};
 
 /// Maximum time for a node to drain and stop.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
@@ -121,10 +121,10 @@ impl Demo<'_> {
     fn print_nodes(&self, nodes: &[&DemoNode], did: &str) -> Result<(), Failure> {
         let lines: Vec<String> =
             nodes.iter().map(|node| format!("node {} (pid {}) {did}", node.id, node.pid)).collect();
-        if lines.is_empty() && !self.context.is_json() {
-            Ok(())
-        } else {
-            self.print_result(&lines.join("\n"))
+        if self.context.is_json() && !self.is_aside {
+            let ids = Vec::from_iter(nodes.iter().map(|node| node.id));
+            return output::object(serde_json::json!({ "done": lines.join("\n"), "nodes": ids }));
         }
+        if lines.is_empty() { Ok(()) } else { self.print_result(&lines.join("\n")) }
     }
 }
