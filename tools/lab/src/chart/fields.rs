@@ -208,6 +208,10 @@ fn describe(value: &Value) -> String {
     }
     let parts: Vec<String> = match value {
         Value::Null => Vec::new(),
+        // Some programs store each command as a text of JSON.
+        Value::String(text) if text.starts_with(['[', '{']) => {
+            return serde_json::from_str(text).map_or_else(|_| text.clone(), |inner| describe(&inner));
+        }
         Value::String(text) if !text.is_empty() => return text.clone(),
         Value::String(_) | Value::Bool(_) | Value::Number(_) => return value.to_string(),
         Value::Array(items) => items.iter().map(describe).collect(),
@@ -278,6 +282,7 @@ mod tests {
             (json!({"raft": {"book": [[2, "c1", request]]}}), "raft.book +(|2|c1 x+=a)"),
             (json!({"slots": {"10": [[2, "n1"], null], "9": "b"}}), "slots +(9||b) +(10|2.n1|none)"),
             (json!({"hard": {"era": 2, "vote": "n1"}}), "hard +(era||2) +(vote||n1)"),
+            (json!({"texts": [request.to_string(), "[a"]}), "texts +(||x+=a) +(||[a)"),
             (json!([7, false]), "value +(||7) +(||false)"),
         ] {
             assert_eq!(changes(&Value::Null, &state), row);

@@ -240,8 +240,8 @@ fn title(event: &Event) -> String {
 
 fn says_leader(field: &Field) -> bool {
     let is_flag = ["leader", "is_leader", "isLeader", "leading"].contains(&&field.name[..]);
-    let word = if is_flag { "true" } else { "leader" };
-    field.items.iter().any(|item| item.text.eq_ignore_ascii_case(word))
+    let words: &[&str] = if is_flag { &["true"] } else { &["leader", "primary"] };
+    field.items.iter().any(|item| words.contains(&&item.text.to_ascii_lowercase()[..]))
 }
 
 /// Whether a step removed a cell with a term from the disk, and no other cell has its contents.
