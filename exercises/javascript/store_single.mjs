@@ -147,9 +147,9 @@ function apply(node, index) {
   }
 }
 
-/** @type {(node: Node, index: number) => number | undefined} */
+/** @type {(node: Node, index: number) => number} */
 function termAt(node, index) {
-  return index === 0 ? 0 : node.disk.log[index - 1]?.term;
+  return index === 0 ? 0 : (node.disk.log[index - 1]?.term ?? -1);
 }
 
 /** @type {(node: Node, count: number) => boolean} */

@@ -160,12 +160,6 @@ impl World {
         self.rules.nodes(self.exercise)
     }
 
-    /// Returns the properties that the judge checks.
-    pub fn properties(&self) -> Vec<Property> {
-        let of_election = self.election.as_ref().map(|_| Property::Agreement);
-        of_election.into_iter().chain(self.exercise.properties().iter().copied()).collect()
-    }
-
     /// Returns the number of nodes that may stay down while clients must get answers.
     pub(crate) fn tolerated_failures(&self) -> usize {
         if self.exercise.has_quorums() { self.nodes.len() / 2 } else { 0 }

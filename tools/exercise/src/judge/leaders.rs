@@ -89,10 +89,11 @@ pub(super) fn with_changes(run: &mut Run<'_>, seed: u64, habits: &Habits) -> Out
 impl Director<'_, '_> {
     /// Returns the next leader with its voters, unless two candidates fail.
     fn change_leader(&mut self) -> Outcome<Option<Group>> {
+        let mut fallback = None;
         for _ in 0..2 {
             let checkpoint = self.cluster.checkpoint();
             let rival = self.rival.take();
-            let leader = rival.unwrap_or_else(|| self.choose_leader());
+            let leader = rival.or(fallback).unwrap_or_else(|| self.choose_leader());
             let mut group = self.weakest_majority(leader);
             if !self.leaders.is_empty() && self.deviate(20) {
                 group.followers = self.any_others(leader, group.followers.len());
@@ -106,6 +107,8 @@ impl Director<'_, '_> {
             } else if !self.hold_election(&mut group)? {
                 self.cluster.restore(checkpoint);
                 self.rival = None;
+                // The voter that knows most has the best chance.
+                fallback = group.followers.last().copied();
                 continue;
             }
             self.leaders.push(leader);
@@ -166,8 +169,12 @@ impl Director<'_, '_> {
             self.cluster.retry(call, group.leader)?;
         }
         // A long first log leaves positions behind that later leaders fill in other ways.
-        let counts =
-            if self.leaders.len() == 1 { [0, 1, 1, 1, 2, 2, 2, 3] } else { [0, 0, 0, 1, 1, 1, 1, 2] };
+        let counts = match self.leaders.len() {
+            // The committed first entry stays, so the log must be longer to outgrow those of two more leaders.
+            1 if commits_first => [0, 1, 1, 2, 2, 3, 3, 3],
+            1 => [0, 1, 1, 1, 2, 2, 2, 3],
+            _ => [0, 0, 0, 1, 1, 1, 1, 2],
+        };
         for _ in usize::from(self.habits.campaigns_on_request)..self.dice.pick(&counts) {
             if self.is_store() && self.cluster.results() > 0 && self.deviate(20) {
                 self.cluster.request(group.leader, Operation::Read(0))?;
@@ -285,13 +292,18 @@ impl Director<'_, '_> {
         if self.dice.chance(self.stale / 2) {
             self.roll_back_followers(leader)?;
         }
-        for (rank, node) in self.others(leader).into_iter().enumerate() {
+        let others = self.others(leader);
+        // If a whole majority seems to lack something, its best member can be elected without it.
+        let median = others[others.len() / 2];
+        let most = self.member(others[others.len() - 1]).knowledge;
+        let is_fragile = self.member(median).knowledge < most;
+        for (rank, node) in others.into_iter().enumerate() {
             let Member { campaign, knowledge: (turn, _), .. } = *self.member(node);
             let former_campaign = campaign.filter(|_| turn < self.leaders.len());
             if let Some(since) = former_campaign {
                 self.aside(|director| director.resume(node, since))?;
             }
-            if rank == 0 || former_campaign.is_some() || self.deviate(10) {
+            if rank == 0 || (is_fragile && node == median) || former_campaign.is_some() || self.deviate(10) {
                 self.aside(|director| director.take_over(node))?;
             }
         }
