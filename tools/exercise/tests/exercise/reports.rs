@@ -41,6 +41,12 @@ fn a_stall_has_numbered_events_and_final_states() {
 }
 
 #[test]
+fn a_stall_names_a_missing_timer() {
+    let verdict = judge_edited("once", "", &[("self.timers.append(name)", "pass")]);
+    assert_says(&verdict, 9, &["a1 never gets a result. No timer is set"]);
+}
+
+#[test]
 fn half_a_transfer_is_reported_although_its_client_never_gets_a_result() {
     let no_reply = ("node.send(client, reply", "(client, reply");
     let gives_up = (r#"node.send("coord", {"type": "ask", "txn": disk["lock"]})"#, r#"disk["lock"] = None"#);

@@ -11,7 +11,7 @@ const INTERPRETERS: [[&str; 3]; 2] = [["python", "python3", "py"], ["javascript"
 #[test]
 fn every_starter_fails_with_the_same_sentence_in_all_languages() {
     let sentences = [
-        "a1 never gets a result. No timer is set",
+        "took effect more than once",
         "took effect more than once",
         "All clients must be told the same value",
         "so it was lost, or the reply is stale",
