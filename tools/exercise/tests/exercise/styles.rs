@@ -58,7 +58,7 @@ fn five_nodes_show_further_mistakes() {
 }
 
 #[test]
-#[ignore = "takes about ten minutes; run it after a change to the random runs"]
+#[ignore = "endurance: takes about ten minutes; run it after a change to the random runs"]
 fn each_style_passes_and_each_mistake_is_caught_at_three_seeds() {
     for style in STYLES {
         for nodes in ["3", "5"] {
