@@ -13,6 +13,7 @@ mod own_service;
 mod since_0_2;
 mod since_0_3;
 mod since_0_4;
+mod since_0_5;
 mod state_machine;
 mod test_cluster;
 

@@ -113,6 +113,8 @@ mod tests {
 
     fn args(nodes: Option<u32>) -> DemoArgs {
         DemoArgs {
+            exit_with_stdin: false,
+            redis: false,
             restore: None,
             nodes,
             groups: None,
