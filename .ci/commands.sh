@@ -96,6 +96,13 @@ check_gateway() {
   tests/scripts/redis.sh
 }
 
+test_stream_queues() {
+  install_languages
+  retry as_root apt-get -q update
+  retry as_root apt-get -q install -y --no-install-recommends php-cli php-redis php-symfony-{event-dispatcher,redis-messenger}
+  STREAMS=1 tests/scripts/redis.sh slow -k "taskiq or symfony"
+}
+
 simulate_gateway() {
   cargo clippy "${GATEWAY[@]}" --all-targets --features simulation -- -D warnings
   cargo test "${GATEWAY[@]}" --features simulation simulation

@@ -3,6 +3,7 @@
 # npm. Further arguments go to pytest. Needs venv, and micromamba unless Valkey and selene are in PATH.
 #
 # BIN is the directory of kvredis, kvctl, kvserver and kvmirror [default: target/debug].
+# STREAMS=1 adds the job queues taskiq and Symfony Messenger to `slow`. `.ci/run redis-streams` installs their PHP.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -24,6 +25,10 @@ if [ "${1:-}" = slow ]; then
   npm install --prefix "$work" --silent --no-audit --no-fund --ignore-scripts --save-exact ioredis@6.1.0 bullmq@6.9.0 \
     @biomejs/biome@2.6.11
   (cd tests/console && "$NODE_PATH/.bin/biome" check "../../$tests/queues")
+  if [ "${STREAMS:-}" = 1 ]; then
+    packages+=(taskiq==0.13.0 taskiq-redis==1.2.4)
+    php -l "$tests/queues/symfony_jobs.php"
+  fi
 fi
 
 if ! command -v valkey-server >/dev/null || ! command -v redis-cli >/dev/null; then

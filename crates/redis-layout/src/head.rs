@@ -9,6 +9,10 @@ use crate::page::{Link, take_links};
 /// The types whose heads have further fields.
 const SORTED_SET: u8 = 4;
 const STREAM: u8 = 5;
+/// The type of a stream with counters, and with a second tree for its consumer groups.
+pub const STREAM_WITH_GROUPS: u8 = 6;
+/// The version of those counters and of that tree.
+pub const GROUPS_VERSION: u8 = 1;
 /// The position of the format and the id, after the marker and the type.
 const ID_START: usize = MARKER.len() + 1;
 const ID_END: usize = ID_START + 1 + size_of::<u64>();
@@ -26,17 +30,23 @@ pub struct Head {
 impl Head {
     /// Returns `None` for a string, a collection without pages, and a value that this release can't read.
     pub fn parse(value: &[u8]) -> Option<Head> {
-        let kind = *value.strip_prefix(MARKER)?.first().filter(|kind| (1..=STREAM).contains(kind))?;
+        let kind =
+            *value.strip_prefix(MARKER)?.first().filter(|kind| (1..=STREAM_WITH_GROUPS).contains(kind))?;
         let value = Bytes::copy_from_slice(value);
         let mut rest = value.slice(ID_START..);
         let format = Format::of(rest.try_get_u8().ok()?)?;
         let id = Id { number: rest.try_get_u64().ok()?, format };
         let (_elements, _next_page) = (take_number(&mut rest)?, take_number(&mut rest)?);
-        if kind == STREAM {
+        if matches!(kind, STREAM | STREAM_WITH_GROUPS) {
             let _last_id = rest.try_get_u128().ok()?;
         }
+        if kind == STREAM_WITH_GROUPS {
+            rest.try_get_u8().ok().filter(|version| *version == GROUPS_VERSION)?;
+            let _entries_added = rest.try_get_u64().ok()?;
+            let _max_deleted_id = rest.try_get_u128().ok()?;
+        }
         let mut links = take_links(&mut rest)?;
-        if kind == SORTED_SET {
+        if matches!(kind, SORTED_SET | STREAM_WITH_GROUPS) {
             links.extend(take_links(&mut rest)?);
         }
         (rest.is_empty() && !links.is_empty()).then_some(Head { id, links, value })

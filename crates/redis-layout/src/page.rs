@@ -44,7 +44,7 @@ fn stamp_of(salt: u32, node: &[u8]) -> u64 {
 }
 
 /// Takes a node from the front, and returns its links. A leaf has none.
-pub(crate) fn take_links(input: &mut Bytes) -> Option<Vec<Link>> {
+pub fn take_links(input: &mut Bytes) -> Option<Vec<Link>> {
     let is_leaf = input.try_get_u8().ok()? == 0;
     let mut links = Vec::new();
     for _ in 0..take_number(input)? {

@@ -38,6 +38,11 @@ impl Abort {
         matches!(self, Abort::Refused(text) if text.starts_with("OOM") && text != BUFFERS_FULL)
     }
 
+    /// Whether a round couldn't hold all its pages in memory.
+    pub(crate) fn exceeds_round(&self) -> bool {
+        [Abort::too_many_pages(), Abort::too_many_page_bytes(), Abort::buffers_full()].contains(self)
+    }
+
     pub(crate) fn reply_too_large() -> Abort {
         Abort::refused("ERR the reply would be larger than 64 MiB")
     }

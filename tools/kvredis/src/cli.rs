@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::budget::Budget;
 use crate::cache::Cache;
+use crate::copy::args::CopyArgs;
 use crate::faults::Faults;
 use crate::gateway::{Gateway, Stats};
 use crate::layout;
@@ -67,6 +68,9 @@ pub(crate) struct Cli {
     /// Write the strings of a command, MULTI or script above 16 MiB in several steps, instead of refusing it; it isn't atomic then
     #[arg(long)]
     split_large_writes: bool,
+    /// Delete keys that match this pattern, such as cache:*, when the cluster or a tenant is full; may be repeated
+    #[arg(long, env = "KVREDIS_EVICT", value_name = "PATTERN", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    evict: Vec<String>,
     /// Time between two searches for the pages of deleted collections, unless writes need one earlier
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = settings::timeout)]
     pub(crate) sweep_interval: Duration,
@@ -92,6 +96,13 @@ pub(crate) struct Cli {
     pub(crate) demo_args: Vec<OsString>,
     #[command(flatten)]
     pub(crate) flags: Flags,
+    #[command(subcommand)]
+    pub(crate) command: Option<Subcommand>,
+}
+
+#[derive(clap::Subcommand)]
+pub(crate) enum Subcommand {
+    Copy(CopyArgs),
 }
 
 impl Cli {
@@ -106,6 +117,7 @@ impl Cli {
             budget,
             redelivers: self.redeliver,
             splits_large_writes: self.split_large_writes,
+            evictable: self.evict.clone(),
             started: Instant::now(),
             stats: Mutex::new(Stats::new()),
             health: Mutex::default(),

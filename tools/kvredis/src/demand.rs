@@ -10,6 +10,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::census::Census;
+use crate::pressure::Pressure;
 
 /// Minimum number of new pages that wake the sweeper: a few megabytes.
 const NEW_PAGES_MIN: usize = if cfg!(test) { 50 } else { 500 };
@@ -19,7 +20,7 @@ const KEYS_PER_NEW_PAGE: usize = 10;
 /// Time for which a write is tried again after pages were deleted. Followers and tenants learn of room a little later.
 const ROOM_DELAY: Duration = Duration::from_secs(2);
 /// Pause between two such tries.
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
 pub(crate) struct Demand {
@@ -27,6 +28,7 @@ pub(crate) struct Demand {
     /// Number of pages that commands have created since the present pass began.
     new_pages: Mutex<usize>,
     progress: watch::Sender<Progress>,
+    pub(crate) pressure: Pressure,
     pub(crate) census: Mutex<Option<Census>>,
 }
 

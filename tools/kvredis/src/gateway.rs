@@ -28,6 +28,8 @@ pub(crate) struct Gateway {
     pub(crate) pages: PageCache,
     pub(crate) redelivers: bool,
     pub(crate) splits_large_writes: bool,
+    /// The patterns of `--evict`.
+    pub(crate) evictable: Vec<String>,
     pub(crate) started: Instant,
     pub(crate) stats: Mutex<Stats>,
     pub(crate) health: Mutex<Health>,
@@ -72,6 +74,25 @@ pub(crate) struct ClusterMemory {
     pub(crate) limit: u64,
 }
 
+/// An amount of data, in the two units of a tenant's limits.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Volume {
+    pub(crate) keys: usize,
+    pub(crate) bytes: usize,
+}
+
+impl Volume {
+    pub(crate) fn add(&mut self, other: Volume) {
+        self.keys += other.keys;
+        self.bytes += other.bytes;
+    }
+
+    /// Whether it is as large as the goal in one of the units.
+    pub(crate) fn reaches(self, goal: Volume) -> bool {
+        self.keys >= goal.keys || self.bytes >= goal.bytes
+    }
+}
+
 #[derive(Clone, Default)]
 pub(crate) struct Stats {
     pub(crate) connections: usize,
@@ -85,6 +106,9 @@ pub(crate) struct Stats {
     pub(crate) sweeps: u64,
     pub(crate) swept_pages: u64,
     pub(crate) redelivered: u64,
+    pub(crate) evicted_keys: u64,
+    /// The keys and arguments of successful writes. They are counted only with `--evict`.
+    pub(crate) written: Volume,
     pub(crate) dropped_subscribers: u64,
 }
 

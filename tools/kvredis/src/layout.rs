@@ -4,6 +4,7 @@
 //! with it, are reserved for collections. A string that begins with it is stored after [`ESCAPE`].
 
 use bytes::Bytes;
+use redis_layout::head::STREAM_WITH_GROUPS;
 use redis_layout::keys::{MARKER, find_marker};
 use redis_layout::messages;
 
@@ -34,6 +35,9 @@ impl Kind {
 
     pub(crate) fn of(stored: &[u8]) -> Result<Kind, &'static str> {
         let Some(rest) = stored.strip_prefix(MARKER) else { return Ok(Kind::String) };
+        if rest.first() == Some(&STREAM_WITH_GROUPS) {
+            return Ok(Kind::Stream);
+        }
         Kind::ALL.into_iter().find(|kind| rest.first() == Some(&(*kind as u8))).ok_or(UNKNOWN_FORMAT)
     }
 

@@ -4,8 +4,8 @@
 //! commands into a job. `logins` finds the user's `engine`, which runs `commands` and `scripts` on a `view` of the keys,
 //! and commits their effects as one transaction. `layout` and `collection` define the stored form.
 //!
-//! In the background, `waiters` wakes blocked commands, `bus` delivers messages, `sweeper` deletes unused pages, and
-//! `health` checks the cluster.
+//! In the background, `waiters` wakes blocked commands, `bus` delivers messages, `sweeper` deletes unused pages, `evictor`
+//! makes room, and `health` checks the cluster. `copy` is a command of its own, and only a client of Redis' protocol.
 
 mod abort;
 mod budget;
@@ -16,9 +16,11 @@ mod cli;
 mod collection;
 mod commands;
 mod connection;
+mod copy;
 mod demand;
 mod demo;
 mod engine;
+mod evictor;
 mod faults;
 mod gateway;
 mod glob;
@@ -29,6 +31,7 @@ mod logins;
 mod metrics;
 mod overtime;
 mod peer;
+mod pressure;
 mod reader;
 mod receipts;
 #[cfg(test)]
@@ -53,7 +56,7 @@ use cmdline::output::{self, Format};
 use cmdline::{settings, variables};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cli::Cli;
+use crate::cli::{Cli, Subcommand};
 use crate::server::Server;
 
 #[cfg(panic = "abort")]
@@ -74,6 +77,10 @@ fn main() -> ExitCode {
 }
 
 fn start(cli: &Cli, format: Format) -> Result<(), Failure> {
+    if let Some(Subcommand::Copy(args)) = &cli.command {
+        cmdline::failure::abort_on_panic();
+        return copy::run(args, &cli.flags, format);
+    }
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().thread_stack_size(STACK_BYTES).build()?;
     let result = match &cli.demo {

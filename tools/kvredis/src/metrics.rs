@@ -56,6 +56,11 @@ impl Collector for Metrics {
             "Subscribers that missed a message",
             Counter(stats.dropped_subscribers),
         )?;
+        page.metric(
+            "kvredis_evicted_keys",
+            "Keys that were deleted to make room",
+            Counter(stats.evicted_keys),
+        )?;
         page.metric("kvredis_sweeps", "Complete passes of the sweeper", Counter(stats.sweeps))?;
         page.metric("kvredis_swept_pages", "Pages that the sweeper deleted", Counter(stats.swept_pages))?;
         page.metric(

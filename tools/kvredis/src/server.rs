@@ -18,6 +18,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::cli::Cli;
 use crate::connection::{self, Socket};
+use crate::evictor::Evictor;
 use crate::faults::Faults;
 use crate::gateway::Gateway;
 use crate::limits::GUEST_TIMEOUT;
@@ -73,6 +74,9 @@ impl Server<'_> {
         let logins = Arc::new(Logins::new(self.gateway.clone(), upstream));
         let sweeper = |root| Sweeper::new(logins.clone(), root, self.cli.sweep_interval).run();
         let mut background: JoinSet<()> = logins.roots().into_iter().map(sweeper).collect();
+        for root in logins.roots().into_iter().filter(|_| !self.gateway.evictable.is_empty()) {
+            background.spawn(Evictor::new(logins.clone(), root).run());
+        }
         background.spawn(health::watch(logins.clone()));
         if let Some(faults) = &faults {
             background.spawn(faults.clone().poll());

@@ -16,6 +16,7 @@ use crate::demand::Demand;
 use crate::gateway::Gateway;
 use crate::layout;
 use crate::peer::Peer;
+use crate::pressure::Shortage;
 use crate::waiters::Waiters;
 
 /// Maximum sizes of a user's caches.
@@ -39,6 +40,8 @@ pub(crate) struct User {
     /// The last keys of scans by their cursors.
     pub(crate) cursors: Mutex<Cache<u64>>,
     pub(crate) peers: Mutex<BTreeMap<u64, Arc<Peer>>>,
+    /// The reason of the last `OOM` from the cluster.
+    shortage: Mutex<Shortage>,
     is_retired: AtomicBool,
     is_diagnosing: AtomicBool,
 }
@@ -58,6 +61,7 @@ impl User {
             bus: Arc::new(Bus::new(client.clone(), &root)),
             demand: gateway.demand(&root),
             peers: Mutex::default(),
+            shortage: Mutex::default(),
             is_retired: AtomicBool::new(false),
             is_diagnosing: AtomicBool::new(false),
             gateway,
@@ -123,7 +127,26 @@ impl User {
         if is_final && !self.is_retired.swap(true, Relaxed) {
             tracing::warn!(root = self.root, "closing the connections of a user: {error}");
         }
+        if error.is_quota_exceeded() {
+            *self.shortage.lock() = Shortage::Tenant;
+        } else if error.is_state_full() {
+            *self.shortage.lock() = Shortage::Memory;
+        } else if error.kind == ErrorKind::DiskFull {
+            *self.shortage.lock() = Shortage::Disk;
+        }
         error.into()
+    }
+
+    /// Asks the evictors that could make room for a refused write. Returns whether one of them may succeed.
+    pub(crate) fn ask_evictors(&self, bytes: usize) -> bool {
+        match *self.shortage.lock() {
+            _ if self.gateway.evictable.is_empty() => false,
+            Shortage::Memory => {
+                self.gateway.demands.lock().values().filter(|of_root| of_root.pressure.ask(bytes)).count() > 0
+            }
+            Shortage::Tenant => self.demand.pressure.ask(bytes),
+            Shortage::Disk => false,
+        }
     }
 
     /// Whether the token was revoked, or another cluster has taken over. That cluster may repeat the versions which

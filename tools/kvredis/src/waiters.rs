@@ -9,6 +9,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use bytes::Bytes;
 use client::{Client, WatchKind, WatchOptions, WatchedKeys};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -36,20 +37,43 @@ pub(crate) struct Waiters {
     tickets: AtomicU64,
 }
 
+/// The type that a command waits for, and its consumer group.
+type Interest = (Kind, Option<Bytes>);
+
+/// The readers of a stream without a group, who take nothing from each other.
+const READERS: Interest = (Kind::Stream, None);
+
 #[derive(Default)]
 struct Line {
-    /// By the type that they wait for, and their tickets.
-    waiters: BTreeMap<(Kind, u64), Arc<Notify>>,
+    /// By their tickets. Those with the same interest compete for elements.
+    waiters: BTreeMap<Interest, BTreeMap<u64, Arc<Notify>>>,
     /// If the key is watched, this ends the watch of an empty line early.
     watch: Option<Arc<Notify>>,
 }
 
 impl Line {
     fn wake(&self, kind: Kind, elements: usize) {
-        // The readers of a stream take nothing from each other.
-        let count = if kind == Kind::Stream { usize::MAX } else { elements };
-        for (_, signal) in self.waiters.range((kind, 0)..=(kind, u64::MAX)).take(count) {
-            signal.notify_one();
+        for (interest, waiters) in self.waiters.iter().filter(|((awaited, _), _)| *awaited == kind) {
+            let count = match kind {
+                _ if *interest == READERS => usize::MAX,
+                // The length of a stream doesn't say how many entries are new.
+                Kind::Stream => 1,
+                _ => elements,
+            };
+            for signal in waiters.values().take(count) {
+                signal.notify_one();
+            }
+        }
+    }
+
+    /// Removes a waiter. If it was the first, the next one tries again.
+    fn leave(&mut self, interest: &Interest, ticket: u64) {
+        let Some(waiters) = self.waiters.get_mut(interest) else { return };
+        waiters.remove(&ticket);
+        match waiters.first_key_value() {
+            None => _ = self.waiters.remove(interest),
+            Some((next, signal)) if *next > ticket && *interest != READERS => signal.notify_one(),
+            Some(_) => {}
         }
     }
 }
@@ -64,18 +88,33 @@ impl Waiters {
         }
     }
 
-    pub(crate) fn join(self: &Arc<Waiters>, keys: Vec<Vec<u8>>, kind: Kind) -> Waiter {
+    pub(crate) fn join(self: &Arc<Waiters>, keys: Vec<Vec<u8>>, kind: Kind, group: Option<Bytes>) -> Waiter {
+        let interest = (kind, group);
         let ticket = self.tickets.fetch_add(1, Relaxed);
         let signal = Arc::new(Notify::new());
         let mut lines = self.lines.lock();
         for key in &keys {
-            lines.entry(key.clone()).or_default().waiters.insert((kind, ticket), signal.clone());
+            lines
+                .entry(key.clone())
+                .or_default()
+                .waiters
+                .entry(interest.clone())
+                .or_default()
+                .insert(ticket, signal.clone());
         }
-        Waiter { all: self.clone(), keys, kind, ticket, signal }
+        Waiter { all: self.clone(), keys, interest, ticket, signal }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.lines.lock().is_empty()
+    }
+
+    /// Counts the awaited keys, and those among them for which a consumer group waits.
+    pub(crate) fn count_keys(&self) -> (usize, usize) {
+        let lines = self.lines.lock();
+        let awaited = lines.values().filter(|line| !line.waiters.is_empty());
+        let by_groups = awaited.clone().filter(|line| line.waiters.keys().any(|(_, group)| group.is_some()));
+        (awaited.count(), by_groups.count())
     }
 
     /// Reports the type and the length of a collection after a write.
@@ -121,9 +160,12 @@ impl Waiters {
                 self.wake_first(key);
             } else if event.kind == WatchKind::Put
                 && let Ok(Some(header)) = Header::take(&mut event.value.into())
+                && header.kind != Kind::Stream
             {
                 self.wake(key, header.kind, header.len);
             }
+            // A consumer group also fails when its stream is deleted or replaced.
+            self.wake(key, Kind::Stream, 0);
         }
     }
 
@@ -145,7 +187,7 @@ impl Waiters {
 pub(crate) struct Waiter {
     all: Arc<Waiters>,
     keys: Vec<Vec<u8>>,
-    kind: Kind,
+    interest: Interest,
     ticket: u64,
     signal: Arc<Notify>,
 }
@@ -167,20 +209,16 @@ impl Waiter {
 
 impl Drop for Waiter {
     fn drop(&mut self) {
-        let place = (self.kind, self.ticket);
         let mut lines = self.all.lines.lock();
         for key in &self.keys {
             let Some(line) = lines.get_mut(key) else { continue };
-            line.waiters.remove(&place);
+            line.leave(&self.interest, self.ticket);
             if line.waiters.is_empty() {
                 match &line.watch {
                     None => _ = lines.remove(key),
                     Some(unused) if self.all.watches.lock().0 > LINGERING_MAX => unused.notify_one(),
                     Some(_) => {}
                 }
-            } else if self.kind != Kind::Stream && line.waiters.range((self.kind, 0)..place).next().is_none()
-            {
-                line.wake(self.kind, 1);
             }
         }
     }

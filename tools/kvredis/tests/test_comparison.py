@@ -64,6 +64,41 @@ CHOICES |= {kind: [f"{kind}1", f"{kind}2"] * 8 + ["W"] for kind in "hltzx"} | {
     "id": ["0", "1-1", "5", "5-1", "5-3", "5-8"],
     "edge": ["-", "+", "5", "(5-1", "5-4", "(1"],
 }
+GROUPS = """
+    XADD stream 5-* F member, XADD stream 5-* F member, XADD stream MAXLEN 12 5-* F 1, XDEL stream entry,
+    XGROUP CREATE stream group position, XGROUP CREATE stream group 0, XGROUP SETID stream group position,
+    XGROUP DESTROY stream H, XGROUP CREATECONSUMER stream group consumer, XGROUP DELCONSUMER stream group consumer,
+    XREADGROUP GROUP group consumer COUNT count STREAMS stream >, XREADGROUP GROUP group consumer STREAMS S1 S2 > entry,
+    XREADGROUP GROUP group consumer NOACK COUNT 1 STREAMS stream >, XREADGROUP GROUP group consumer STREAMS stream 0,
+    XACK stream group entry entry, XPENDING stream group, XPENDING stream group edge edge count,
+    XPENDING stream group IDLE idle - + 9 consumer, XCLAIM stream group consumer idle entry entry,
+    XCLAIM stream group consumer 0 entry FORCE JUSTID, XCLAIM stream group consumer 0 entry IDLE 99999999 LASTID entry,
+    XCLAIM stream group consumer 0 entry RETRYCOUNT count, XAUTOCLAIM stream group consumer idle edge COUNT count,
+    XAUTOCLAIM stream group consumer 0 - JUSTID, XINFO STREAM stream, XINFO GROUPS stream, XINFO CONSUMERS stream group,
+    XINFO STREAM stream FULL COUNT count, XSETID stream entry, COPY S1 S2 REPLACE"""
+BITS = """
+    SETBIT key offset bit, GETBIT key offset, BITCOUNT key, BITCOUNT key index, BITCOUNT key index index unit,
+    BITPOS key bit, BITPOS key bit index, BITPOS key bit index index unit, BITOP logic key key key, BITOP NOT key key,
+    BITFIELD key SET width offset step GET width offset, BITFIELD key OVERFLOW overflow INCRBY width offset step,
+    BITFIELD key OVERFLOW overflow SET width #1 step, BITFIELD_RO key GET width #2, GET key, DEL key, SET key value,
+    SPUBLISH key value, PUBSUB SHARDNUMSUB key"""
+CHOICES |= {
+    "stream": ["S1"] * 10 + ["S2"] * 3 + ["ABSENT"],
+    "group": ["G"] * 6 + ["H", ""],
+    "consumer": ["ann", "an", "", "c" * 1500],
+    "entry": [f"5-{number}" for number in range(10)],
+    "position": ["0", "$", "5-3"],
+    "idle": [0, 0, 9999999],
+    "offset": [0, 1, 7, 8, 13, 100, -1],
+    "bit": [0, 0, 1, 1, 2],
+    "unit": ["BIT", "BYTE"],
+    "logic": ["AND", "OR", "XOR", "NOT"],
+    "width": ["u1", "i1", "u5", "i8", "i13", "u63", "i64", "u64"],
+    "overflow": ["WRAP", "SAT", "FAIL"],
+    "step": [0, 1, -1, 100, -200, 2**62, -(2**62)],
+}
+# They depend on clocks or on Valkey's internals. After deletes, Valkey also only estimates the last two.
+INEXACT = b"radix-tree-keys radix-tree-nodes idle inactive seen-time active-time entries-read lag".split()
 CONTENTS = ["HGETALL h1", "LRANGE l1 0 -1", "SMEMBERS t1", "ZRANGE z1 0 -1 WITHSCORES", "XRANGE x1 - +"]
 UNORDERED = ("HGETALL", "HKEYS", "HVALS", "SMEMBERS", "SINTER", "SUNION", "SDIFF")
 # Times to live are different multiples of this, so no key expires and no comparison is close.
@@ -149,6 +184,40 @@ def test_random_commands_on_collections_get_the_same_replies(client, remote, val
             assert ours == theirs, [str(word)[:20] for word in command]
         # The other gateway lacks the new pages.
         client, remote = remote, client
+
+
+@pytest.mark.parametrize("forms", [GROUPS, BITS], ids=["groups", "bits"])
+@pytest.mark.parametrize("rounds", [10, pytest.param(100, marks=pytest.mark.slow)])
+def test_random_commands_on_groups_and_bits_get_the_same_replies(client, remote, valkey, protocol, forms, rounds):
+    remote("HELLO", protocol)
+    generator = Generator(seed=rounds + protocol)
+    for _ in range(rounds):
+        for server in (client, valkey):
+            server.multi("DEL S1 S2", "XGROUP CREATE S1 G 0 MKSTREAM", "XGROUP CREATE S2 G 0 MKSTREAM")
+        for gateway in (client, remote) * 5:
+            commands = [
+                list(map(generator.argument, form.split())) for form in generator.random.choices(forms.split(","), k=20)
+            ]
+            for command, *replies in zip(
+                commands, gateway.pipeline(*commands), valkey.pipeline(*commands), strict=True
+            ):
+                ours, theirs = (without_times(command[0], normalize(command[0], reply)) for reply in replies)
+                assert ours == theirs, [str(word)[:20] for word in command]
+
+
+def without_times(verb, reply):
+    match reply:
+        case _ if verb not in ("XINFO", "XPENDING"):
+            return reply
+        case ("%", fields):
+            return {name: without_times(verb, value) for name, value in fields.items() if name not in INEXACT}
+        case [b"name" | b"length", *_]:
+            return without_times(verb, ("%", dict(zip(reply[::2], reply[1::2], strict=True))))
+        case [*pending, int(), int(deliveries)]:
+            return [*pending, deliveries]
+        case list():
+            return [without_times(verb, item) for item in reply]
+    return reply
 
 
 @pytest.mark.parametrize("rounds", [8, pytest.param(100, marks=pytest.mark.slow)])

@@ -3,7 +3,8 @@
 A job is acknowledged when the library's call to submit it returns. It is lost if no worker executes it, even if the
 server still stores it. A job may run twice.
 
-JOBS is the number of jobs. With VALKEY=1, Valkey with a replica gets the same load.
+JOBS overrides the number of jobs. With VALKEY=1, Valkey with a replica gets the same load. The libraries that use
+consumer groups run only with STREAMS=1, because they need PHP and would lengthen CI.
 """
 
 import os
@@ -24,7 +25,6 @@ from support import TIMEOUT_S, until
 
 pytestmark = pytest.mark.slow
 
-JOBS = int(os.environ.get("JOBS", "600"))
 PROGRAMS = Path(__file__).with_name("queues")
 # Maximum time without progress. RQ needs up to 90 seconds to retry an abandoned job.
 STALL_S = TIMEOUT_S + 90
@@ -36,11 +36,15 @@ ENV = {name: value for name, value in os.environ.items() if not name.startswith(
 class Library:
     command: tuple
     # The keys that exist while a job is unfinished.
-    pending: tuple
+    pending: tuple = ()
     gateway_flags: tuple = ()
     # A worker that loses its connection during maintenance leaves these keys, with any server. They suspend all
     # retries for up to 15 minutes, so the test deletes them after the last fault.
     locks: tuple = ()
+    # The key of a stream with one consumer group. It still exists when all jobs are finished.
+    stream: str | None = None
+    # Number of jobs. The default keeps CI short.
+    jobs: int = 600
 
 
 LIBRARIES = {
@@ -51,8 +55,14 @@ LIBRARIES = {
         locks=("rq:clean_registries:jobs", "rq:clean_started_registry:jobs"),
     ),
     "bullmq": Library(("node", PROGRAMS / "bullmq_jobs.cjs"), ("bull:jobs:wait", "bull:jobs:active")),
+    "taskiq": Library((sys.executable, PROGRAMS / "taskiq_jobs.py"), stream="jobs", jobs=5000),
+    "symfony": Library(("php", PROGRAMS / "symfony_jobs.php"), stream="jobs", jobs=5000),
 }
-each_library = pytest.mark.parametrize("library", LIBRARIES.values(), ids=list(LIBRARIES))
+needs_streams = pytest.mark.skipif(os.environ.get("STREAMS") != "1", reason="needs STREAMS=1")
+each_library = pytest.mark.parametrize(
+    "library",
+    [pytest.param(each, id=name, marks=needs_streams if each.stream else ()) for name, each in LIBRARIES.items()],
+)
 
 
 @each_library
@@ -63,6 +73,25 @@ def test_no_acknowledged_job_is_lost(library, start_cluster, stack, tmp_path):
         print(synod.totals())
         assert not load.lost()
         assert load.is_drained()
+    if library.stream:
+        check_deliveries(load)
+
+
+def check_deliveries(load):
+    """An entry reaches a second consumer only if that consumer has claimed it."""
+    delivered = load.read("delivered")
+    claimed = load.read("claimed")
+    print(f"{len(delivered)} deliveries, {len(claimed)} claims")
+    assert claimed, "no consumer claimed the job of the crashed worker"
+    assert len(delivered + claimed + load.read("reread")) >= len(load.read("executed")), "records are missing"
+    assert not repeated_entries(delivered)
+    unclaimed = set(load.read("reread")) - set(claimed)
+    assert not repeated_entries(unclaimed.union(delivered))
+
+
+def repeated_entries(records):
+    counts = Counter(record.partition("/")[0] for record in records)
+    return [entry for entry, count in counts.items() if count > 1]
 
 
 @each_library
@@ -149,7 +178,7 @@ class Load:
 
     def __init__(self, library, server, directory):
         self.library, self.server, self.directory = library, server, directory
-        for event in ("started", "acknowledged", "failed", "executed"):
+        for event in ("started", "acknowledged", "failed", "executed", "delivered", "claimed", "reread"):
             (directory / event).touch()
         self.producers = [self.start("produce", port) for port in server.ports]
         self.workers = [self.start("work", port) for port in server.ports]
@@ -168,9 +197,10 @@ class Load:
 
     def run(self, faults):
         assert self.wait(lambda: len(self.read("started")) >= 4), "a program didn't start"
+        jobs = int(os.environ.get("JOBS", self.library.jobs))
         began = time.monotonic()
         for number, fault in enumerate(faults, 1):
-            self.batch = range(self.batch.stop, JOBS * number // len(faults))
+            self.batch = range(self.batch.stop, jobs * number // len(faults))
             fault(self)
         locks = sum(self.server.call("DEL", lock) == 1 for lock in self.library.locks)
         self.wait(lambda: not self.lost() and self.is_drained())
@@ -228,7 +258,11 @@ class Load:
         return set(self.read("acknowledged")) - set(self.read("executed"))
 
     def is_drained(self):
-        return self.server.call("EXISTS", *self.library.pending) == 0
+        if not self.library.stream:
+            return self.server.call("EXISTS", *self.library.pending) == 0
+        [fields] = self.server.call("XINFO", "GROUPS", self.library.stream)
+        group = dict(zip(fields[::2], fields[1::2], strict=True))
+        return group[b"pending"] == 0 and group[b"lag"] == 0
 
 
 def stop(process):

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use client::{Client, ErrorKind, Watch, WatchKind, WatchOptions, WatchedKeys};
 use parking_lot::Mutex;
+use redis_layout::keys::MARKER;
 use redis_layout::messages::FORMAT;
 use tokio::time::sleep;
 
@@ -33,6 +34,37 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) enum Scope {
     Channel,
     Pattern,
+    /// A sharded channel. It is stored as a channel whose name begins with the reserved bytes, and no pattern matches it.
+    Sharded,
+}
+
+impl Scope {
+    pub(crate) fn stored_name(self, name: &Bytes) -> Bytes {
+        if self == Scope::Sharded { [MARKER, name].concat().into() } else { name.clone() }
+    }
+
+    /// Returns the scope of a stored channel, and its name for clients.
+    pub(crate) fn of_channel(stored: &Bytes) -> (Scope, Bytes) {
+        if stored.starts_with(MARKER) {
+            (Scope::Sharded, stored.slice(MARKER.len()..))
+        } else {
+            (Scope::Channel, stored.clone())
+        }
+    }
+
+    /// Adds the letter of the scope to a word of the protocol, such as "message".
+    pub(crate) fn word(self, word: &str) -> Reply {
+        let letter = match self {
+            Scope::Channel => "",
+            Scope::Pattern => "p",
+            Scope::Sharded => "s",
+        };
+        Reply::bulk([letter, word].concat())
+    }
+}
+
+fn matches(pattern: &[u8], stored_channel: &[u8]) -> bool {
+    !stored_channel.starts_with(MARKER) && glob::matches(pattern, stored_channel)
 }
 
 /// For each channel or pattern, the subscribers by the numbers of their subscriptions.
@@ -57,7 +89,7 @@ struct State {
 
 impl State {
     fn subscribers(&mut self, scope: Scope) -> &mut Subscribers {
-        if scope == Scope::Channel { &mut self.channels } else { &mut self.patterns }
+        if scope == Scope::Pattern { &mut self.patterns } else { &mut self.channels }
     }
 
     fn counts(&self) -> Counts {
@@ -70,7 +102,7 @@ impl State {
         &self,
         channel: &[u8],
     ) -> impl Iterator<Item = (Option<&Bytes>, &BTreeMap<u64, Arc<Mailbox>>)> {
-        let matching = self.patterns.iter().filter(move |(pattern, _)| glob::matches(pattern, channel));
+        let matching = self.patterns.iter().filter(move |(pattern, _)| matches(pattern, channel));
         let direct = self.channels.get(channel).map(|subscribers| (None, subscribers));
         direct.into_iter().chain(matching.map(|(pattern, subscribers)| (Some(pattern), subscribers)))
     }
@@ -119,7 +151,7 @@ impl Bus {
     }
 
     /// Call [`Bus::open`] first. Returns the number of the subscription.
-    pub(crate) fn subscribe(&self, scope: Scope, name: Bytes, mailbox: Arc<Mailbox>) -> u64 {
+    pub(crate) fn subscribe(&self, scope: Scope, name: &Bytes, mailbox: Arc<Mailbox>) -> u64 {
         let mut state = self.state.lock();
         if !state.is_watching {
             mailbox.report_loss();
@@ -127,11 +159,12 @@ impl Bus {
         self.presence.changed.notify_one();
         state.last_subscription += 1;
         let number = state.last_subscription;
-        state.subscribers(scope).entry(name).or_default().insert(number, mailbox);
+        state.subscribers(scope).entry(scope.stored_name(name)).or_default().insert(number, mailbox);
         number
     }
 
-    pub(crate) fn unsubscribe(&self, scope: Scope, name: &[u8], number: u64) {
+    pub(crate) fn unsubscribe(&self, scope: Scope, name: &Bytes, number: u64) {
+        let name = &scope.stored_name(name);
         self.presence.changed.notify_one();
         let mut state = self.state.lock();
         let all = state.subscribers(scope);
@@ -202,9 +235,10 @@ impl Bus {
             let channel = Bytes::copy_from_slice(&take_bytes(&mut value)?);
             let text = Bytes::copy_from_slice(&take_bytes(&mut value)?);
             for (pattern, subscribers) in self.state.lock().receivers(&channel) {
-                let kind = Bytes::from(if pattern.is_some() { "pmessage" } else { "message" });
-                let parts = [&kind].into_iter().chain(pattern).chain([&channel, &text]);
-                let message = Reply::Push(parts.cloned().map(Reply::Bulk).collect());
+                let (scope, name) = Scope::of_channel(&channel);
+                let kind = pattern.map_or(scope, |_| Scope::Pattern).word("message");
+                let parts = pattern.into_iter().chain([&name, &text]).cloned().map(Reply::Bulk);
+                let message = Reply::Push([kind].into_iter().chain(parts).collect());
                 for mailbox in subscribers.values() {
                     mailbox.push(message.clone());
                 }

@@ -13,8 +13,7 @@ use redis_layout::encoding::{put_bytes, put_number, take_bytes, take_number};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Scope;
-use crate::glob;
+use super::{Scope, matches};
 
 /// The version of the value.
 const FORMAT: u8 = 1;
@@ -37,7 +36,7 @@ pub(crate) struct Counts {
 impl Counts {
     /// Number of the subscriptions that get a message of this channel.
     pub(crate) fn receivers(&self, channel: &[u8]) -> usize {
-        let matching = self.patterns.iter().filter(|(pattern, _)| glob::matches(pattern, channel));
+        let matching = self.patterns.iter().filter(|(pattern, _)| matches(pattern, channel));
         matching.map(|(_, count)| count).chain(self.channels.get(channel)).sum()
     }
 

@@ -1,9 +1,11 @@
-//! Hashes, lists, sets, sorted sets and streams. Each is a `tree`, and a sorted set is two.
+//! Hashes, lists, sets, sorted sets and streams. Each is a `tree`. A sorted set has a second one, and so has a stream with
+//! consumer `groups`.
 //!
 //! The collection's key holds its *head*, with the root nodes. Every other `node` is a *page* under a key of its own.
 //! Every write changes the head, and each parent knows the stamps of its children. So a head determines all its pages, and
 //! a commit needs to compare only the head. `docs/contributing/redis-format.md` describes the format.
 
+pub(crate) mod groups;
 mod node;
 mod pager;
 pub(crate) mod score;
@@ -16,7 +18,8 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
-use redis_layout::keys::{Format, Id, page_key};
+use redis_layout::head::{GROUPS_VERSION, STREAM_WITH_GROUPS};
+use redis_layout::keys::{Format, Id, MARKER, page_key};
 use redis_layout::{page, stage};
 
 use crate::layout::{self, Kind};
@@ -59,12 +62,34 @@ pub(crate) struct Collection {
     pub(crate) kind: Kind,
     /// Fields and values, elements in their order, members and scores, or ids and entries.
     pub(crate) items: Tree,
-    /// Only for a sorted set. Its keys are a score and a member.
-    pub(crate) by_score: Tree,
+    /// In a sorted set, its keys are a score and a member. In a stream, it has the consumer groups.
+    pub(crate) index: Tree,
     /// The highest id that a stream has had.
     pub(crate) last_id: u128,
+    /// A stream gets them with its first group. Until then, it keeps the format that release 0.4.0 reads.
+    pub(crate) counters: Option<Counters>,
+    /// Set if the pages are still those of the collection with this key and id. The commit copies them.
+    pub(crate) origin: Option<(Vec<u8>, Id)>,
     /// It is above the numbers of all stored pages, and 0 if there are none.
     next_page: u64,
+}
+
+/// The history of a stream.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Counters {
+    pub(crate) entries_added: u64,
+    /// The highest id that `XDEL` has removed.
+    pub(crate) max_deleted_id: u128,
+}
+
+impl Counters {
+    fn take(head: &mut Bytes) -> Result<Counters, &'static str> {
+        if head.try_get_u8().map_err(|_| DAMAGED)? != GROUPS_VERSION {
+            return Err(layout::UNKNOWN_FORMAT);
+        }
+        let entries_added = head.try_get_u64().map_err(|_| DAMAGED)?;
+        Ok(Counters { entries_added, max_deleted_id: head.try_get_u128().map_err(|_| DAMAGED)? })
+    }
 }
 
 /// The stored form of a collection's changes.
@@ -82,7 +107,15 @@ impl Collection {
     pub(crate) fn new(key: Vec<u8>, kind: Kind, pager: Arc<Mutex<Pager>>) -> Collection {
         let id = Id::random(Format::Plain);
         let items = Tree::new(Arc::new(Home { key, id, pager }), Node::default());
-        Collection { kind, by_score: items.clone(), items, last_id: 0, next_page: 0 }
+        Collection {
+            kind,
+            index: items.clone(),
+            items,
+            last_id: 0,
+            counters: None,
+            origin: None,
+            next_page: 0,
+        }
     }
 
     pub(crate) fn decode(
@@ -90,21 +123,27 @@ impl Collection {
         mut head: Bytes,
         pager: Arc<Mutex<Pager>>,
     ) -> Result<Collection, &'static str> {
+        let has_groups = head.get(MARKER.len()) == Some(&STREAM_WITH_GROUPS);
         let Header { kind, id, len } = Header::take(&mut head)?.ok_or(layout::WRONG_TYPE)?;
         let next_page = take_number(&mut head).filter(|number| *number < u64::MAX / 4).ok_or(DAMAGED)?;
         let last_id = if kind == Kind::Stream { head.try_get_u128().map_err(|_| DAMAGED)? } else { 0 };
+        let counters = has_groups.then(|| Counters::take(&mut head)).transpose()?;
         let mut take_root = || Node::decode(&mut head).filter(|root| root.len() == len).ok_or(DAMAGED);
         let items = take_root()?;
-        let by_score = if kind == Kind::SortedSet { take_root()? } else { Node::default() };
+        let index = match kind {
+            Kind::SortedSet => take_root()?,
+            _ if has_groups => Node::decode(&mut head).ok_or(DAMAGED)?,
+            _ => Node::default(),
+        };
         if !head.is_empty() {
             return Err(DAMAGED);
         }
         // A head without pages may be an old copy, and a sweeper may be deleting the pages that its id had later.
-        let has_pages = items.height() > 0 || by_score.height() > 0;
+        let has_pages = items.height() > 0 || index.height() > 0;
         let (id, next_page) = if has_pages { (id, next_page) } else { (Id::random(Format::Plain), 0) };
         let home = Arc::new(Home { key, id, pager });
-        let (items, by_score) = (Tree::new(home.clone(), items), Tree::new(home, by_score));
-        Ok(Collection { kind, items, by_score, last_id, next_page })
+        let (items, index) = (Tree::new(home.clone(), items), Tree::new(home, index));
+        Ok(Collection { kind, items, index, last_id, counters, origin: None, next_page })
     }
 
     /// The id of the pages that a stored value needs. `None` if it needs none.
@@ -139,17 +178,23 @@ impl Collection {
         let first_new = writer.next_page;
         let mut roots = Vec::new();
         writer.encode(&self.items.root, &mut roots);
-        if self.kind == Kind::SortedSet {
-            writer.encode(&self.by_score.root, &mut roots);
+        if self.kind == Kind::SortedSet || self.counters.is_some() {
+            writer.encode(&self.index.root, &mut roots);
         }
         let PageWriter { id, next_page, pages, replaced, .. } = writer;
-        let mut head = self.kind.tag();
+        let mut head =
+            if self.counters.is_some() { [MARKER, &[STREAM_WITH_GROUPS]].concat() } else { self.kind.tag() };
         head.put_u8(id.format as u8);
         head.put_u64(id.number);
         put_number(&mut head, self.len() as u64);
         put_number(&mut head, next_page);
         if self.kind == Kind::Stream {
             head.put_u128(self.last_id);
+        }
+        if let Some(Counters { entries_added, max_deleted_id }) = self.counters {
+            head.put_u8(GROUPS_VERSION);
+            head.put_u64(entries_added);
+            head.put_u128(max_deleted_id);
         }
         head.extend(roots);
         Encoded { head: head.into(), pages, new_pages: (next_page - first_new) as usize, replaced }
@@ -160,7 +205,7 @@ impl Collection {
     }
 
     pub(crate) fn has_pages(&self) -> bool {
-        self.items.has_pages() || self.by_score.has_pages()
+        self.items.has_pages() || self.index.has_pages()
     }
 
     pub(crate) fn key(&self) -> &[u8] {
@@ -181,17 +226,17 @@ impl Collection {
     }
 
     pub(crate) fn changed_bytes(&self) -> usize {
-        self.items.pages.changed_bytes + self.by_score.pages.changed_bytes
+        self.items.pages.changed_bytes + self.index.pages.changed_bytes
     }
 
     /// The memory that the root nodes need besides the head.
     pub(crate) fn overhead(&self) -> usize {
-        self.items.root.overhead() + self.by_score.root.overhead()
+        self.items.root.overhead() + self.index.root.overhead()
     }
 
     /// Returns the numbers of the pages that are garbage after the next write of the head.
     pub(crate) fn take_freed(&mut self) -> Vec<u64> {
-        self.items.pages.freed.drain(..).chain(self.by_score.pages.freed.drain(..)).collect()
+        self.items.pages.freed.drain(..).chain(self.index.pages.freed.drain(..)).collect()
     }
 
     pub(crate) fn copy_to(&self, key: Vec<u8>) -> Collection {
@@ -199,9 +244,24 @@ impl Collection {
         let home = &empty.items.pages.home;
         Collection {
             items: self.items.copy_to(home.clone()),
-            by_score: self.by_score.copy_to(home.clone()),
+            index: self.index.copy_to(home.clone()),
             ..empty
         }
+    }
+
+    /// Like [`Collection::copy_to`], but leaves the pages to the commit. This collection must be unchanged, and no command
+    /// may open the copy.
+    pub(crate) fn copy_lazily(&self, key: Vec<u8>) -> Collection {
+        let home = Arc::new(Home { key, id: Id::random(Format::Staged), pager: self.home().pager.clone() });
+        let mut copy = Collection { origin: Some((self.key().to_vec(), self.id())), ..self.clone() };
+        copy.items.pages.home = home.clone();
+        copy.index.pages.home = home;
+        copy
+    }
+
+    /// A stream without stored counters counts as if it had never lost an entry.
+    pub(crate) fn counters(&self) -> Counters {
+        self.counters.unwrap_or(Counters { entries_added: self.len() as u64, max_deleted_id: 0 })
     }
 
     /// Adds or replaces an item with a key. Returns the earlier value.
@@ -209,9 +269,9 @@ impl Collection {
         let old = self.items.put(key.clone(), value.clone());
         if self.kind == Kind::SortedSet {
             if let Some(old) = &old {
-                self.by_score.remove(&score::index_key(old, &key));
+                self.index.remove(&score::index_key(old, &key));
             }
-            self.by_score.put(score::index_key(&value, &key), Bytes::new());
+            self.index.put(score::index_key(&value, &key), Bytes::new());
         }
         old
     }
@@ -220,7 +280,7 @@ impl Collection {
     pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
         let Some(value) = self.items.remove(key) else { return false };
         if self.kind == Kind::SortedSet {
-            self.by_score.remove(&score::index_key(&value, key));
+            self.index.remove(&score::index_key(&value, key));
         }
         true
     }
@@ -228,7 +288,7 @@ impl Collection {
     /// The rank and the score of a member of a sorted set.
     pub(crate) fn rank(&self, member: &[u8]) -> Option<(usize, f64)> {
         let score = self.items.get(member)?;
-        Some((self.by_score.rank(&score::index_key(&score, member)), score::decode(&score)))
+        Some((self.index.rank(&score::index_key(&score, member)), score::decode(&score)))
     }
 
     /// The ranks of a sorted set follow its scores.
@@ -237,13 +297,14 @@ impl Collection {
             return self.items.range(ranks);
         }
         let split = |Item { mut key, .. }| Item { value: key.split_to(key.len().min(size_of::<f64>())), key };
-        self.by_score.range(ranks).into_iter().map(split).collect()
+        self.index.range(ranks).into_iter().map(split).collect()
     }
 
     /// The ranges must ascend. If few items stay, they move to a new id, and the sweeper deletes the old pages.
     pub(crate) fn remove_ranges<const N: usize>(&mut self, ranges: [Range<usize>; N]) {
         let removed: usize = ranges.iter().map(Range::len).sum();
-        if removed >= REBUILD_ITEMS_MIN && removed >= self.len() / 8 * 7 {
+        let of_groups = if self.kind == Kind::Stream { self.index.len() } else { 0 };
+        if removed >= REBUILD_ITEMS_MIN && removed >= (self.len() + of_groups) / 8 * 7 {
             return self.rebuild_without(&ranges);
         }
         for ranks in ranges.into_iter().rev() {
@@ -251,7 +312,7 @@ impl Collection {
                 for item in self.range(ranks.clone()) {
                     self.items.remove(&item.key);
                 }
-                self.by_score.remove_range(ranks);
+                self.index.remove_range(ranks);
             } else {
                 self.items.remove_range(ranks);
             }
@@ -264,6 +325,9 @@ impl Collection {
 
     fn rebuild_without(&mut self, ranges: &[Range<usize>]) {
         let mut rest = self.empty_at(self.key().to_vec());
+        if self.kind == Kind::Stream {
+            rest.index = self.index.copy_to(rest.items.pages.home.clone());
+        }
         let starts = [0].into_iter().chain(ranges.iter().map(|ranks| ranks.end));
         let ends = ranges.iter().map(|ranks| ranks.start).chain([self.len()]);
         for item in starts.zip(ends).flat_map(|(start, end)| self.range(start..end)) {
@@ -277,7 +341,11 @@ impl Collection {
     }
 
     fn empty_at(&self, key: Vec<u8>) -> Collection {
-        Collection { last_id: self.last_id, ..Collection::new(key, self.kind, self.home().pager.clone()) }
+        Collection {
+            last_id: self.last_id,
+            counters: self.counters,
+            ..Collection::new(key, self.kind, self.home().pager.clone())
+        }
     }
 
     fn home(&self) -> &Home {

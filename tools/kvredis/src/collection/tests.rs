@@ -233,6 +233,36 @@ fn fuzz_damaged_pages_cause_no_panic() {
 }
 
 #[test]
+fn version_1_of_consumer_groups_stays_readable() {
+    let id = |number: u128| number.to_be_bytes();
+    let int = |number: i64| number.to_be_bytes();
+    let mut head = [&b"\xffsynod\0\xfe\x06\x01IIIIIIII\0\0"[..], &id(9)].concat();
+    let version_at = head.len();
+    head.extend([&[1][..], &int(3), &id(8), b"\0\0\0\x04"].concat());
+    let records = [
+        [b"\x01\0g".to_vec(), [&id(7)[..], &int(2)].concat()],
+        [b"\x02\0\x01g\0c".to_vec(), [int(20), int(10)].concat()],
+        [[&b"\x03\0\x01g\0"[..], &id(7)].concat(), [&int(10)[..], &int(4), b"c"].concat()],
+        [[&b"\x04\0\x01g\0\x01c\0"[..], &id(7)].concat(), Vec::new()],
+    ];
+    for field in records.as_flattened() {
+        head.push(field.len() as u8);
+        head.extend(field);
+    }
+    let stream = Collection::decode(KEY.to_vec(), head.clone().into(), pager()).unwrap();
+    let group = groups::Group::find(&stream, &"g".into()).unwrap();
+    assert_eq!((group.last_delivered, group.entries_read), (7, 2));
+    let consumer = group.consumer(&stream, &"c".into()).unwrap();
+    assert_eq!((consumer.seen_ms, consumer.active_ms), (20, 10));
+    let pending = group.pending(&stream, 7).unwrap();
+    assert_eq!((pending.consumer, pending.delivered_ms, pending.deliveries), ("c".into(), 10, 4));
+    assert_eq!(group.pending_count(&stream, Some(b"c")), 1);
+
+    head[version_at] = 2;
+    assert!(Collection::decode(KEY.to_vec(), head.into(), pager()).is_err());
+}
+
+#[test]
 fn format_1_stays_readable() {
     let mut store = Store::new(Kind::List);
     store.head = Bytes::from_static(b"\xffsynod\0\xfe\x02\x01IIIIIIII\x02\x08\x01\x01\x00\x02\x07SSSSSSSS");

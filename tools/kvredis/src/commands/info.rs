@@ -30,8 +30,10 @@ fn sections(user: &User) -> Vec<(&'static str, String)> {
         usize::BITS,
         gateway.started.elapsed().as_secs()
     );
+    let (awaited, awaited_by_groups) = user.waiters.count_keys();
     let clients = format!(
-        "connected_clients:{}\nmaxclients:{}\nblocked_clients:{}\n",
+        "connected_clients:{}\nmaxclients:{}\nblocked_clients:{}\ntotal_blocking_keys:{awaited}\n\
+         total_blocking_keys_on_nokey:{awaited_by_groups}\n",
         stats.connections, gateway.connections_max, stats.blocked
     );
     let Health { problem, memory } = gateway.health.lock().clone();
@@ -44,11 +46,12 @@ fn sections(user: &User) -> Vec<(&'static str, String)> {
     );
     let totals = format!(
         "total_connections_received:{}\nrejected_connections:{}\ntotal_commands_processed:{}\n\
-         total_error_replies:{}\nevicted_keys:0\n",
+         total_error_replies:{}\nevicted_keys:{}\n",
         stats.accepted,
         stats.rejected,
         stats.commands.values().sum::<u64>(),
-        stats.errors.values().sum::<u64>()
+        stats.errors.values().sum::<u64>(),
+        stats.evicted_keys
     );
     vec![
         ("Server", server),
@@ -104,6 +107,7 @@ fn describe(spec: &Spec) -> Reply {
     let first_last_step = match spec.keys {
         Keys::None | Keys::Counted(_) | Keys::Streams => [0, 0, 0],
         Keys::First | Keys::FirstAndCounted => [1, 1, 1],
+        Keys::AllButFirst => [2, -1, 1],
         Keys::AllButLast => [1, -2, 1],
         Keys::Second => [2, 2, 1],
         Keys::Two => [1, 2, 1],

@@ -101,7 +101,11 @@ fn duplicate(view: &mut View, name: &[u8], destination: Vec<u8>) -> Result<(), S
     match (value.kind()?, value) {
         (Kind::String, Value::Stored(stored)) => Ok(view.put(destination, stored, expiry)?),
         (kind, _) => {
-            let copy = view.open(name, kind)?.copy_to(destination);
+            let original = view.open(name, kind)?;
+            let is_lazy =
+                original.has_pages() && view.lazy_copy_from.is_some_and(|len| original.len() >= len);
+            let copy =
+                if is_lazy { original.copy_lazily(destination) } else { original.copy_to(destination) };
             view.save_with(copy, expiry)
         }
     }

@@ -1,4 +1,4 @@
-//! `PUBLISH` and `PUBSUB`.
+//! `PUBLISH`, `SPUBLISH` and `PUBSUB`.
 
 use std::collections::BTreeSet;
 
@@ -12,8 +12,9 @@ use crate::limits::MATCH_STEPS_MAX;
 use crate::resp::Reply;
 use crate::view::{Freshness, View};
 
-pub(super) fn publish(view: &mut View, args: &[Bytes]) -> Outcome {
-    let channel = channel(&args[0])?;
+pub(super) fn publish(view: &mut View, args: &[Bytes], scope: Scope) -> Outcome {
+    channel(&args[0])?;
+    let channel = &scope.stored_name(&args[0]);
     let elsewhere = view.other_subscribers(Freshness::Recent)?.receivers(channel);
     Ok(Reply::count(view.publish(channel, &args[1])? + elsewhere))
 }
@@ -25,19 +26,26 @@ pub(super) fn describe(view: &mut View, args: &[Bytes]) -> Outcome {
         let elsewhere = if scope == Scope::Channel { &others.channels } else { &others.patterns };
         BTreeSet::from_iter(bus.names(scope).into_iter().chain(elsewhere.keys().cloned()))
     };
-    match (keyword(&args[0]).as_str(), &args[1..]) {
-        ("channels", filter @ ([] | [_])) => {
+    let subcommand = keyword(&args[0]);
+    let scope = if subcommand.starts_with("shard") { Scope::Sharded } else { Scope::Channel };
+    match (subcommand.as_str(), &args[1..]) {
+        ("channels" | "shardchannels", filter @ ([] | [_])) => {
             let filter = pattern(filter.first().map_or(b"*", |filter| filter))?;
             let names = all_names(Scope::Channel);
             if filter.len() * names.iter().map(Bytes::len).sum::<usize>() > MATCH_STEPS_MAX {
                 return Err("ERR the pattern is too long for so many channels".into());
             }
-            let names = names.into_iter().filter(|name| glob::matches(filter, name));
-            Ok(Reply::Array(names.map(Reply::Bulk).collect()))
+            let names = names
+                .iter()
+                .map(Scope::of_channel)
+                .filter(|(of, name)| *of == scope && glob::matches(filter, name));
+            Ok(Reply::Array(names.map(|(_, name)| Reply::Bulk(name)).collect()))
         }
-        ("numsub", names) => {
+        ("numsub" | "shardnumsub", names) => {
             let count = |name: &Bytes| bus.count(name) + others.channels.get(name).unwrap_or(&0);
-            let counts = names.iter().flat_map(|name| [Reply::Bulk(name.clone()), Reply::count(count(name))]);
+            let counts = names
+                .iter()
+                .flat_map(|name| [Reply::Bulk(name.clone()), Reply::count(count(&scope.stored_name(name)))]);
             Ok(Reply::Array(counts.collect()))
         }
         ("numpat", []) => Ok(Reply::count(all_names(Scope::Pattern).len())),

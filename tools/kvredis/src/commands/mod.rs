@@ -4,6 +4,8 @@
 
 mod algebra;
 pub(crate) mod args;
+mod bitfield;
+mod bits;
 mod cursors;
 pub(crate) mod expiry;
 mod hashes;
@@ -17,7 +19,7 @@ pub(crate) mod scans;
 mod server;
 mod sets;
 mod sorted_sets;
-mod streams;
+pub(crate) mod streams;
 pub(crate) mod strings;
 mod table;
 pub(crate) mod waiting;
@@ -62,11 +64,12 @@ enum Keys {
     All,
     /// Keys and values in turn.
     Pairs,
+    AllButFirst,
     AllButLast,
     /// They follow their number, which has this index.
     Counted(usize),
     FirstAndCounted,
-    /// Those of `XREAD`.
+    /// Those of `XREAD` and `XREADGROUP`.
     Streams,
 }
 
@@ -199,6 +202,7 @@ impl Command {
             Keys::Second => args.get(1..2).unwrap_or_default(),
             Keys::Two => &args[..2],
             Keys::All | Keys::Pairs => args,
+            Keys::AllButFirst => &args[1..],
             Keys::AllButLast => &args[..args.len() - 1],
             Keys::Counted(index) => counted(index),
             Keys::FirstAndCounted => counted(1),

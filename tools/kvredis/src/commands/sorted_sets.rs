@@ -205,7 +205,7 @@ fn score_rank(set: &Collection, bound: &[u8], is_upper: bool) -> Result<usize, &
     let exclusive = bound.strip_prefix(b"(");
     let score = float(exclusive.unwrap_or(bound)).map_err(|_| "ERR min or max is not a float")?;
     let key = if exclusive.is_some() == is_upper { score::encode(score) } else { score::encode_next(score) };
-    Ok(set.by_score.rank(&key))
+    Ok(set.index.rank(&key))
 }
 
 fn member_rank(set: &Collection, bound: &[u8], is_upper: bool) -> Result<usize, &'static str> {

@@ -208,10 +208,10 @@ fn overwrite(view: &mut View, name: &[u8], old: &[u8], offset: usize, part: &[u8
     Ok(Reply::count(length))
 }
 
-fn read(view: &mut View, name: &[u8]) -> Result<Option<Bytes>, Stop> {
+pub(super) fn read(view: &mut View, name: &[u8]) -> Result<Option<Bytes>, Stop> {
     Ok(view.get(&view.key(name))?.map(Value::into_string).transpose()?)
 }
 
-fn write(view: &mut View, name: &[u8], value: Bytes, expiry: Expiry) -> Result<(), Stop> {
+pub(super) fn write(view: &mut View, name: &[u8], value: Bytes, expiry: Expiry) -> Result<(), Stop> {
     Ok(view.put(view.key(name), layout::encode_string(value), expiry)?)
 }

@@ -1,6 +1,8 @@
 //! The table of commands. `COMMAND` and the reference page are generated from it.
 
-use super::Keys::{All, AllButLast, Counted, First, FirstAndCounted, None, Pairs, Second, Streams, Two};
+use super::Keys::{
+    All, AllButFirst, AllButLast, Counted, First, FirstAndCounted, None, Pairs, Second, Streams, Two,
+};
 use super::Run::{Control, Eval, Local, Read, Scan, ScanMembers, Script, Write};
 use super::algebra::Operation::{Difference, Intersection, Union};
 use super::algebra::Output;
@@ -9,8 +11,8 @@ use super::pops::End::{Back, Front};
 use super::scans::Kind;
 use super::sorted_sets::By;
 use super::{
-    Control as Verb, Keys, Run, Spec, algebra, expiry, hashes, info, keys, lists, members, messages, pops,
-    server, sets, sorted_sets, streams, strings,
+    Control as Verb, Keys, Run, Spec, algebra, bitfield, bits, expiry, hashes, info, keys, lists, members,
+    messages, pops, server, sets, sorted_sets, streams, strings,
 };
 use crate::bus::Scope;
 use crate::layout::Kind::{Hash, List, Set, SortedSet, Stream};
@@ -50,6 +52,16 @@ pub(super) static GROUPS: &[(&str, &[Spec])] = &[
         spec("setrange", 4, First, "key offset value", Write(strings::setrange)),
         spec("strlen", 2, First, "key", Read(strings::strlen)),
         spec("substr", 4, First, "key start end", Read(strings::getrange)),
+    ]),
+    ("bitmap", &[
+        spec("bitcount", -2, First, "key [start [end [BYTE|BIT]]]", Read(bits::count)),
+        spec("bitfield", -2, First, "key (GET type offset | SET|INCRBY type offset value | OVERFLOW WRAP|SAT|FAIL)...",
+            Write(bitfield::change)),
+        spec("bitfield_ro", -2, First, "key (GET type offset)...", Read(bitfield::read)),
+        spec("bitop", -4, AllButFirst, "AND|OR|XOR|NOT destination key...", Write(bits::combine)),
+        spec("bitpos", -3, First, "key 0|1 [start [end [BYTE|BIT]]]", Read(bits::position)),
+        spec("getbit", 3, First, "key offset", Read(bits::get)),
+        spec("setbit", 4, First, "key offset 0|1", Write(bits::set)),
     ]),
     ("hash", &[
         spec("hdel", -3, First, "key field...", Write(|view, args| members::remove(view, args, Hash))),
@@ -177,21 +189,41 @@ pub(super) static GROUPS: &[(&str, &[Spec])] = &[
             Write(|view, args| algebra::of_sorted_sets(view, args, Union, Output::Stored))),
     ]),
     ("stream", &[
+        spec("xack", -4, First, "key group id...", Write(streams::groups::acknowledge)),
         spec("xadd", -5, First, "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id (field value)...",
             Write(streams::add)),
+        spec("xautoclaim", -6, First, "key group consumer min-idle start [COUNT count] [JUSTID]",
+            Write(streams::claims::claim_idle)),
+        spec("xclaim", -6, First,
+            "key group consumer min-idle id... [IDLE ms] [TIME ms] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]",
+            Write(streams::claims::claim)),
         spec("xdel", -3, First, "key id...", Write(streams::delete)),
+        spec("xgroup", -2, Second,
+            "CREATE key group id|$ [MKSTREAM] [ENTRIESREAD count] | SETID key group id|$ [ENTRIESREAD count] | \
+             DESTROY key group | CREATECONSUMER key group consumer | DELCONSUMER key group consumer",
+            Write(streams::groups::manage)),
+        spec("xinfo", -2, Second, "STREAM key [FULL [COUNT count]] | GROUPS key | CONSUMERS key group",
+            Read(streams::info::describe)),
         spec("xlen", 2, First, "key", Read(|view, args| members::len(view, args, Stream))),
+        spec("xpending", -3, First, "key group [[IDLE ms] start end count [consumer]]", Read(streams::claims::pending)),
         spec("xrange", -4, First, "key start end [COUNT count]", Read(|view, args| streams::range(view, args, Front))),
         spec("xread", -4, Streams, "[COUNT count] [BLOCK ms] STREAMS key... id...", Read(streams::read)),
+        spec("xreadgroup", -7, Streams, "GROUP group consumer [COUNT count] [BLOCK ms] [NOACK] STREAMS key... id...",
+            Write(streams::groups::read)),
         spec("xrevrange", -4, First, "key end start [COUNT count]", Read(|view, args| streams::range(view, args, Back))),
+        spec("xsetid", -3, First, "key id [ENTRIESADDED count] [MAXDELETEDID id]", Write(streams::set_id)),
         spec("xtrim", -4, First, "key MAXLEN|MINID [=|~] threshold [LIMIT count]", Write(streams::trim)),
     ]),
     ("pubsub", &[
         spec("psubscribe", -2, None, "pattern...", Control(Verb::Subscribe(Scope::Pattern))),
-        spec("publish", 3, None, "channel message", Write(messages::publish)),
-        spec("pubsub", -2, None, "CHANNELS [pattern] | NUMSUB channel... | NUMPAT", Local(messages::describe)),
+        spec("publish", 3, None, "channel message", Write(|view, args| messages::publish(view, args, Scope::Channel))),
+        spec("pubsub", -2, None, "CHANNELS|SHARDCHANNELS [pattern] | NUMSUB|SHARDNUMSUB channel... | NUMPAT",
+            Local(messages::describe)),
         spec("punsubscribe", -1, None, "[pattern...]", Control(Verb::Unsubscribe(Scope::Pattern))),
+        spec("spublish", 3, None, "channel message", Write(|view, args| messages::publish(view, args, Scope::Sharded))),
+        spec("ssubscribe", -2, None, "channel...", Control(Verb::Subscribe(Scope::Sharded))),
         spec("subscribe", -2, None, "channel...", Control(Verb::Subscribe(Scope::Channel))),
+        spec("sunsubscribe", -1, None, "[channel...]", Control(Verb::Unsubscribe(Scope::Sharded))),
         spec("unsubscribe", -1, None, "[channel...]", Control(Verb::Unsubscribe(Scope::Channel))),
     ]),
     ("generic", &[
@@ -260,9 +292,6 @@ pub(super) static GROUPS: &[(&str, &[Spec])] = &[
 #[rustfmt::skip]
 pub(crate) static UNSUPPORTED: &[(&str, &str)] = &[
     ("expiry of fields", "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl"),
-    ("consumer groups", "xack xautoclaim xclaim xgroup xinfo xpending xreadgroup xsetid"),
-    ("sharded channels", "spublish ssubscribe sunsubscribe"),
-    ("bitmaps", "bitcount bitfield bitfield_ro bitop bitpos getbit setbit"),
     ("HyperLogLog", "pfadd pfcount pfmerge"),
     ("geospatial indexes", "geoadd geodist geohash geopos georadius georadiusbymember geosearch geosearchstore"),
     ("sorting and comparing", "lcs sort sort_ro"),

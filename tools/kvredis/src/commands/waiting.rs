@@ -10,6 +10,8 @@ use crate::layout::Kind;
 
 pub(crate) struct Wait {
     pub(crate) kind: Kind,
+    /// The consumer group that reads a stream.
+    pub(crate) group: Option<Bytes>,
     pub(crate) names: Vec<Bytes>,
     /// `None` waits forever.
     pub(crate) timeout: Option<Duration>,
@@ -30,11 +32,13 @@ impl Wait {
             "blmpop" => (Kind::List, usize::MAX, timeout(&args[0]).ok()?),
             "bzpopmin" | "bzpopmax" => (Kind::SortedSet, usize::MAX, timeout(args.last()?).ok()?),
             "bzmpop" => (Kind::SortedSet, usize::MAX, timeout(&args[0]).ok()?),
-            "xread" => (Kind::Stream, usize::MAX, streams::Read::parse(args).ok()?.block?),
+            "xread" | "xreadgroup" => (Kind::Stream, usize::MAX, streams::Read::parse(args).ok()?.block?),
             _ => return None,
         };
-        let needs_last_ids = kind == Kind::Stream && args.iter().any(|arg| arg == "$");
+        let needs_last_ids = name == "xread" && args.iter().any(|arg| arg == "$");
+        let reader = if kind == Kind::Stream { streams::Read::parse(args).ok()?.reader } else { None };
         Some(Wait {
+            group: reader.map(|[group, _]| group.clone()),
             kind,
             names: command.names().take(sources).cloned().collect(),
             timeout: Some(time).filter(|time| !time.is_zero()),

@@ -54,8 +54,8 @@ impl Blocked<'_> {
         let first_deadline = deadline.map(|deadline| deadline.max(Instant::now() + user.timeout));
         self.pipeline.admit(Instant::now() + user.gateway.reply_timeout).await?;
         let database = self.link.peer.state.lock().database;
-        let waiter =
-            user.waiters.join(wait.names.iter().map(|name| user.key(database, name)).collect(), wait.kind);
+        let keys = wait.names.iter().map(|name| user.key(database, name)).collect();
+        let waiter = user.waiters.join(keys, wait.kind, wait.group);
         if let Some(preparation) = &wait.preparation {
             match self.attempt(preparation, Attempt::default(), first_deadline).await? {
                 Reply::Array(args) => command.args = args.into_iter().filter_map(Reply::into_bulk).collect(),

@@ -73,6 +73,7 @@ pub(super) struct Subscriptions {
     /// The names, with the numbers of their subscriptions.
     channels: BTreeMap<Bytes, u64>,
     patterns: BTreeMap<Bytes, u64>,
+    sharded: BTreeMap<Bytes, u64>,
     pub(super) memory: usize,
 }
 
@@ -83,56 +84,65 @@ impl Subscriptions {
             mailbox: Arc::new(Mailbox::new(user.gateway.budget.reserve())),
             channels: BTreeMap::new(),
             patterns: BTreeMap::new(),
+            sharded: BTreeMap::new(),
             memory: 0,
         }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.channels.len() + self.patterns.len()
+        self.channels.len() + self.patterns.len() + self.sharded.len()
     }
 
     pub(super) fn add(&mut self, scope: Scope, names: &[Bytes], link: &mut Link) {
-        let verb = if scope == Scope::Channel { "subscribe" } else { "psubscribe" };
         for name in names {
             if !self.names(scope).contains_key(name) {
-                let number = self.bus.subscribe(scope, name.clone(), self.mailbox.clone());
+                let number = self.bus.subscribe(scope, name, self.mailbox.clone());
                 self.names(scope).insert(name.clone(), number);
                 self.memory += SUBSCRIPTION_BYTES + name.len();
             }
-            self.confirm(verb, Some(name.clone()), link);
+            self.confirm(scope, "subscribe", Some(name.clone()), link);
         }
     }
 
     /// Without names, it removes all.
     pub(super) fn remove(&mut self, scope: Scope, names: &[Bytes], link: &mut Link) {
         link.forward_messages();
-        let verb = if scope == Scope::Channel { "unsubscribe" } else { "punsubscribe" };
         let names =
             if names.is_empty() { self.names(scope).keys().cloned().collect() } else { names.to_vec() };
         if names.is_empty() {
-            self.confirm(verb, None, link);
+            self.confirm(scope, "unsubscribe", None, link);
         }
         for name in names {
             if let Some(number) = self.names(scope).remove(&name) {
                 self.bus.unsubscribe(scope, &name, number);
                 self.memory -= SUBSCRIPTION_BYTES + name.len();
             }
-            self.confirm(verb, Some(name), link);
+            self.confirm(scope, "unsubscribe", Some(name), link);
         }
     }
 
     fn names(&mut self, scope: Scope) -> &mut BTreeMap<Bytes, u64> {
-        if scope == Scope::Channel { &mut self.channels } else { &mut self.patterns }
+        match scope {
+            Scope::Channel => &mut self.channels,
+            Scope::Pattern => &mut self.patterns,
+            Scope::Sharded => &mut self.sharded,
+        }
     }
 
-    fn confirm(&self, verb: &'static str, name: Option<Bytes>, link: &mut Link) {
-        link.send(&Reply::Push(vec![Reply::bulk(verb), Reply::optional(name), Reply::count(self.len())]));
+    fn confirm(&self, scope: Scope, verb: &str, name: Option<Bytes>, link: &mut Link) {
+        let count =
+            if scope == Scope::Sharded { self.sharded.len() } else { self.len() - self.sharded.len() };
+        link.send(&Reply::Push(vec![scope.word(verb), Reply::optional(name), Reply::count(count)]));
     }
 }
 
 impl Drop for Subscriptions {
     fn drop(&mut self) {
-        for (scope, names) in [(Scope::Channel, &self.channels), (Scope::Pattern, &self.patterns)] {
+        for (scope, names) in [
+            (Scope::Channel, &self.channels),
+            (Scope::Pattern, &self.patterns),
+            (Scope::Sharded, &self.sharded),
+        ] {
             for (name, number) in names {
                 self.bus.unsubscribe(scope, name, *number);
             }

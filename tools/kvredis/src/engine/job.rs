@@ -10,6 +10,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::abort::Abort;
 use crate::commands::{Command, Run};
+use crate::gateway::Volume;
 use crate::layout;
 use crate::overtime::{self, Overtime};
 use crate::peer::Peer;
@@ -61,11 +62,13 @@ pub(crate) struct Job {
 pub(crate) struct Progress {
     is_committing: bool,
     is_abandoned: bool,
+    /// Whether a round has found that it can't hold the pages of the job.
+    pub(super) has_many_pages: bool,
     /// That of the present round, and the most of any earlier one.
     overtime: Option<Overtime>,
     earlier_overtime: Duration,
-    /// The time of the rounds that have only found out which keys the job needs.
-    exploration: Duration,
+    /// The time of the rounds that have only found out which keys the job needs, and that for an eviction.
+    delay: Duration,
 }
 
 impl Progress {
@@ -112,8 +115,20 @@ impl Job {
         self.watched.as_deref().filter(|_| self.units.iter().any(|unit| matches!(unit, Unit::Exec(_))))
     }
 
+    /// Whether it has a `RENAME` or `COPY` outside of `MULTI`.
+    pub(super) fn copies_key(&self) -> bool {
+        let copies = |command: &Command| matches!(command.spec.name, "rename" | "renamenx" | "copy");
+        self.units.iter().any(|unit| matches!(unit, Unit::Single(command) if copies(command)))
+    }
+
     pub(super) fn may_write(&self) -> bool {
         self.commands().any(|command| command.spec.may_write())
+    }
+
+    /// An estimate of the data that it adds.
+    pub(super) fn written(&self) -> Volume {
+        let writes = || self.commands().filter(|command| command.spec.may_write());
+        Volume { keys: writes().flat_map(Command::names).count(), bytes: writes().map(Command::bytes).sum() }
     }
 
     /// The hashes of the named and watched keys. A script without keys probably conflicts with itself, so it counts as one.
@@ -136,11 +151,11 @@ impl Job {
     /// The time that the job may take beyond `--reply-timeout`, because it or its round is large.
     pub(crate) fn overtime(&self) -> Duration {
         let progress = self.progress.lock();
-        progress.overtime_of_rounds() + progress.exploration
+        progress.overtime_of_rounds() + progress.delay
     }
 
-    pub(super) fn add_exploration(&self, time: Duration) {
-        self.progress.lock().exploration += time;
+    pub(super) fn add_delay(&self, time: Duration) {
+        self.progress.lock().delay += time;
     }
 
     /// Allows the time for data of this size, without a round.

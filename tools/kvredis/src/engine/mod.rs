@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use crate::abort::Abort;
 use crate::commands::Command;
+use crate::demand::RETRY_PAUSE;
 use crate::layout;
 use crate::scripts::Scripts;
 use crate::user::User;
@@ -32,6 +33,8 @@ use turn::Turn;
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// Maximum time for which a write waits for the sweeper, however long its client would.
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(30);
+/// Further time for a write that waits for the evictor. With `--reply-timeout`, it stays below the 5 s of most clients.
+const EVICTION_WAIT: Duration = Duration::from_secs(3);
 /// Number of conflicts after which a round claims the turn.
 const CONFLICTS_BEFORE_CLAIM: u64 = 3;
 /// Number of failed rounds with assumptions after which a batch fetches each key. It may follow a chain of keys.
@@ -52,19 +55,35 @@ impl Engine {
         Engine { turn, user: Arc::new(user), scripts: Scripts::default(), queue: Mutex::new(Queue::new()) }
     }
 
-    /// If the store is full, it tries again when the sweeper has made room.
+    /// If the store is full, it tries again when the evictor or the sweeper has made room.
     pub(crate) async fn run(self: Arc<Engine>, job: Arc<Job>) -> Verdict {
+        let gateway = &self.user.gateway;
         let mut deadline = None;
+        let mut eviction_deadline = None;
         loop {
             let verdict = self.clone().run_once(job.clone()).await;
-            // A pop does without its receipt at once.
-            if !matches!(&verdict, Verdict::Failed(abort) if abort.is_store_full())
-                || job.attempt.receipt.is_some()
-            {
+            if !matches!(&verdict, Verdict::Failed(abort) if abort.is_store_full()) {
+                if !gateway.evictable.is_empty() && matches!(verdict, Verdict::Done(..)) {
+                    gateway.stats.lock().written.add(job.written());
+                }
                 return verdict;
             }
             job.undo_commit();
-            let patience = (self.user.gateway.reply_timeout / 2).min(ROOM_WAIT_MAX);
+            if eviction_deadline.is_none_or(|end| Instant::now() < end)
+                && self.user.ask_evictors(job.written().bytes)
+            {
+                if eviction_deadline.is_none() {
+                    eviction_deadline = Some(Instant::now() + EVICTION_WAIT + gateway.reply_timeout / 4);
+                    job.add_delay(EVICTION_WAIT);
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+                continue;
+            }
+            // A pop does without its receipt at once.
+            if job.attempt.receipt.is_some() {
+                return verdict;
+            }
+            let patience = (gateway.reply_timeout / 2).min(ROOM_WAIT_MAX);
             if !self.user.demand.make_room(*deadline.get_or_insert_with(|| Instant::now() + patience)).await {
                 return verdict;
             }
@@ -153,7 +172,7 @@ impl Engine {
             if round.view.has_assumed() {
                 explorations += 1;
                 for job in jobs_of(&batch) {
-                    job.add_exploration(began.elapsed());
+                    job.add_delay(began.elapsed());
                 }
             }
             // The pause doesn't grow, because the loser would then starve while the winner goes on at full speed. For

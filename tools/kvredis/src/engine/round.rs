@@ -14,6 +14,9 @@ use crate::overtime::COMMAND_BYTES;
 use crate::resp::Reply;
 use crate::view::View;
 
+/// Length from which a `RENAME` or `COPY` doesn't try to hold all pages. They would exceed a usual transaction anyway.
+const LAZY_COPY_LEN: usize = if cfg!(test) { 8 } else { 1 << 19 };
+
 pub(super) struct Round<'a> {
     engine: &'a Engine,
     pub(super) view: View,
@@ -62,7 +65,16 @@ impl<'a> Round<'a> {
     /// Returns a verdict for each job, or `None` if nothing has happened and the round must begin again.
     pub(super) async fn finish(&mut self, jobs: &[&Job]) -> Option<Vec<Verdict>> {
         let is_merged = jobs.iter().map(|job| job.requests()).sum::<usize>() > 1;
+        if !is_merged && jobs[0].copies_key() {
+            self.view.lazy_copy_from =
+                Some(if jobs[0].progress.lock().has_many_pages { 0 } else { LAZY_COPY_LEN });
+        }
         match self.run(jobs, is_merged).await {
+            Err(abort) if self.view.lazy_copy_from == Some(LAZY_COPY_LEN) && abort.exceeds_round() => {
+                jobs[0].progress.lock().has_many_pages = true;
+                jobs[0].add_delay(self.view.overtime.get());
+                None
+            }
             Ok(verdicts) => Some(verdicts),
             Err(Abort::Conflict) => {
                 self.engine.user.gateway.stats.lock().conflicts += 1;

@@ -1,4 +1,5 @@
-//! All types, scripts, blocked workers and subscribers work together, while nodes fail, shards move and gateways die.
+//! All types, scripts, blocked workers, consumer groups and subscribers work together, while nodes fail, shards move and
+//! gateways die. With every fourth seed, a cache keeps the store full.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -7,7 +8,7 @@ use client::ScanOptions;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use super::{Connection, MS, ROOT, TestCluster, TestGateway, numbers, start_cluster};
+use super::{Connection, MS, ROOT, TestCluster, TestGateway, cluster_builder, numbers};
 use crate::layout;
 use crate::resp::Reply;
 use crate::sweeper::TRUSTS_ABSENT_HEAD;
@@ -16,6 +17,9 @@ use crate::sweeper::TRUSTS_ABSENT_HEAD;
 const READ_ALL: &str =
     "MULTI; LRANGE list 0 -1; HKEYS hash; SMEMBERS {}set; ZRANGE zset 0 -1; XRANGE stream - +; EXEC";
 const DELETE_ALL: &str = "DEL list hash {}set zset stream";
+/// The store holds about 60 values of the cache.
+const STORE_BYTES: u64 = 2 << 20;
+const CACHED_BYTES: usize = 32 << 10;
 
 #[test]
 fn collections_stay_whole_and_no_job_or_message_is_lost() {
@@ -36,19 +40,33 @@ fn a_sweeper_that_removes_live_pages_is_caught() {
 
 #[tokio::main(flavor = "current_thread")]
 async fn simulate(seed: u64) {
-    let cluster = start_cluster(seed).await;
+    let has_cache = seed % 4 == 1;
+    let builder = cluster_builder(seed).configure(|config| config.bounds.state_bytes = STORE_BYTES);
+    let cluster = builder.start().await.unwrap();
     let gateways = RefCell::new([start_gateway(&cluster), start_gateway(&cluster)]);
-    let run = Run { cluster: &cluster, gateways, last_job: Cell::new(0), history: RefCell::default() };
+    let run = Run {
+        cluster: &cluster,
+        gateways,
+        last_job: Cell::new(0),
+        last_cached: Cell::new(0),
+        history: RefCell::default(),
+    };
+    let create = "XGROUP CREATE tasks workers 0 MKSTREAM; EXISTS tasks";
+    run.connect(0).await.until(create, Reply::Integer(1)).await;
     let test = async {
         tokio::select! {
             _ = cluster.workload().clients(1).pause(200 * MS).during(run.inject_faults()) => {}
             _ = join_all((0..4).map(|client| run.produce(client))) => {}
+            _ = join_all((0..2).map(|client| run.fill_cache(client))), if has_cache => {}
         }
+        run.delete_cache().await;
         run.check().await;
+        assert_eq!(run.history.borrow().has_evicted, has_cache);
     };
     tokio::select! {
         () = test => {}
         _ = join_all((0..4).map(|client| run.work(client))) => {}
+        _ = join_all((0..3).map(|client| run.consume(client))) => {}
         _ = join_all((0..2).map(|client| run.subscribe(client))) => {}
     }
     drop(run);
@@ -57,7 +75,7 @@ async fn simulate(seed: u64) {
 }
 
 fn start_gateway(cluster: &TestCluster) -> TestGateway {
-    let gateway = TestGateway::start(cluster, "--sweep-interval 100ms --reply-timeout 1s");
+    let gateway = TestGateway::start(cluster, "--sweep-interval 100ms --reply-timeout 1s --evict cache:*");
     gateway.keep_time_moving_for_scripts();
     gateway
 }
@@ -66,6 +84,7 @@ struct Run<'a> {
     cluster: &'a TestCluster,
     gateways: RefCell<[TestGateway; 2]>,
     last_job: Cell<u64>,
+    last_cached: Cell<u64>,
     history: RefCell<History>,
 }
 
@@ -75,6 +94,9 @@ struct History {
     refused: BTreeSet<u64>,
     /// The messages of each connection.
     received: Vec<Vec<u64>>,
+    /// The jobs that the consumer group has delivered as new.
+    delivered: BTreeSet<u64>,
+    has_evicted: bool,
 }
 
 impl Run<'_> {
@@ -109,7 +131,12 @@ impl Run<'_> {
                 1 => connection.call("MULTI; COPY zset copy REPLACE; PEXPIRE copy 500; EXEC").await,
                 2 => connection.call("ZRANGE copy 0 -1").await,
                 3 => connection.call("MULTI; RENAME hash other; RENAME other hash; EXEC").await,
-                4..10 => connection.call(READ_ALL).await.inspect(check_equal),
+                4 => {
+                    connection
+                        .call("COPY tasks backup REPLACE; RENAME backup moved; XPENDING tasks workers")
+                        .await
+                }
+                5..10 => connection.call(READ_ALL).await.inspect(check_equal),
                 choice => self.submit(&mut connection, choice < 13).await,
             };
             match reply {
@@ -128,14 +155,15 @@ impl Run<'_> {
         let script = if uses_script { "EVAL redis.call(unpack(ARGV)) 0" } else { "" };
         let commands = format!(
             "MULTI; RPUSH list {n}; HSET hash {n} x; SADD {{}}set {n}; ZADD zset {} {n}; XADD stream * job {n}; \
-             RPUSH jobs {n}; {script} LINDEX done 0; PUBLISH news {n}; EXEC",
+             RPUSH jobs {n}; XADD tasks * job {n}; SETBIT bits {job} 1; {script} LINDEX done 0; \
+             PUBLISH news {n}; SPUBLISH news {n}; EXEC",
             job % 7
         );
         let reply = connection.call(&commands).await?;
         let mut history = self.history.borrow_mut();
         match &reply {
             Reply::Array(_) => _ = history.acknowledged.insert(job),
-            Reply::Error(text) if text.starts_with(b"TRYAGAIN") => _ = history.refused.insert(job),
+            Reply::Error(text) if is_refusal(text) => _ = history.refused.insert(job),
             _ => {}
         }
         Some(reply)
@@ -150,10 +178,48 @@ impl Run<'_> {
         }
     }
 
+    /// An entry whose reply is lost stays pending.
+    async fn consume(&self, client: usize) {
+        let read = format!("XREADGROUP GROUP workers c{client} COUNT 1 BLOCK 0 STREAMS tasks >");
+        loop {
+            let mut connection = self.connect(client).await;
+            while let Some(reply @ Reply::Array(_)) = connection.call(&read).await {
+                let job = numbers(&reply)[0];
+                assert!(self.history.borrow_mut().delivered.insert(job), "job {job} was delivered twice");
+                connection.call(&format!("XACK tasks workers {}", entry_id(&reply).unwrap())).await;
+            }
+        }
+    }
+
+    async fn fill_cache(&self, client: usize) {
+        let value = "x".repeat(CACHED_BYTES);
+        loop {
+            self.last_cached.update(|number| number + 1);
+            let number = self.last_cached.get();
+            let command = match number % 2 {
+                0 => format!("SET cache:{number} {value} EX 9000"),
+                _ => format!("HSET cache:{number} field {value}"),
+            };
+            self.connect(client).await.call(&command).await.inspect(check_error);
+            let evicted = self.gateways.borrow()[client].logins.gateway.stats.lock().evicted_keys;
+            self.history.borrow_mut().has_evicted |= evicted > 0;
+            sleep(150 * MS).await;
+        }
+    }
+
+    /// A move needs room for a second copy of its shard.
+    async fn delete_cache(&self) {
+        let keys = Vec::from_iter((0..=self.last_cached.get()).map(|number| format!("cache:{number}")));
+        for some in keys.chunks(20) {
+            self.connect(0).await.until(&format!("DEL {}", some.join(" ")), Reply::Integer(0)).await;
+        }
+    }
+
     async fn subscribe(&self, client: usize) {
         loop {
             let mut connection = self.connect(client).await;
-            let Some(Reply::Array(_)) = connection.call("PSUBSCRIBE n*").await else { continue };
+            let command = ["PSUBSCRIBE n*", "SSUBSCRIBE news"][client % 2];
+            let Some(Reply::Array(_)) = connection.call(command).await else { continue };
             let index = self.history.borrow().received.len();
             self.history.borrow_mut().received.push(Vec::new());
             while let Some(message) = connection.read().await {
@@ -172,6 +238,11 @@ impl Run<'_> {
         connection.call(READ_ALL).await.inspect(check_error).inspect(check_equal).unwrap();
         let done = numbers(&connection.call("LRANGE done 0 -1").await.inspect(check_error).unwrap());
         self.history.borrow().check(&done);
+        assert_eq!(connection.call("BITCOUNT bits").await, Some(Reply::Integer(done.len() as i64)));
+        let claimed = connection.call("XAUTOCLAIM tasks workers last 0 0 COUNT 10000").await.unwrap();
+        let mut consumed = self.history.borrow().delivered.clone();
+        consumed.extend(numbers(&claimed));
+        assert_eq!(consumed, BTreeSet::from_iter(done), "the consumer group has lost a job");
 
         assert_eq!(connection.call("FLUSHALL").await, Some(Reply::ok()));
         sleep(10_000 * MS).await;
@@ -200,9 +271,22 @@ impl History {
     }
 }
 
+fn is_refusal(error: &[u8]) -> bool {
+    error.starts_with(b"TRYAGAIN") || error.starts_with(b"OOM")
+}
+
 fn check_error(reply: &Reply) {
     if let Reply::Error(text) = reply {
-        assert!(text.starts_with(b"TRYAGAIN") || text.starts_with(b"UNKNOWN"), "{text:?}");
+        assert!(is_refusal(text) || text.starts_with(b"UNKNOWN"), "{text:?}");
+    }
+}
+
+/// The first id of a stream's entry in a reply.
+fn entry_id(reply: &Reply) -> Option<&str> {
+    match reply {
+        Reply::Array(items) => items.iter().find_map(entry_id),
+        Reply::Bulk(text) => std::str::from_utf8(text).ok().filter(|text| text.contains('-')),
+        _ => None,
     }
 }
 

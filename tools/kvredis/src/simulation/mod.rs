@@ -19,6 +19,7 @@ use tokio::time::{advance, sleep};
 
 use crate::cli::Cli;
 use crate::connection;
+use crate::evictor::Evictor;
 use crate::logins::{Logins, Upstream};
 use crate::peer::Peer;
 use crate::resp::{Protocol, Reply};
@@ -28,16 +29,11 @@ const ROOT: &str = "r";
 const MS: Duration = Duration::from_millis(1);
 
 async fn start_cluster(seed: u64) -> TestCluster {
-    TestCluster::builder()
-        .mode(Mode::Sim)
-        .groups(2)
-        .replicas(3)
-        .shards(4)
-        .seed(seed)
-        .delay(MS, 3 * MS)
-        .start()
-        .await
-        .unwrap()
+    cluster_builder(seed).start().await.unwrap()
+}
+
+fn cluster_builder(seed: u64) -> testcluster::Builder {
+    TestCluster::builder().mode(Mode::Sim).groups(2).replicas(3).shards(4).seed(seed).delay(MS, 3 * MS)
 }
 
 /// Dropping it kills its connections and its sweeper.
@@ -66,6 +62,9 @@ impl TestGateway {
         let logins = Arc::new(Logins::new(Arc::new(cli.gateway()), upstream));
         let mut tasks = JoinSet::new();
         tasks.spawn(Sweeper::new(logins.clone(), ROOT.to_owned(), cli.sweep_interval).run());
+        if !logins.gateway.evictable.is_empty() {
+            tasks.spawn(Evictor::new(logins.clone(), ROOT.to_owned()).run());
+        }
         TestGateway { logins, tasks, shutdown: watch::Sender::new(()) }
     }
 

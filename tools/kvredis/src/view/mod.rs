@@ -105,6 +105,8 @@ pub(crate) struct View {
     pub(crate) overtime: Overtime,
     pub(crate) changes: Changes,
     pub(crate) attempt: Attempt,
+    /// If a `RENAME` or `COPY` is alone in the round: the length from which it leaves the pages to the commit.
+    pub(crate) lazy_copy_from: Option<usize>,
     pager: Arc<Mutex<Pager>>,
     seed: u64,
     fetched: BTreeMap<Vec<u8>, Fetched>,
@@ -137,6 +139,7 @@ impl View {
             changes: Changes::default(),
             attempt: Attempt::default(),
             pager: Arc::new(Mutex::new(Pager::new(user.gateway.pages.clone()))),
+            lazy_copy_from: None,
             seed: rand::random(),
             fetched: BTreeMap::new(),
             fetched_bytes: 0,

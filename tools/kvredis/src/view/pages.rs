@@ -1,6 +1,8 @@
-//! Fetches the pages that a command has skipped.
+//! Fetches the pages that a command has skipped, or that a commit copies.
 
-use redis_layout::keys::PageKey;
+use bytes::Bytes;
+use redis_layout::keys::{Id, PageKey, page_key};
+use redis_layout::page::{self, Link};
 
 use super::{Stamp, View};
 use crate::abort::Abort;
@@ -26,6 +28,29 @@ pub(super) async fn fetch(view: &mut View) -> Result<(), Abort> {
         view.check_size()?;
     }
     Ok(())
+}
+
+/// Reads the pages of the last links with one query, and replaces these links with those to their children.
+pub(super) async fn read_linked(
+    view: &View,
+    (head, id): (&[u8], Id),
+    links: &mut Vec<Link>,
+) -> Result<Vec<(u64, Bytes)>, Abort> {
+    let keys =
+        Vec::from_iter(links.iter().rev().take(QUERY_PAGES_MAX).map(|link| page_key(head, id, link.number)));
+    let Some(part) = Reader::new(&view.user, &keys).next().await? else { return Ok(Vec::new()) };
+    let read = links.split_off(links.len() - part.keys.len());
+    let mut pages = Vec::new();
+    for ((link, key), state) in read.into_iter().rev().zip(part.keys).zip(part.states) {
+        let value = state.map(|state| Bytes::from(state.value)).unwrap_or_default();
+        let opened = page::open(value.clone()).filter(|(stamp, _)| *stamp == link.stamp);
+        let Some(children) = opened.and_then(|(_, mut node)| page::take_links(&mut node)) else {
+            return Err(explain_mismatch(view, key).await);
+        };
+        links.extend(children);
+        pages.push((link.number, value));
+    }
+    Ok(pages)
 }
 
 /// A wrong page under an unchanged head stays wrong, so the round must not try again.

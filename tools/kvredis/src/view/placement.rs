@@ -8,16 +8,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use client::Transaction;
-use redis_layout::keys::page_key;
+use redis_layout::head::Head;
+use redis_layout::keys::{Id, page_key};
 use redis_layout::stage::{self, Stage};
 
-use super::View;
 use super::changes::{Change, Value};
+use super::{View, pages};
 use crate::abort::Abort;
 use crate::collection::{Collection, Encoded};
 use crate::limits::{
     LARGE_TXN_BYTES_MAX, LARGE_TXN_ITEM_BYTES, LARGE_TXN_KEYS_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX,
 };
+use crate::overtime::KEY_BYTES;
 use crate::user::User;
 
 /// Tests stage most collections of a few pages.
@@ -94,7 +96,10 @@ impl Placed {
         candidates.sort_by_key(|candidate| candidate.load.request_bytes + candidate.load.read_bytes);
         for Candidate { collection, encoded, freed, load: own } in candidates {
             // A stage takes a key for its marker.
-            if own.pages == 0 || load.plus(own).fits(is_large) {
+            if let Some((key, id)) = &collection.origin {
+                load.keys += 1;
+                Box::pin(placed.copy_pages(view, collection, encoded.head, (key, *id))).await?;
+            } else if own.pages == 0 || load.plus(own).fits(is_large) {
                 load = load.plus(own);
                 placed.add(collection, encoded, freed);
             } else {
@@ -130,18 +135,41 @@ impl Placed {
         self.heads.push((key.to_vec(), head));
         self.stages.push((Stage::new(key, id, first_page), replaced));
         let (stage, _) = self.stages.last().expect("it was just added");
-        let check = |is_open: Result<bool, client::Error>| match is_open.map_err(|error| user.on_error(error))
-        {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(Abort::Conflict),
-            Err(Abort::Unknown(reason)) => Err(Abort::TryAgain(reason)),
-            Err(abort) => Err(abort),
-        };
-        check(stage.open(&user.client, guard).await)?;
+        check_open(user, stage.open(&user.client, guard).await)?;
         for batch in stage::batches(&pages) {
-            check(stage.write(&user.client, batch).await)?;
+            check_open(user, stage.write(&user.client, batch).await)?;
         }
         self.new_pages += pages.len();
+        Ok(())
+    }
+
+    /// Stages the pages of `origin` for its copy, a few at a time. So a collection of any size can be renamed.
+    async fn copy_pages(
+        &mut self,
+        view: &View,
+        copy: &Collection,
+        head: Bytes,
+        origin: (&[u8], Id),
+    ) -> Result<(), Abort> {
+        let user = &view.user;
+        let mut links = Head::parse(&head).expect("a lazy copy has pages").links;
+        self.heads.push((copy.key().to_vec(), head));
+        self.stages.push((Stage::new(copy.key(), copy.id(), 0), Vec::new()));
+        let (stage, _) = self.stages.last().expect("it was just added");
+        check_open(user, stage.open(&user.client, Transaction::new()).await)?;
+        let mut bytes = 0;
+        while !links.is_empty() {
+            let read = pages::read_linked(view, origin, &mut links).await?.into_iter();
+            let pages =
+                Vec::from_iter(read.map(|(number, page)| (page_key(copy.key(), copy.id(), number), page)));
+            // Each page is read and written.
+            bytes += 2 * pages.iter().map(|(key, page)| KEY_BYTES + key.len() + page.len()).sum::<usize>();
+            view.overtime.cover(bytes);
+            for batch in stage::batches(&pages) {
+                check_open(user, stage.write(&user.client, batch).await)?;
+            }
+            self.new_pages += pages.len();
+        }
         Ok(())
     }
 
@@ -155,6 +183,16 @@ impl Placed {
         if load.plus(Load::of_deletes(view, &keys)).fits(is_large) {
             self.freed.extend(keys);
         }
+    }
+}
+
+/// Fails unless a step of a stage has found it open. No client sees that step, so its outcome doesn't matter.
+fn check_open(user: &User, is_open: Result<bool, client::Error>) -> Result<(), Abort> {
+    match is_open.map_err(|error| user.on_error(error)) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(Abort::Conflict),
+        Err(Abort::Unknown(reason)) => Err(Abort::TryAgain(reason)),
+        Err(abort) => Err(abort),
     }
 }
 

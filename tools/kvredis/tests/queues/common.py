@@ -1,6 +1,9 @@
 """The shared part of the Python programs. Each program here takes a role, `produce` or `work`, and a URL.
 
 A producer submits a job for each line of its input. Both roles append their events to files in the current directory.
+
+A consumer of a stream also records ENTRY/CONSUMER: in `delivered` for a new entry, in `claimed` for a claimed one, and
+in `reread` for one that it reads from its own pending entries.
 """
 
 import sys

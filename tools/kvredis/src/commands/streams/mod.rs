@@ -1,5 +1,9 @@
 //! The commands of streams. An id is one number, with the time in its upper half and the sequence number in the lower.
 
+pub(super) mod claims;
+pub(super) mod groups;
+pub(super) mod info;
+
 use std::iter;
 use std::ops::Range;
 use std::time::Duration;
@@ -8,8 +12,8 @@ use bytes::Bytes;
 
 use super::args::{SYNTAX, count, integer, keyword, wrong_arity};
 use super::pops::End;
-use super::{Outcome, members};
-use crate::collection::{Collection, Item};
+use super::{Outcome, Spec, members};
+use crate::collection::{Collection, Counters, Item};
 use crate::layout::Kind::Stream;
 use crate::resp::Reply;
 use crate::view::{Stop, View};
@@ -41,6 +45,9 @@ pub(super) fn add(view: &mut View, args: &[Bytes]) -> Outcome {
     }
     let id = stream.last_id;
     stream.put(id.to_be_bytes().to_vec().into(), entry.into());
+    if let Some(counters) = &mut stream.counters {
+        counters.entries_added = counters.entries_added.saturating_add(1);
+    }
     options.trim(&mut stream);
     view.save(stream)?;
     Ok(format_id(id))
@@ -60,15 +67,64 @@ pub(super) fn delete(view: &mut View, args: &[Bytes]) -> Outcome {
     let mut stream = view.open(&args[0], Stream)?;
     let mut removed = 0;
     for id in &args[1..] {
-        removed += usize::from(stream.remove(&parse_id(id, 0)?.to_be_bytes()));
+        let id = parse_id(id, 0)?;
+        if stream.remove(&id.to_be_bytes()) {
+            removed += 1;
+            if let Some(counters) = &mut stream.counters {
+                counters.max_deleted_id = counters.max_deleted_id.max(id);
+            }
+        }
     }
     members::save_if_changed(view, stream, removed)
 }
 
+/// `XSETID`
+pub(super) fn set_id(view: &mut View, args: &[Bytes]) -> Outcome {
+    let id = parse_id(&args[1], 0)?;
+    let mut added = None;
+    let mut deleted = 0;
+    for pair in args[2..].chunks(2) {
+        match (keyword(&pair[0]).as_str(), pair.get(1)) {
+            ("entriesadded", Some(count)) => {
+                added =
+                    Some(u64::try_from(integer(count)?).map_err(|_| "ERR entries_added must be positive")?)
+            }
+            ("maxdeletedid", Some(id)) => deleted = parse_id(id, 0)?,
+            _ => return Err(SYNTAX.into()),
+        }
+    }
+    if id < deleted {
+        return Err("ERR the ID of XSETID is smaller than its MAXDELETEDID".into());
+    }
+    let mut stream = open_existing(view, &args[0])?;
+    let before = stream.counters();
+    if id < before.max_deleted_id || stream.items.rank_after(&id.to_be_bytes()) < stream.len() {
+        return Err("ERR the ID of XSETID is smaller than that of an existing or deleted entry".into());
+    }
+    if added.is_some_and(|added| added < stream.len() as u64) {
+        return Err("ERR ENTRIESADDED is smaller than the length of the stream".into());
+    }
+    stream.last_id = id;
+    let counters = Counters {
+        entries_added: added.unwrap_or(before.entries_added),
+        max_deleted_id: if deleted == 0 { before.max_deleted_id } else { deleted },
+    };
+    if counters != before {
+        stream.counters = Some(counters);
+    }
+    view.save(stream)?;
+    Ok(Reply::ok())
+}
+
+fn open_existing(view: &mut View, name: &[u8]) -> Result<Collection, Stop> {
+    let stream = view.open(name, Stream)?;
+    if view.exists(stream.key())? { Ok(stream) } else { Err("ERR no such key".into()) }
+}
+
 pub(super) fn range(view: &mut View, args: &[Bytes], end: End) -> Outcome {
     let (low, high) = if end == End::Front { (&args[1], &args[2]) } else { (&args[2], &args[1]) };
-    let low = parse_bound(low, 0, 1)?.ok_or("ERR invalid start ID for the interval")?;
-    let high = parse_bound(high, u64::MAX, -1)?.ok_or("ERR invalid end ID for the interval")?;
+    let low = parse_start(low)?;
+    let high = parse_end(high)?;
     let wanted = match &args[3..] {
         [] => usize::MAX,
         [option, wanted] if keyword(option) == "count" => integer(wanted)?.try_into().unwrap_or(0),
@@ -83,20 +139,34 @@ pub(super) fn range(view: &mut View, args: &[Bytes], end: End) -> Outcome {
     Ok(Reply::Array(end.order(entries(&stream, end.select(ranks, 0, wanted))?)))
 }
 
-/// The arguments of `XREAD`.
+/// The arguments of `XREAD` and `XREADGROUP`.
 pub(super) struct Read<'a> {
     pub(super) names: &'a [Bytes],
     ids: &'a [Bytes],
     count: usize,
     pub(super) block: Option<Duration>,
+    /// The names of the group and of the consumer.
+    pub(super) reader: Option<[&'a Bytes; 2]>,
+    needs_ack: bool,
 }
 
 impl Read<'_> {
     pub(super) fn parse(mut args: &[Bytes]) -> Result<Read<'_>, &'static str> {
         let mut count = usize::MAX;
         let mut block = None;
+        let mut reader = None;
+        let mut needs_ack = true;
         while let [option, value, rest @ ..] = args {
+            let mut taken = 2;
             match keyword(option).as_str() {
+                "group" => {
+                    reader = Some([value, rest.first().ok_or(SYNTAX)?]);
+                    taken = 3;
+                }
+                "noack" => {
+                    needs_ack = false;
+                    taken = 1;
+                }
                 "count" => {
                     count = integer(value)?.try_into().ok().filter(|count| *count > 0).unwrap_or(usize::MAX)
                 }
@@ -105,16 +175,23 @@ impl Read<'_> {
                     block =
                         Some(Duration::from_millis(ms.try_into().map_err(|_| "ERR timeout is negative")?));
                 }
+                "streams" if args.len().is_multiple_of(2) && reader.is_some() => {
+                    return Err(
+                        "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified.",
+                    );
+                }
                 "streams" if args.len().is_multiple_of(2) => {
-                    return Err("ERR Unbalanced 'xread' list of streams: each key needs an ID");
+                    return Err(
+                        "ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be specified.",
+                    );
                 }
                 "streams" => {
                     let (names, ids) = args[1..].split_at(args.len() / 2);
-                    return Ok(Read { names, ids, count, block });
+                    return Ok(Read { names, ids, count, block, reader, needs_ack });
                 }
                 _ => break,
             }
-            args = rest;
+            args = &args[taken..];
         }
         Err(SYNTAX)
     }
@@ -122,6 +199,9 @@ impl Read<'_> {
 
 pub(super) fn read(view: &mut View, args: &[Bytes]) -> Outcome {
     let read = Read::parse(args)?;
+    if read.reader.is_some() || !read.needs_ack {
+        return Err(SYNTAX.into());
+    }
     let mut selections = Vec::new();
     for (name, id) in read.names.iter().zip(read.ids) {
         let stream = view.open_source(name, Stream)?;
@@ -240,12 +320,20 @@ fn next_id(arg: &[u8], last: u128, now_ms: u64) -> Result<u128, &'static str> {
     }
 }
 
-fn parse_id(arg: &[u8], default_sequence: u64) -> Result<u128, &'static str> {
+pub(crate) fn parse_id(arg: &[u8], default_sequence: u64) -> Result<u128, &'static str> {
     let text = str::from_utf8(arg).map_err(|_| INVALID_ID)?;
     let mut numbers = text.splitn(2, '-').map(|number| number.parse::<u64>().map_err(|_| INVALID_ID));
     let time = numbers.next().ok_or(INVALID_ID)??;
     let sequence = numbers.next().unwrap_or(Ok(default_sequence))?;
     Ok(u128::from(time) << 64 | u128::from(sequence))
+}
+
+fn parse_start(arg: &[u8]) -> Result<u128, &'static str> {
+    parse_bound(arg, 0, 1)?.ok_or("ERR invalid start ID for the interval")
+}
+
+fn parse_end(arg: &[u8]) -> Result<u128, &'static str> {
+    parse_bound(arg, u64::MAX, -1)?.ok_or("ERR invalid end ID for the interval")
 }
 
 /// `step` makes an exclusive bound inclusive. Returns `None` if there is no such id.
@@ -259,19 +347,41 @@ fn parse_bound(arg: &[u8], default_sequence: u64, step: i128) -> Result<Option<u
 }
 
 fn format_id(id: u128) -> Reply {
-    Reply::bulk(format!("{}-{}", id >> 64, id & u128::from(u64::MAX)))
+    Reply::bulk(id_text(id))
+}
+
+pub(crate) fn id_text(id: u128) -> String {
+    format!("{}-{}", id >> 64, id & u128::from(u64::MAX))
 }
 
 fn entries(stream: &Collection, ranks: Range<usize>) -> Result<Vec<Reply>, Stop> {
-    let mut elements = ranks.len();
-    members::check_count(elements)?;
+    members::check_count(ranks.len())?;
+    format_entries(stream.range(ranks).into_iter().map(|item| (id_of(&item), Some(item.value))))
+}
+
+/// A deleted entry has no value.
+fn format_entries(found: impl IntoIterator<Item = (u128, Option<Bytes>)>) -> Result<Vec<Reply>, Stop> {
+    let mut elements = 0;
     let mut entries = Vec::new();
-    for Item { key, mut value } in stream.range(ranks) {
-        let fields: Vec<_> = iter::from_fn(|| take_bytes(&mut value)).map(Reply::Bulk).collect();
-        elements += fields.len();
+    for (id, value) in found {
+        let fields =
+            value.map(|mut value| Vec::from_iter(iter::from_fn(|| take_bytes(&mut value)).map(Reply::Bulk)));
+        elements += 1 + fields.as_ref().map_or(0, Vec::len);
         members::check_count(elements)?;
-        let id = key.first_chunk().copied().map_or(0, u128::from_be_bytes);
-        entries.push(Reply::Array(vec![format_id(id), Reply::Array(fields)]));
+        entries.push(Reply::Array(vec![format_id(id), fields.map_or(Reply::NullArray, Reply::Array)]));
     }
     Ok(entries)
+}
+
+fn id_of(entry: &Item) -> u128 {
+    entry.key.first_chunk().copied().map_or(0, u128::from_be_bytes)
+}
+
+/// The reply to `HELP`: the forms of a command, from its row of the table.
+fn help(command: &str, args: &[Bytes]) -> Outcome {
+    if args.len() > 1 {
+        return Err(wrong_arity(&format!("{command}|help")).into());
+    }
+    let forms = Spec::find(command.as_bytes()).map_or("", |spec| spec.syntax).split(" | ");
+    Ok(Reply::Array(forms.map(Reply::status).collect()))
 }
