@@ -44,7 +44,7 @@ def test_keys_go_by_deadline_and_then_by_age_and_others_stay(small, stack):
 def test_a_write_succeeds_although_the_limit_is_far_below_the_data(small, stack):
     client = stack.enter_context(start_gateway(small.endpoints, evict="cache:*")).connect()
     client.pipeline(*(f"SETRANGE cache:{number} 1000 x" for number in range(400)))
-    limit_tenant(small, "redis", "--bytes", "50KiB")
+    limit_tenant(small, "redis", "--size", "50KiB")
     assert client("SET job 1") == "OK"
     assert client("DBSIZE") <= 51
 
@@ -54,7 +54,7 @@ def test_a_write_succeeds_although_the_limit_is_far_below_the_data(small, stack)
 def test_a_cache_writes_ten_times_the_store_beside_a_queue(start_cluster, stack, full):
     cluster = start_cluster("--shards", "16")
     if full == "tenant":
-        limit_tenant(cluster, "redis", "--bytes", f"{STORE_BYTES}B")
+        limit_tenant(cluster, "redis", "--size", f"{STORE_BYTES}B")
     else:
         cluster.kill(1, 2, 3)
         for path in cluster.directory.glob("n*/node.toml"):
