@@ -34,7 +34,7 @@ impl Pressure {
         !self.is_exhausted.load(Relaxed)
     }
 
-    /// Returns the size of the largest write that has asked since the last call. Writes ask again while they wait.
+    /// Returns the size of the largest request for room since the last call. A waiting write repeats its request.
     pub(crate) fn take_need(&self) -> Option<usize> {
         Some(self.needed_bytes.swap(0, Relaxed)).filter(|bytes| *bytes > 0)
     }

@@ -21,7 +21,7 @@ const IDLE_HEARTBEATS_MAX: usize = 4;
 /// Maximum number of old messages that are tried on a follower. Each costs a call of the program.
 const OLD_MESSAGES_MAX: usize = 4;
 
-/// What the run has done with a node.
+/// The history of a node in this run.
 struct Member {
     name: Name,
     /// The last turn in which it stored entries, and the number of times that it did so in this turn.

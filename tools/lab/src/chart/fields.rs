@@ -41,7 +41,7 @@ pub struct Item {
     pub tag: String,
     /// The rest of it.
     pub text: String,
-    /// What the step did to it.
+    /// Its change in this step.
     pub change: Change,
 }
 

@@ -17,7 +17,7 @@ const CAMPAIGNS_MAX: usize = 3;
 /// Maximum number of timeouts until the first result. A program may move only one entry with each heartbeat.
 const TIMEOUTS_MAX: usize = 6;
 
-/// What the judge has observed of a program.
+/// The judge's observations of a program.
 #[derive(Default)]
 pub(crate) struct Habits {
     /// The types of the messages in which a leader sends values and heartbeats.
