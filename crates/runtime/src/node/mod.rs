@@ -216,6 +216,8 @@ impl<S: StateMachine> Node<S> {
 
     /// Runs one turn. It waits for the disk only to save Genesis or the state of an upgrade.
     fn turn(&mut self) {
+        Counters::add(&self.shared.counters.turns, 1);
+        self.inbox.skips_sync.swap(false, Ordering::AcqRel);
         self.run_tasks();
         if let Err(error) = self.save_upgrade() {
             // The next turn tries again.
@@ -231,6 +233,9 @@ impl<S: StateMachine> Node<S> {
         self.fire_timers();
         self.begin_rounds();
         self.propose();
+        if self.awaits_only_own_vote() {
+            self.inbox.skips_sync.store(true, Ordering::Release);
+        }
         self.commit();
         self.witness.report_votes(&self.links);
         self.trim_log();
@@ -240,6 +245,26 @@ impl<S: StateMachine> Node<S> {
             // These messages needed no new writes, so the log won't wake this thread.
             self.inbox.wake.notify_one();
         }
+    }
+
+    /// Whether nothing waits for the next sync except a leader's vote for its new proposal. That vote decides nothing before
+    /// a follower's vote arrives, which causes a turn anyway. A trace must show the vote at its real time.
+    fn awaits_only_own_vote(&self) -> bool {
+        let is_own_vote = |envelope: &Envelope<Payload>| {
+            envelope.to == self.options.node && matches!(envelope.message, Message::Accepted { .. })
+        };
+        let needs_follower = |instance| {
+            self.index_of_instance(instance).is_some_and(|at| self.hosted[at].replica.voters().len() > 1)
+        };
+        let Some(AfterSync { frame: NEXT_COMMIT, replica, items }) = self.after_sync.front() else {
+            return false;
+        };
+        self.after_sync.len() == 1
+            && items.iter().all(is_own_vote)
+            && needs_follower(*replica)
+            && self.pending_changes.is_empty()
+            && self.hosted.iter().all(|hosted| hosted.writes.queue.is_empty())
+            && !self.shared.trace.is_read()
     }
 
     fn run_tasks(&mut self) {

@@ -127,7 +127,7 @@ pub async fn start_with<S: StateMachine>(
         let inbox = inbox.clone();
         Arc::new(move || inbox.wake.notify_one())
     };
-    let (log, replayed) = open_log(&options, &identity, wake.clone())?;
+    let (log, replayed) = open_log(&options, &identity, inbox.clone())?;
     if let Some(platform) = env.platform() {
         env.spawn(log.task(platform.clone()));
     }
@@ -235,7 +235,7 @@ fn myself(options: &NodeOptions, identity: &Identity) -> LocalNode {
 fn open_log(
     options: &NodeOptions,
     identity: &Identity,
-    wake: Arc<dyn Fn() + Send + Sync>,
+    inbox: Arc<Inbox<impl StateMachine>>,
 ) -> Result<(Log, Replayed), StartError> {
     let mut replayed = Replayed::default();
     let mut malformed = None;
@@ -247,7 +247,7 @@ fn open_log(
             Some(machine) => machine.end(&error.to_string()),
         }
     };
-    let hooks = Hooks { waker: Box::new(move || wake()), on_fatal: Box::new(on_fatal) };
+    let hooks = Hooks { waker: Box::new(move || inbox.on_sync()), on_fatal: Box::new(on_fatal) };
     let wanted = LogOptions {
         segment_bytes: options.bounds.segment_bytes.next_multiple_of(PHYSICAL_SECTOR_BYTES as u64),
         spares_max: options.bounds.spares_max(0),

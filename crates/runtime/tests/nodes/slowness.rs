@@ -1,5 +1,6 @@
 //! Answers that take longer than the timeouts, in virtual time.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use paxos::ids::NodeId;
@@ -19,6 +20,34 @@ async fn an_election_ends_although_promises_take_longer_than_its_timeout() {
     cluster.stop_node(cluster.leader().await).await;
     cluster.write(2, 10).await;
     assert_eq!(cluster.read(ReadConsistency::Quorum).await, [1, 2]);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_leader_wakes_for_its_own_sync_only_if_a_follower_has_voted() {
+    let ms = Duration::from_millis(1);
+    let options = WorldOptions { sync: (ms, ms), delay: (ms, ms), ..WorldOptions::new(1) };
+    let mut cluster = Cluster::simulated_with(options, Bounds::default()).await;
+    let leader = cluster.leader().await;
+    cluster.stop_node(leader % 3 + 1).await;
+    cluster.write(1, 10).await;
+    let turns = || cluster.handle(leader).counters().turns.load(Relaxed);
+    let mut fewest = u64::MAX;
+    // Heartbeats add turns to some of the writes.
+    for number in 2..20 {
+        let before = turns();
+        begin(cluster.handle(leader), GROUP, write(number, &[])).recv().await;
+        fewest = fewest.min(turns() - before);
+    }
+    assert_eq!(fewest, 2, "one for the call, and one for the follower's vote");
+
+    for number in 20..40 {
+        cluster.machine(leader).unwrap().stall_disk(true);
+        let mut answer = begin(cluster.handle(leader), GROUP, write(number, &[]));
+        tokio::time::sleep(13 * ms).await;
+        cluster.machine(leader).unwrap().stall_disk(false);
+        assert!(tokio::time::timeout(3 * ms, answer.recv()).await.is_ok(), "the write waits for a heartbeat");
+    }
     cluster.finish().await;
 }
 

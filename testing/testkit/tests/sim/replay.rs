@@ -155,7 +155,6 @@ fn clusters_with_the_default_number_of_shards_run_without_a_violation() {
 #[test]
 fn the_only_member_of_a_group_loses_entries_if_it_starts_from_an_older_copy() {
     let script = "\
-        seed 1798257839836427
         cluster nodes=3 groups=1 shards=8 spares=1
         network delay=200us..2000us lost=5 doubled=0 reordered=0
         log keep=1048576 checkpoint=100000
@@ -165,8 +164,10 @@ fn the_only_member_of_a_group_loses_entries_if_it_starts_from_an_older_copy() {
         at 1923ms restore 3
         client 8: renew e8 769ms
         client 8: renew e9 529ms";
-    let report = run_with_timeout(&script.parse().unwrap());
-    assert_eq!(report.violation.map(|violation| violation.property), Some("P4"));
+    // The loss needs an entry between the copy and the restart, which not every schedule has.
+    let violation = (0..20)
+        .find_map(|seed| run_with_timeout(&format!("seed {seed}\n{script}").parse().unwrap()).violation);
+    assert_eq!(violation.map(|violation| violation.property), Some("P4"));
 }
 
 #[test]

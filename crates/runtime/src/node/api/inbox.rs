@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
@@ -30,6 +30,8 @@ pub(crate) struct Inbox<S: StateMachine> {
     pub(crate) calls: Mutex<Option<VecDeque<Submitted<S>>>>,
     pub(crate) tasks: Mutex<Option<VecDeque<Task<S>>>>,
     pub(crate) wake: Notify,
+    /// Whether the end of the next sync needs no turn. Both threads swap it, so a turn that clears it sees a skipped sync.
+    pub(crate) skips_sync: AtomicBool,
     /// Size of the calls since the last turn, in bytes. It changes only under the lock of `calls`.
     new_bytes: AtomicUsize,
 }
@@ -62,7 +64,15 @@ impl<S: StateMachine> Inbox<S> {
             calls: Mutex::new(Some(VecDeque::new())),
             tasks: Mutex::new(Some(VecDeque::new())),
             wake: Notify::new(),
+            skips_sync: AtomicBool::new(false),
             new_bytes: AtomicUsize::new(0),
+        }
+    }
+
+    /// The log calls this when a frame has become durable.
+    pub(crate) fn on_sync(&self) {
+        if !self.skips_sync.swap(false, Ordering::AcqRel) {
+            self.wake.notify_one();
         }
     }
 

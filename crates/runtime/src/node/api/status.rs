@@ -192,6 +192,8 @@ pub struct LogView {
 /// Counters since the start of the node. They never decrease.
 #[derive(Debug, Default)]
 pub struct Counters {
+    /// Turns of the node.
+    pub turns: AtomicU64,
     /// Batches proposed.
     pub batches: AtomicU64,
     /// Requests in the proposed batches.
