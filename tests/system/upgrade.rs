@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use client::{
     ClaimOptions, Client, Condition, Consistency, ErrorKind, KeyExpiry, Relation, ScanOptions,
-    SnapshotOptions, Transaction, Watch, WatchKind, WatchOptions, WatchedKeys,
+    SnapshotOptions, Transaction, Watch, WatchKind, WatchOptions, WatchedKeys, v1,
 };
 use kvstore::genesis::Genesis;
 use lzma_rust2::XzReader;
@@ -127,6 +127,26 @@ async fn write_everything(client: &Client, round: u32) {
     snapshot.release().await;
 }
 
+/// Makes concurrent unary calls at each node, so that nodes of both releases forward them to each other.
+async fn call_each_node(endpoints: &[String], round: u32) {
+    for (endpoint, expected) in endpoints.iter().zip(1..) {
+        let channel = client::Access::default().channel(endpoint, TIMEOUT).await.unwrap();
+        let kv = v1::kv_client::KvClient::new(channel);
+        let mut calls = tokio::task::JoinSet::new();
+        for (number, mut kv) in vec![kv; 40].into_iter().enumerate() {
+            calls.spawn(async move {
+                let key = format!("unary{number}-{round}");
+                kv.incr(v1::IncrRequest { key: key.clone().into(), by: 1, ..Default::default() })
+                    .await
+                    .unwrap();
+                let found = kv.get(v1::GetRequest { key: key.into(), ..Default::default() }).await.unwrap();
+                assert_eq!(found.into_inner().value, format!("{expected}"));
+            });
+        }
+        calls.join_all().await;
+    }
+}
+
 /// Runs the everyday commands of the `kvctl` in this directory.
 fn use_kvctl(programs: &Path, endpoints: &[String]) {
     let run = |arguments: &[&str]| {
@@ -183,6 +203,7 @@ fn a_released_cluster_is_upgraded_node_by_node_under_load() {
     for (round, (id, program)) in (1..).zip(steps) {
         restart(&mut nodes, id, program);
         runtime.block_on(write_everything(&client, round));
+        runtime.block_on(call_each_node(&nodes.endpoints(), round));
         runtime.block_on(assert_next_change_arrives(&client, &mut watch, round));
         use_kvctl(programs, &nodes.endpoints());
         use_kvctl(tests::binaries(), &nodes.endpoints());

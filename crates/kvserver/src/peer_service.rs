@@ -25,6 +25,7 @@ use crate::load::LoadReporter;
 use crate::node::context::{NodeContext, cluster_bytes};
 use crate::stats::Stats;
 use crate::stats::calls::ResultCode;
+use crate::stats::counters::count;
 use crate::stats::spans::CallSpan;
 
 /// The service between groups. It is on the port before the node has started.
@@ -51,6 +52,7 @@ impl Handlers {
         call: v1::ForwardedCall,
         traceparent: Option<&str>,
     ) -> Result<(v1::GroupAnswer, Option<BacklogPermit>), Status> {
+        count(&self.stats.traffic.forwarded_calls, 1);
         let context = &*self.context;
         let (group, Admitted { call, op, cost, .. }) = match admit(context, &self.stats, call) {
             Ok(admitted) => admitted,
@@ -134,6 +136,7 @@ impl Groups for InterGroupService {
         let sender = Sender::of(&request);
         let (headers, _, call) = request.into_parts();
         let handlers = self.linked(sender, call.from, &call.cluster)?;
+        count(&handlers.stats.traffic.forward_messages, 1);
         let header = headers.get(wire::traceparent::KEY).and_then(|value| value.to_str().ok());
         let (answer, held) = handlers.on_forward(call, header).await?;
         Ok(with_room(answer, held))
@@ -148,6 +151,7 @@ impl Groups for InterGroupService {
         let sender = Sender::of(&request);
         let request = request.into_inner();
         let handlers = self.linked(sender, request.from, &request.cluster)?;
+        count(&handlers.stats.traffic.forward_messages, 1);
         let calls = (0..).zip(request.calls).map(|(index, call)| {
             let handlers = handlers.clone();
             async move {

@@ -24,15 +24,17 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
+use wire::codec::size::message_bytes;
 use wire::v1;
 use wire::v1::group_answer::Result as Answered;
 
 use crate::clients::admission::Admitted;
 use crate::clients::executor::Executor;
-use crate::clients::forward_queue::{ForwardQueue, Forwarded};
+use crate::clients::forward_queue::{ForwardQueue, Forwarded, Queued};
 use crate::extensions::not_primary;
 use crate::groups::client::GroupClient;
 use crate::node::context::{NodeContext, cluster_bytes};
+use crate::stats::calls::Operation;
 use crate::stats::lock_call::LockCall;
 use crate::stats::spans::CallSpan;
 
@@ -46,6 +48,8 @@ const TRY: Duration = Duration::from_secs(1);
 /// First and longest pause after a failed try. The pause doubles each time.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// Maximum size of a unary call that shares a message, in bytes. A larger one gains little, and delays the others.
+const SHARED_BYTES_MAX: usize = 4 << 10;
 /// Header with the number of times that the caller's gRPC library has sent the call before.
 const ATTEMPTS_KEY: &str = "grpc-previous-rpc-attempts";
 /// Header with the caller's timeout.
@@ -218,11 +222,20 @@ pub(crate) struct Forwarder {
     groups: Arc<GroupClient>,
     executor: Arc<Executor>,
     context: Arc<NodeContext>,
+    /// Writes have messages of their own, or their answers would wait behind large values.
+    reads: Arc<ForwardQueue>,
+    writes: Arc<ForwardQueue>,
 }
 
 impl Forwarder {
     pub(crate) fn new(groups: Arc<GroupClient>, executor: Arc<Executor>) -> Forwarder {
-        Forwarder { context: groups.context.clone(), groups, executor }
+        Forwarder {
+            context: groups.context.clone(),
+            groups,
+            executor,
+            reads: ForwardQueue::shared(),
+            writes: ForwardQueue::shared(),
+        }
     }
 
     /// Returns the answer of the group's leader.
@@ -238,8 +251,7 @@ impl Forwarder {
         let here = self.context.directory.node;
         let call = &admitted.call;
         let began = Instant::now();
-        let (mut node, mut turn, mut pause, mut time_limit) =
-            (self.first_node(to, call, budget), 0, PAUSE_MIN, TRY);
+        let (mut node, mut turn, mut pause, mut time_limit) = (self.first_node(to, call), 0, PAUSE_MIN, TRY);
         let mut last_answer = None;
         // The node of the last try at another node, if that try didn't get there.
         let mut unreachable = None;
@@ -295,14 +307,13 @@ impl Forwarder {
         }
     }
 
-    /// The operations of a batch begin at the known leader. Otherwise the replica here would have to redirect each.
-    fn first_node(&self, to: Destination, call: &Call<Machine>, budget: &CallBudget) -> NodeId {
+    /// A call begins at the known leader. Otherwise the replica here would have to redirect it.
+    fn first_node(&self, to: Destination, call: &Call<Machine>) -> NodeId {
         let is_stale = matches!(call, Call::Read { consistency: ReadConsistency::Stale, .. });
         let group = match to {
-            Destination::Shard(shard) if budget.queue.is_some() && !is_stale => {
-                self.context.directory.group_of(shard)
-            }
-            Destination::Shard(_) | Destination::Group(_) => None,
+            _ if is_stale => None,
+            Destination::Shard(shard) => self.context.directory.group_of(shard),
+            Destination::Group(group) => Some(group),
         };
         group.and_then(|group| self.context.leader_of(group)).unwrap_or(self.context.directory.node)
     }
@@ -383,24 +394,19 @@ impl Forwarder {
             Call::Write { request, .. } => request.len(),
             Call::Read { .. } => 0,
         };
-        let bytes = budget.queue.as_ref().map_or(bytes, |queue| queue.bytes);
+        let bytes = budget.queue.as_ref().and_then(|queue| queue.batch_bytes).unwrap_or(bytes);
         let time_limit = time_limit + wire::transfer_time(bytes);
         let time_limit = time_limit.min(budget.until.saturating_duration_since(Instant::now()));
-        let call = || v1::ForwardedCall {
-            call: Some(on_the_wire(admitted, group)),
-            generation,
-            ..Default::default()
-        };
+        let call =
+            v1::ForwardedCall { call: Some(on_the_wire(admitted, group)), generation, ..Default::default() };
         let answer = timeout(time_limit, async {
-            if let Some(queue) = &budget.queue {
-                match queue.forward(&self.groups, node, call()).await {
-                    // An older release takes only single calls.
-                    Some(Err(status)) if status.code() == Code::Unimplemented => {}
-                    answer => return answer,
-                }
+            if let Some(queue) = budget.queue.as_ref().or_else(|| self.shared_queue(admitted, &call))
+                && let Queued::Sent(answer) = queue.forward(&self.groups, node, call.clone()).await
+            {
+                return answer;
             }
             // Otherwise every call would need the memory of this large future.
-            Box::pin(self.forward_alone(node, group, call())).await
+            Box::pin(self.forward_alone(node, group, call)).await
         });
         let result = match answer.await {
             Ok(None) => return unreachable(),
@@ -430,6 +436,17 @@ impl Forwarder {
             None => None,
         };
         Ok(self.tried(group, result))
+    }
+
+    /// `None` if a unary call must go alone: it is large, its answer is a whole page, or its trace needs a header.
+    fn shared_queue(&self, admitted: &Admitted, call: &v1::ForwardedCall) -> Option<&Arc<ForwardQueue>> {
+        if message_bytes(call) > SHARED_BYTES_MAX
+            || admitted.op == Operation::Scan
+            || CallSpan::current().is_some()
+        {
+            return None;
+        }
+        Some(if is_write(&admitted.call) { &self.writes } else { &self.reads })
     }
 
     async fn forward_alone(&self, node: NodeId, group: GroupId, call: v1::ForwardedCall) -> Forwarded {

@@ -1,5 +1,7 @@
-//! Forwards the operations of a batch that go to the same node in one call. Each still has its own answer, timeout and
+//! Forwards the calls that go to the same node at the same time in one message. Each still has its own answer, timeout and
 //! retries.
+//!
+//! No timer delays a call. The first one starts a task, which runs after the tasks of the calls that arrived with it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,59 +10,105 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use paxos::ids::NodeId;
 use tokio::sync::oneshot;
-use tonic::Status;
+use tokio::time::Instant;
+use tonic::{Code, Status};
 use wire::v1;
 
 use crate::groups::client::GroupClient;
 use crate::node::context::cluster_bytes;
 
-/// Maximum time for which a call stays open when no operation waits for it.
+/// Maximum time for which a message's stream stays open when no call waits for it.
 const END_TIMEOUT: Duration = Duration::from_millis(100);
+/// Maximum number of unary calls in a message. More would save little, and the leader starts none before all have arrived.
+const SHARED_CALLS_MAX: usize = 64;
+/// Time for which a node without `ForwardMany` gets single calls. It may have been upgraded by then.
+const OLD_RELEASE_PAUSE: Duration = Duration::from_secs(10);
 
 /// The answer to a forwarded call; `None` if the call wasn't sent because the node can't be reached.
 pub(super) type Forwarded = Option<Result<v1::GroupAnswer, Status>>;
 
-type Waiter = oneshot::Sender<Forwarded>;
+/// The outcome of a queued call.
+#[derive(Clone, Debug)]
+pub(super) enum Queued {
+    Sent(Forwarded),
+    /// The call wasn't executed, and must go alone: no other has joined it, or the node takes only single calls.
+    Alone,
+}
 
-/// The operations of one batch that are about to be forwarded.
+type Waiter = oneshot::Sender<Queued>;
+
+/// The calls that are about to be forwarded.
 #[derive(Debug)]
 pub(super) struct ForwardQueue {
-    /// Size of the batch. An operation may have to wait for the transfer of all others.
-    pub(super) bytes: usize,
-    by_node: Mutex<BTreeMap<NodeId, Vec<(v1::ForwardedCall, Waiter)>>>,
+    /// Size of the batch, if the queue belongs to one. An operation may have to wait for the transfer of all others.
+    pub(super) batch_bytes: Option<usize>,
+    by_node: Mutex<BTreeMap<NodeId, Pending>>,
+}
+
+#[derive(Debug, Default)]
+struct Pending {
+    calls: Vec<(v1::ForwardedCall, Waiter)>,
+    is_old_until: Option<Instant>,
 }
 
 impl ForwardQueue {
-    pub(super) fn new(bytes: usize) -> Arc<ForwardQueue> {
-        Arc::new(ForwardQueue { bytes, by_node: Mutex::default() })
+    /// A queue for the unary calls of all clients.
+    pub(super) fn shared() -> Arc<ForwardQueue> {
+        Arc::new(ForwardQueue { batch_bytes: None, by_node: Mutex::default() })
     }
 
-    /// Forwards a call. The first one starts a task, which sends all that are queued when it runs.
+    pub(super) fn of_batch(bytes: usize) -> Arc<ForwardQueue> {
+        Arc::new(ForwardQueue { batch_bytes: Some(bytes), by_node: Mutex::default() })
+    }
+
     pub(super) async fn forward(
         self: &Arc<Self>,
         groups: &Arc<GroupClient>,
         node: NodeId,
         call: v1::ForwardedCall,
-    ) -> Forwarded {
+    ) -> Queued {
         let (waiter, answer) = oneshot::channel();
-        let is_first = {
+        let begins_message = {
             let mut by_node = self.by_node.lock();
-            let queued = by_node.entry(node).or_default();
-            queued.push((call, waiter));
-            queued.len() == 1
+            let pending = by_node.entry(node).or_default();
+            if pending.is_old_until.is_some_and(|until| Instant::now() < until) {
+                return Queued::Alone;
+            }
+            pending.calls.push((call, waiter));
+            pending.calls.len() % self.calls_max() == 1
         };
-        if is_first {
+        if begins_message {
             groups.context.env.spawn(self.clone().send(groups.clone(), node));
         }
-        answer.await.unwrap_or_else(|_| Some(Err(Status::unknown("the node sent no answer"))))
+        answer.await.unwrap_or_else(|_| Queued::Sent(Some(Err(Status::unknown("the node sent no answer")))))
     }
 
+    fn calls_max(&self) -> usize {
+        if self.batch_bytes.is_some() { usize::MAX } else { SHARED_CALLS_MAX }
+    }
+
+    /// Sends one message with the oldest calls.
     async fn send(self: Arc<Self>, groups: Arc<GroupClient>, node: NodeId) {
-        let queued = self.by_node.lock().remove(&node).unwrap_or_default();
-        let (calls, mut waiters): (_, Vec<_>) = queued.into_iter().map(|(call, it)| (call, Some(it))).unzip();
-        let Err(failure) = exchange(&groups, node, calls, &mut waiters).await else { return };
+        let (calls, mut waiters): (Vec<_>, Vec<_>) = {
+            let mut by_node = self.by_node.lock();
+            let queued = &mut by_node.entry(node).or_default().calls;
+            queued.drain(..queued.len().min(self.calls_max())).map(|(call, it)| (call, Some(it))).unzip()
+        };
+        let outcome = if calls.len() == 1 {
+            Queued::Alone
+        } else {
+            match Box::pin(exchange(&groups, node, calls, &mut waiters)).await {
+                Ok(()) => return,
+                Err(Some(status)) if status.code() == Code::Unimplemented => {
+                    let until = Instant::now() + OLD_RELEASE_PAUSE;
+                    self.by_node.lock().entry(node).or_default().is_old_until = Some(until);
+                    Queued::Alone
+                }
+                Err(failure) => Queued::Sent(failure.map(Err)),
+            }
+        };
         for waiter in waiters.into_iter().flatten() {
-            let _gone = waiter.send(failure.clone().map(Err));
+            let _gone = waiter.send(outcome.clone());
         }
     }
 }
@@ -80,14 +128,14 @@ async fn exchange(
     while let Some(response) = while_awaited(waiters, responses.message()).await? {
         for v1::ForwardedAnswer { index, answer } in response.answers {
             if let Some(waiter) = waiters.get_mut(index as usize).and_then(Option::take) {
-                let _gone = waiter.send(Some(Ok(answer.unwrap_or_default())));
+                let _gone = waiter.send(Queued::Sent(Some(Ok(answer.unwrap_or_default()))));
             }
         }
     }
     Ok(())
 }
 
-/// Runs `work` until no operation waits for it any more.
+/// Runs `work` until no call waits for it any more.
 async fn while_awaited<T>(
     waiters: &mut [Option<Waiter>],
     work: impl Future<Output = Result<T, Status>>,
@@ -102,6 +150,6 @@ async fn while_awaited<T>(
     tokio::select! {
         biased;
         result = work => result,
-        () = abandoned => Err(Status::cancelled("no operation waits for an answer")),
+        () = abandoned => Err(Status::cancelled("no call waits for an answer")),
     }
 }

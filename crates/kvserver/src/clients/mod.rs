@@ -7,6 +7,8 @@ pub(crate) mod executor;
 pub(crate) mod faults;
 pub(crate) mod forward;
 mod forward_queue;
+#[cfg(test)]
+mod forward_tests;
 pub(crate) mod large;
 pub(crate) mod metering;
 pub(crate) mod page;

@@ -14,6 +14,7 @@ use crate::node::Numbered;
 fn service(respond: impl Fn(&Numbered) -> CallResult<Machine> + Send + 'static) -> Unary {
     let node = Arc::new(FakeNode::default());
     *node.respond.lock() = Some(Box::new(respond));
+    *node.leader.lock() = None;
     // No other node can be reached.
     let alone = |config: &mut Config| config.nodes.iter_mut().for_each(|node| node.peer = String::new());
     FakeNode::parts(&node, alone).unary()

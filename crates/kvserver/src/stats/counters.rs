@@ -24,6 +24,8 @@ pub(crate) struct Traffic {
     pub(crate) unary_calls: AtomicU64,
     pub(crate) batch_calls: AtomicU64,
     pub(crate) batch_operations: AtomicU64,
+    pub(crate) forwarded_calls: AtomicU64,
+    pub(crate) forward_messages: AtomicU64,
     pub(crate) group_calls: AtomicU64,
     pub(crate) group_entries: AtomicU64,
 }

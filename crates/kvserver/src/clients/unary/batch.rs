@@ -106,7 +106,8 @@ pub(super) fn begin(
     }
     count(&unary.stats.traffic.batch_calls, 1);
     count(&unary.stats.traffic.batch_operations, request.operations.len() as u64);
-    head.batch_budget = Some(CallBudget::of_batch(&head.headers, ForwardQueue::new(message_bytes(&request))));
+    head.batch_budget =
+        Some(CallBudget::of_batch(&head.headers, ForwardQueue::of_batch(message_bytes(&request))));
     let batch = Arc::new(Batch {
         unary: unary.clone(),
         head,

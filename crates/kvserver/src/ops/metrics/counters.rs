@@ -31,7 +31,7 @@ pub(super) fn write(page: &mut Page<'_>, stats: &Stats) -> fmt::Result {
     page.family("call_seconds", "Time until an executed call of a client had its answer", times)
 }
 
-fn counters(port: &Traffic) -> [(&'static str, &'static str, &AtomicU64); 12] {
+fn counters(port: &Traffic) -> [(&'static str, &'static str, &AtomicU64); 14] {
     [
         ("streams_opened", "Client streams opened", &port.streams_opened),
         ("streams_closed", "Client streams closed", &port.streams_closed),
@@ -51,6 +51,8 @@ fn counters(port: &Traffic) -> [(&'static str, &'static str, &AtomicU64); 12] {
         ("unary_calls", "Unary gRPC calls", &port.unary_calls),
         ("batch_calls", "Calls of Kv.Batch", &port.batch_calls),
         ("batch_operations", "Operations in calls of Kv.Batch", &port.batch_operations),
+        ("forwarded_calls", "Calls of clients that other nodes forwarded to this one", &port.forwarded_calls),
+        ("forward_messages", "Messages that carried the forwarded calls", &port.forward_messages),
         ("group_calls", "Calls to other groups about transactions", &port.group_calls),
         ("group_entries", "Entries in the calls to other groups", &port.group_entries),
     ]
