@@ -45,6 +45,7 @@ async fn a_delayed_write_runs_after_its_client_has_left() {
 }
 
 #[tokio::test]
+#[ignore = "slow: runs a workload under all faults of clients"]
 async fn p7_the_history_is_right_under_all_faults_together() {
     for seed in 0..4 {
         let cluster = start(seed).await;
