@@ -113,7 +113,10 @@ fn calls_with(key: &str) -> (Vec<Kind>, Vec<Kind>) {
     };
     let reads = vec![
         read(&Query::Keys(vec![(SHARD, "cart/1".into()), (SHARD, key())])),
-        read(&Query::KeysWithoutValues(vec![(SHARD, "cart/1".into()), (SHARD, key())])),
+        read(&Query::KeysAndRevisions(
+            vec![(SHARD, "cart/1".into()), (SHARD, key())],
+            kvstore::query::Values::Omitted,
+        )),
         write(when(Condition::Deadline(None)), 0),
         write(when(Condition::ThenKeepsDeadline { held: true }), 0),
         read(&Query::Get { shard: SHARD, key: key() }),

@@ -11,7 +11,7 @@ use kvstore::backup::Header;
 use kvstore::command::{Op, Reply, ShardId};
 use kvstore::key::shard_of;
 use kvstore::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use kvstore::query::WatchedKeys;
+use kvstore::query::{Query, Values, WatchedKeys};
 use kvstore::txn::{Compare, TxnReply, TxnResult};
 use paxos::ids::{ClientId, Sequence};
 use rand::rngs::StdRng;
@@ -579,7 +579,21 @@ impl Client {
         KeysReader::new(self.shared(), keys, consistency)?.read_all().await
     }
 
-    /// Like [`Client::read_keys`], but all values in the result are empty, so their size doesn't matter.
+    /// Like [`Client::read_keys`], and also reads [`KeysRead::revisions`].
+    ///
+    /// # Errors
+    /// Those of [`Client::read_keys`], but the nodes must run at least release 0.5.0.
+    pub async fn read_keys_with_revisions<K: AsRef<[u8]>>(
+        &self,
+        keys: &[K],
+        consistency: Consistency,
+    ) -> Result<KeysRead, Error> {
+        let mut reader = KeysReader::new(self.shared(), keys, consistency)?;
+        reader.query = |keys| Query::KeysAndRevisions(keys, Values::Included);
+        reader.read_all().await
+    }
+
+    /// Like [`Client::read_keys_with_revisions`], but all values in the result are empty, so their size doesn't matter.
     ///
     /// # Errors
     /// See [`Error`]. [`ErrorKind::TooLarge`] above 4,096 keys, or 8 MiB of keys. One for which [`Error::is_old_release`] if
@@ -590,7 +604,7 @@ impl Client {
         consistency: Consistency,
     ) -> Result<KeysRead, Error> {
         let mut reader = KeysReader::new(self.shared(), keys, consistency)?;
-        reader.has_values = false;
+        reader.query = |keys| Query::KeysAndRevisions(keys, Values::Omitted);
         reader.read_all().await
     }
 

@@ -28,6 +28,9 @@ pub struct KeysRead {
     pub states: Vec<Option<KeyState>>,
     /// Whether one query read all keys at one moment. Otherwise each state is like the result of a separate get.
     pub is_atomic: bool,
+    /// The revision of each key's shard, which grows whenever a key of the shard is written or removed. So a key that two
+    /// reads find absent at the same revision was absent all the time. Empty after [`Client::read_keys`](crate::Client::read_keys).
+    pub revisions: Vec<u64>,
 }
 
 /// The state of a key that exists.
@@ -49,7 +52,7 @@ pub(crate) struct KeysReader<'a> {
     shared: &'a Shared,
     keys: Vec<(ShardId, &'a [u8])>,
     consistency: Consistency,
-    pub(crate) has_values: bool,
+    pub(crate) query: fn(QueriedKeys) -> Query,
     pub(crate) deadline: Instant,
     /// Indexes of the keys that still need a query.
     unread: Vec<usize>,
@@ -58,6 +61,8 @@ pub(crate) struct KeysReader<'a> {
     value_bytes: usize,
     read: KeysRead,
 }
+
+type QueriedKeys = Vec<(ShardId, Vec<u8>)>;
 
 /// A group, and the indexes of the keys in a query to it.
 type Part = (GroupId, Vec<usize>);
@@ -85,12 +90,12 @@ impl<'a> KeysReader<'a> {
             shared,
             keys: keys.map(|key| (shard_of(key, shards), key)).collect(),
             consistency,
-            has_values: true,
+            query: Query::Keys,
             deadline: Instant::now() + timeout,
             unread: (0..count).collect(),
             query_keys_max: count,
             value_bytes: 0,
-            read: KeysRead { states: vec![None; count], is_atomic: true },
+            read: KeysRead { states: vec![None; count], is_atomic: true, revisions: Vec::new() },
         })
     }
 
@@ -153,7 +158,7 @@ impl<'a> KeysReader<'a> {
         let mut calls = Vec::with_capacity(parts.len());
         for (group, indexes) in &parts {
             let keys = indexes.iter().map(|at| (self.keys[*at].0, self.keys[*at].1.to_vec())).collect();
-            let query = if self.has_values { Query::Keys(keys) } else { Query::KeysWithoutValues(keys) };
+            let query = (self.query)(keys);
             calls.push(async move { call::ask_until(shared, *group, &query, consistency, deadline).await });
         }
         let responses = call::all(calls).await;
@@ -184,22 +189,34 @@ impl<'a> KeysReader<'a> {
 
     fn on_answer(&mut self, indexes: &[usize], answer: KeysAnswer) -> Result<(), Error> {
         self.value_bytes += answer.value_bytes();
-        match answer {
+        let (states, is_atomic) = match answer {
             KeysAnswer::TooLarge => return Err(too_large()),
-            KeysAnswer::Found { .. } if self.value_bytes as u64 > TXN_BYTES_MAX => return Err(too_large()),
-            KeysAnswer::Found { states, .. } if states.len() != indexes.len() => {
-                return Err(call::unexpected());
-            }
-            KeysAnswer::Found { states, is_atomic } => {
-                self.read.is_atomic = is_atomic && indexes.len() == self.keys.len();
-                for (at, state) in indexes.iter().zip(states) {
-                    self.read.states[*at] = state.map(state_of);
-                }
-            }
             KeysAnswer::Contended => {
                 self.query_keys_max = self.query_keys_max.min(indexes.len().div_ceil(2));
                 self.unread.extend(indexes);
+                return Ok(());
             }
+            KeysAnswer::Found { states, is_atomic } => (states, is_atomic),
+            KeysAnswer::WithRevisions { revisions, .. } if revisions.len() != indexes.len() => {
+                return Err(call::unexpected());
+            }
+            KeysAnswer::WithRevisions { states, is_atomic, revisions } => {
+                self.read.revisions.resize(self.keys.len(), 0);
+                for (at, revision) in indexes.iter().zip(revisions) {
+                    self.read.revisions[*at] = revision;
+                }
+                (states, is_atomic)
+            }
+        };
+        if self.value_bytes as u64 > TXN_BYTES_MAX {
+            return Err(too_large());
+        }
+        if states.len() != indexes.len() {
+            return Err(call::unexpected());
+        }
+        self.read.is_atomic = is_atomic && indexes.len() == self.keys.len();
+        for (at, state) in indexes.iter().zip(states) {
+            self.read.states[*at] = state.map(state_of);
         }
         Ok(())
     }

@@ -38,7 +38,7 @@ impl Store {
     pub(crate) fn query_size_limited(&self, query: &Query) -> Result<Answer, usize> {
         match query {
             Query::Get { shard, key } => scan::get_up_to(LARGE_BYTES, self, *shard, key),
-            Query::Keys(keys) => read_keys::read_up_to(LARGE_BYTES, self, keys),
+            Query::Keys(_) | Query::KeysAndRevisions(..) => read_keys::read_up_to(LARGE_BYTES, self, query),
             _ => Ok(self.query(query)),
         }
     }
@@ -49,9 +49,10 @@ impl Store {
             Query::Get { shard, key } => self
                 .visible()
                 .map_or(Answer::Awaiting { shard: *shard }, |state| scan::get(state, *shard, key)),
-            Query::Keys(keys) if let Some((shard, _)) = keys.first() => self
-                .visible()
-                .map_or(Answer::Awaiting { shard: *shard }, |state| read_keys::read(state, keys)),
+            Query::Keys(keys) | Query::KeysAndRevisions(keys, _) if let Some((shard, _)) = keys.first() => {
+                self.visible()
+                    .map_or(Answer::Awaiting { shard: *shard }, |state| read_keys::read(state, query))
+            }
             _ => self.query(query),
         }
     }
@@ -363,7 +364,7 @@ impl StateMachine for Store {
             Query::Get { .. }
             | Query::Ttl { .. }
             | Query::Keys(_)
-            | Query::KeysWithoutValues(_)
+            | Query::KeysAndRevisions(..)
             | Query::Duties
             | Query::Copies => false,
             Query::TxnDuties | Query::Txns | Query::Activity => false,
@@ -374,8 +375,7 @@ impl StateMachine for Store {
         match query {
             Query::Get { shard, key } => scan::get(self, *shard, key),
             Query::Ttl { shard, key } => scan::ttl(self, *shard, key),
-            Query::Keys(keys) => read_keys::read(self, keys),
-            Query::KeysWithoutValues(keys) => read_keys::read_without_values(self, keys),
+            Query::Keys(_) | Query::KeysAndRevisions(..) => read_keys::read(self, query),
             Query::Scan { shards, prefix, limit, keys_only } => {
                 match scan::scan(self, shards, prefix, *limit, *keys_only) {
                     Ok((pages, _)) => Answer::Page(pages),
@@ -532,7 +532,7 @@ impl StateMachine for Store {
             return false;
         }
         let may_give_up =
-            matches!(query, Query::Keys(_) | Query::KeysWithoutValues(_)) && !self.last_batch.granted_none();
+            matches!(query, Query::Keys(_) | Query::KeysAndRevisions(..)) && !self.last_batch.granted_none();
         if waits_already && self.last_batch.unlocked_none() && !may_give_up {
             return true;
         }
@@ -542,7 +542,7 @@ impl StateMachine for Store {
                 let writer = self.shard(*shard).ok().and_then(|tables| tables.txns().locks().writer(key));
                 writer.is_some_and(|lock| counts(*shard, lock))
             }
-            Query::Keys(keys) | Query::KeysWithoutValues(keys) => {
+            Query::Keys(keys) | Query::KeysAndRevisions(keys, _) => {
                 read_keys::is_blocked(self, keys, waits_already)
             }
             Query::Scan { shards, prefix, .. } | Query::ScanTtls { shards, prefix, .. } => {

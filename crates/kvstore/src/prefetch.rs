@@ -28,7 +28,7 @@ pub(crate) fn prefetch_requests<'a>(
 pub(crate) fn prefetch_queries<'a>(store: &Store, queries: impl Iterator<Item = &'a Query>) {
     store.prefetch_keys(queries.filter_map(|query| match query {
         Query::Get { shard, key } | Query::Ttl { shard, key } => Some((*shard, &key[..])),
-        Query::Keys(keys) | Query::KeysWithoutValues(keys) => {
+        Query::Keys(keys) | Query::KeysAndRevisions(keys, _) => {
             keys.first().map(|(shard, key)| (*shard, &key[..]))
         }
         Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } => None,

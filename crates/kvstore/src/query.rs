@@ -119,8 +119,17 @@ pub enum Query {
     QuotaCountersAndRounds,
     /// Reads several keys of one group at one moment. Each comes with its shard. Releases before 0.4.0 refuse it.
     Keys(Vec<(ShardId, Vec<u8>)>),
-    /// Like `Keys`, but all values in the answer are empty. Releases before 0.5.0 refuse it.
-    KeysWithoutValues(Vec<(ShardId, Vec<u8>)>),
+    /// Like `Keys`, and also reads the revisions of their shards. Releases before 0.5.0 refuse it.
+    KeysAndRevisions(Vec<(ShardId, Vec<u8>)>, Values),
+}
+
+/// Whether an answer contains the values of its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Values {
+    /// It contains them.
+    Included,
+    /// All values are empty.
+    Omitted,
 }
 
 impl Query {
@@ -134,7 +143,7 @@ impl Query {
 
     /// The number of keys in an encoded [`Query::Keys`], without decoding them. `None` for any other query.
     pub fn peek_key_count(encoded: &[u8]) -> Option<u64> {
-        /// The positions of `Keys` and `KeysWithoutValues` in the enum.
+        /// The positions of `Keys` and `KeysAndRevisions` in the enum.
         const KEYS: [u32; 2] = [19, 20];
         let (variant, keys): (u32, u64) = codec::decode_prefix(encoded).ok()?;
         KEYS.contains(&variant).then_some(keys)
@@ -270,7 +279,7 @@ pub enum Answer {
     Accounts(Box<Accounts>),
     /// To `QuotaCountersAndRounds`.
     QuotaCountersAndRounds(Box<Counters>, Rounds),
-    /// To `Keys`.
+    /// To `Keys` and `KeysAndRevisions`.
     Keys(KeysAnswer),
 }
 
@@ -289,13 +298,29 @@ pub enum KeysAnswer {
     Contended,
     /// The values are larger in total than a transaction may read.
     TooLarge,
+    /// Takes the place of `Found` in the answer to `KeysAndRevisions`.
+    WithRevisions {
+        /// As in `Found`.
+        states: Vec<Option<KeyState>>,
+        /// As in `Found`.
+        is_atomic: bool,
+        /// The revision of each key's shard.
+        revisions: Vec<u64>,
+    },
 }
 
 impl KeysAnswer {
+    /// The states of the keys. Empty if they weren't read.
+    pub fn states(&self) -> &[Option<KeyState>] {
+        match self {
+            KeysAnswer::Found { states, .. } | KeysAnswer::WithRevisions { states, .. } => states,
+            KeysAnswer::Contended | KeysAnswer::TooLarge => &[],
+        }
+    }
+
     /// Total size of the values, in bytes.
     pub fn value_bytes(&self) -> usize {
-        let KeysAnswer::Found { states, .. } = self else { return 0 };
-        states.iter().flatten().map(|state| state.value.len()).sum()
+        self.states().iter().flatten().map(|state| state.value.len()).sum()
     }
 }
 
@@ -355,7 +380,7 @@ impl Answer {
         let age = |ttl_ms: &mut u64| *ttl_ms = ttl_ms.saturating_sub(idle_ms);
         match self {
             Answer::Ttl(Ttl::In(ttl_ms)) => age(ttl_ms),
-            Answer::Keys(KeysAnswer::Found { states, .. }) => {
+            Answer::Keys(KeysAnswer::Found { states, .. } | KeysAnswer::WithRevisions { states, .. }) => {
                 states.iter_mut().flatten().filter_map(|state| state.ttl_ms.as_mut()).for_each(age);
             }
             _ => {}

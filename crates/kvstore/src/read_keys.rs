@@ -6,27 +6,31 @@
 
 use shardmaster::ids::ShardId;
 
-use crate::query::{Answer, KeyState, KeysAnswer};
+use crate::query::{Answer, KeyState, KeysAnswer, Query, Values};
 use crate::scan::ttl_ms;
 use crate::store::Store;
 
-/// The states of the keys.
-pub(crate) fn read(store: &Store, keys: &[(ShardId, Vec<u8>)]) -> Answer {
-    read_up_to(usize::MAX, store, keys).unwrap_or(Answer::Invalid)
+/// The answer to `Keys` or `KeysAndRevisions`, or the size of the values if that is above `bytes_max`.
+pub(crate) fn read_up_to(bytes_max: usize, store: &Store, query: &Query) -> Result<Answer, usize> {
+    let (keys, answer) = match query {
+        Query::Keys(keys) => return read_states(bytes_max, store, keys, |value| value),
+        Query::KeysAndRevisions(keys, Values::Included) => {
+            (keys, read_states(bytes_max, store, keys, |value| value)?)
+        }
+        Query::KeysAndRevisions(keys, Values::Omitted) => {
+            (keys, read_states(bytes_max, store, keys, |_| &[])?)
+        }
+        _ => return Ok(Answer::Invalid),
+    };
+    let Answer::Keys(KeysAnswer::Found { states, is_atomic }) = answer else { return Ok(answer) };
+    let shards = keys.iter().flat_map(|(id, _)| store.shard(*id));
+    let revisions = shards.map(|shard| shard.data().revision).collect();
+    Ok(Answer::Keys(KeysAnswer::WithRevisions { states, is_atomic, revisions }))
 }
 
-/// The states of the keys, with empty values.
-pub(crate) fn read_without_values(store: &Store, keys: &[(ShardId, Vec<u8>)]) -> Answer {
-    read_states(usize::MAX, store, keys, |_| &[]).unwrap_or(Answer::Invalid)
-}
-
-/// The states of the keys, or the size of their values if that is above `bytes_max`.
-pub(crate) fn read_up_to(
-    bytes_max: usize,
-    store: &Store,
-    keys: &[(ShardId, Vec<u8>)],
-) -> Result<Answer, usize> {
-    read_states(bytes_max, store, keys, |value| value)
+/// The same for values of any size.
+pub(crate) fn read(store: &Store, query: &Query) -> Answer {
+    read_up_to(usize::MAX, store, query).unwrap_or(Answer::Invalid)
 }
 
 /// `returned` selects the part of a value that the answer contains.

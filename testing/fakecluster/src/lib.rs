@@ -449,7 +449,7 @@ impl World {
             Query::Keys(_) if self.is_old.load(Ordering::Relaxed) => {
                 return self.refuse(node, group, id, v1::Code::Invalid, false);
             }
-            Query::Keys(keys) | Query::KeysWithoutValues(keys) => {
+            Query::Keys(keys) | Query::KeysAndRevisions(keys, _) => {
                 keys.iter().find(|(shard, _)| self.owner_of(*shard) != group).unwrap_or(&keys[0]).0
             }
             Query::Scan { shards, .. } | Query::ScanTtls { shards, .. } => {

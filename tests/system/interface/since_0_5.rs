@@ -1,7 +1,8 @@
-//! The public items that release 0.5.0 added to `testcluster`.
+//! The public items that release 0.5.0 added to `client` and `testcluster`.
 
 use std::time::Duration;
 
+use client::Consistency;
 use testcluster::{ClientLinks, Mode, TestCluster};
 
 #[tokio::test]
@@ -16,4 +17,20 @@ async fn the_faults_of_clients_are_set_and_healed() -> Result<(), testcluster::E
     assert_eq!(links.replies_to_drop()?, 0);
     cluster.stop().await;
     Ok(())
+}
+
+#[tokio::test]
+async fn keys_are_read_with_revisions() {
+    let cluster = TestCluster::builder().mode(Mode::Sim).seed(1).groups(2).shards(4).start().await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let large = vec![7; 100_000];
+    let version = client.put(b"{a}1", &large).await.unwrap().version;
+    let keys = ["{a}1", "{a}absent"];
+    let read = client.read_keys_with_revisions(&keys, Consistency::Linearizable).await.unwrap();
+    assert_eq!(read.revisions, [version; 2]);
+    assert_eq!(read.states[0].as_ref().unwrap().value, large);
+    let read = client.read_keys_without_values(&keys, Consistency::Linearizable).await.unwrap();
+    assert_eq!(read.revisions, [version; 2]);
+    assert_eq!(read.states[0].as_ref().unwrap().value, b"");
+    cluster.stop().await;
 }

@@ -201,7 +201,7 @@ impl Call {
             Kind::Read(_) => match codec::decode(&self.body) {
                 Ok(Query::Ttl { .. }) => Formats::EXPIRY,
                 Ok(Query::Keys(_)) => Formats::DEADLINES,
-                Ok(Query::KeysWithoutValues(_)) => Formats::SLOW_BATCHES,
+                Ok(Query::KeysAndRevisions(..)) => Formats::SLOW_BATCHES,
                 _ => Formats::BASE,
             },
         }

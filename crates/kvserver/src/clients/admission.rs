@@ -263,7 +263,7 @@ pub(crate) fn admit_query(
     check_known(shards)?;
     let mut others = Vec::new();
     let shard = match &query {
-        Query::Keys(keys) | Query::KeysWithoutValues(keys) => {
+        Query::Keys(keys) | Query::KeysAndRevisions(keys, _) => {
             check_keys(keys)?;
             let first = checked_shard(shards, keys[0].0)?;
             for (shard, _) in keys.iter().filter(|(shard, _)| *shard != first) {
@@ -293,7 +293,7 @@ pub(crate) fn admit_query(
     };
     let cost = Cost::of_read(shard, &query);
     let (op, query) = match query {
-        Query::Get { .. } | Query::Keys(_) | Query::KeysWithoutValues(_) => {
+        Query::Get { .. } | Query::Keys(_) | Query::KeysAndRevisions(..) => {
             (Operation::Get, machine::Query::SizeLimited(query))
         }
         Query::Ttl { .. } => (Operation::Ttl, machine::Query::Store(query)),

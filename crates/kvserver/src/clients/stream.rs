@@ -18,7 +18,7 @@ use daemon::refusal::{Rejected, refusal_of, status_of};
 use kvstore::command::{Refusal, Reply};
 use kvstore::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvstore::machine::{self, Machine};
-use kvstore::query::{Answer, KeysAnswer, LARGE_BYTES, Query};
+use kvstore::query::{Answer, LARGE_BYTES, Query};
 use parking_lot::Mutex;
 use paxos::codec;
 use paxos::ids::GroupId;
@@ -515,7 +515,7 @@ fn size_of_reply(reply: &Reply) -> usize {
 fn size_of_answer(answer: &Answer) -> usize {
     match answer {
         Answer::Value(value) => value.as_ref().map_or(0, |(value, _)| value.len()),
-        Answer::Keys(found @ KeysAnswer::Found { states, .. }) => found.value_bytes() + 16 * states.len(),
+        Answer::Keys(answer) => answer.value_bytes() + 16 * answer.states().len(),
         Answer::Page(shards) | Answer::PageWithTtls { pages: shards, .. } => {
             let pairs = shards.iter().flat_map(|shard| &shard.pairs);
             pairs.map(|pair| pair.key.len() + pair.value.len() + 8).sum()
@@ -530,7 +530,6 @@ fn size_of_answer(answer: &Answer) -> usize {
         | Answer::Txns(_)
         | Answer::Activity { .. }
         | Answer::Ttl(_)
-        | Answer::Keys(KeysAnswer::Contended | KeysAnswer::TooLarge)
         | Answer::Changes(_)
         | Answer::State { .. }
         | Answer::ClusterSnapshotCount(_)

@@ -77,7 +77,7 @@ impl ResultCode {
             )) => ResultCode::Redirected,
             CallResult::Found(machine::Answer::Store(Answer::Invalid)) => ResultCode::Invalid,
             CallResult::Found(machine::Answer::Store(Answer::Keys(answer))) => match answer {
-                KeysAnswer::Found { .. } => ResultCode::Ok,
+                KeysAnswer::Found { .. } | KeysAnswer::WithRevisions { .. } => ResultCode::Ok,
                 KeysAnswer::Contended => ResultCode::Conflict,
                 KeysAnswer::TooLarge => ResultCode::Failed,
             },

@@ -33,7 +33,7 @@ impl Cost {
     }
 
     pub(crate) fn of_read(shard: Option<ShardId>, query: &Query) -> Cost {
-        let units = if let Query::Keys(keys) | Query::KeysWithoutValues(keys) = query {
+        let units = if let Query::Keys(keys) | Query::KeysAndRevisions(keys, _) = query {
             keys.len() as u32
         } else {
             1
@@ -57,7 +57,7 @@ pub(crate) fn visit_keys(call: &Call<Machine>, mut visit: impl FnMut(&[u8], u32)
             match query {
                 Query::Get { key, .. } | Query::Ttl { key, .. } => visit(key, 1),
                 Query::Scan { prefix, .. } | Query::ScanTtls { prefix, .. } => visit(prefix, 1),
-                Query::Keys(keys) | Query::KeysWithoutValues(keys) => {
+                Query::Keys(keys) | Query::KeysAndRevisions(keys, _) => {
                     for (_, key) in keys {
                         visit(key, 1);
                     }

@@ -4,7 +4,7 @@ use kvstore::command::{Op, ShardId};
 use kvstore::key::shard_of;
 use kvstore::limits::Limits;
 use kvstore::machine::{self, Machine};
-use kvstore::query::{Answer, KeyState, KeysAnswer, LARGE_BYTES, Query};
+use kvstore::query::{Answer, KeyState, KeysAnswer, LARGE_BYTES, Query, Values};
 use kvstore::txn::{Attempt, Decision, TxnCommand};
 use paxos::codec;
 use paxos::rsm::state_machine::StateMachine;
@@ -32,6 +32,21 @@ fn is_atomic(answer: &Answer) -> bool {
 fn commit(attempt: Attempt, shard: u16) -> TxnCommand {
     let decision = Decision::Commit { lock: 1, writes: vec![(key(shard, 0), Some(b"new".to_vec()))] };
     TxnCommand::Decide { attempt, shard: ShardId(shard), decision }
+}
+
+#[test]
+fn the_revision_shows_that_an_absent_key_has_existed() {
+    let mut group = Group::of(&[0, 1]);
+    let query =
+        Query::KeysAndRevisions(vec![(ShardId(1), key(1, 0)), (ShardId(0), key(0, 0))], Values::Included);
+    let absent = |revisions| {
+        Answer::Keys(KeysAnswer::WithRevisions { states: vec![None; 2], is_atomic: true, revisions })
+    };
+    assert_eq!(group.store.query(&query), absent(vec![0, 0]));
+    group.ask(0, Op::Put { key: key(1, 0), value: b"1".to_vec() });
+    group.ask(0, Op::Delete { key: key(1, 0) });
+    assert_eq!(group.store.query(&query), absent(vec![2, 0]));
+    assert_eq!(Query::peek_key_count(&codec::encode(&query)), Some(2));
 }
 
 #[test]

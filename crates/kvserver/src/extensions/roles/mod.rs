@@ -61,7 +61,7 @@ pub(crate) fn check_call(caller: &Caller, id: u64, call: &mut Call<Machine>) -> 
         }
         Query::Get { key, .. } => caller.require(Right::Read(key), "get"),
         Query::Ttl { key, .. } => caller.require(Right::Read(key), "ttl"),
-        Query::Keys(keys) | Query::KeysWithoutValues(keys) => {
+        Query::Keys(keys) | Query::KeysAndRevisions(keys, _) => {
             keys.iter().try_for_each(|(_, key)| caller.require(Right::Read(key), "get"))
         }
         // A cursor can't lead outside the prefix.
