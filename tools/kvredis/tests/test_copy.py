@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import signal
 import socket
 import subprocess
 import time
@@ -196,6 +197,23 @@ def test_the_how_to_page_moves_an_application_and_back(new_valkey, start_cluster
         )
     )
     assert new("HGETALL cart:42") == [b"tea", b"1"]
+
+
+def test_a_signal_ends_the_copy_with_a_summary_and_without_temporary_keys(new_valkey):
+    old, new = new_valkey(), new_valkey()
+    old("RPUSH", "large", *range(5000))
+    with subprocess.Popen(command(old, new, "--match", "typo"), env=ENV, stderr=subprocess.PIPE) as process:
+        assert b'no key matches "typo"' in process.stderr.read()
+    assert new("CLIENT PAUSE 600000 WRITE") == "OK"
+    with subprocess.Popen(command(old, new), env=ENV, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+        until(lambda: b"\nblocked_clients:1" in new("INFO clients"))
+        process.send_signal(signal.SIGINT)
+        assert any(b"stopping" in line for line in process.stderr)
+        assert new("CLIENT UNPAUSE") == "OK"
+        assert json.loads(process.stdout.readline())["copied"] == 0
+        assert process.wait() == 130
+    assert b"cmdstat_rpush:calls=1," in new("INFO commandstats")
+    assert new("KEYS *") == []
 
 
 def test_deadlines_are_absolute_so_that_late_replies_cannot_move_them(new_valkey):

@@ -88,14 +88,20 @@ impl Outline {
         (PART_BYTES * self.len.max(1) / self.bytes.max(1)).clamp(1, PART_ELEMENTS)
     }
 
-    /// Whether two keys may be equal. A gateway shortens times to live to ten years, so all above nine count as equal.
-    pub(super) fn resembles(&self, other: &Outline) -> bool {
+    /// `None` if the target's key may be equal. A gateway shortens times to live to ten years, so all above nine count as equal.
+    pub(super) fn difference(&self, other: &Outline) -> Option<&'static str> {
         let latest = Instant::now() + Duration::from_millis(TTL_MS_MAX.unsigned_abs() / 10 * 9);
         let expire_together = match [self, other].map(|it| it.deadline.map(|at| at.min(latest))) {
             [Some(a), Some(b)] => a.max(b) - a.min(b) <= DEADLINE_TOLERANCE,
             [a, b] => a == b,
         };
-        self.kind == other.kind && self.len == other.len && expire_together
+        if self.kind != other.kind {
+            Some("the target has another type")
+        } else if self.len != other.len {
+            Some("the target has another length")
+        } else {
+            (!expire_together).then_some("the target has another time to live")
+        }
     }
 
     /// The command that gives a key this deadline, unless it is permanent.

@@ -6,6 +6,7 @@
 
 pub(crate) mod args;
 mod content;
+mod interrupt;
 mod reader;
 mod report;
 mod server;
@@ -53,6 +54,7 @@ pub(crate) fn run(args: &CopyArgs, flags: &Flags, format: Format) -> Result<(), 
     if args.prune {
         check_not_empty(&runs)?;
     }
+    interrupt::listen()?;
     let ended = runs.iter().try_for_each(Run::execute);
     let ended = ended.and_then(|()| if args.compare { Ok(()) } else { to.check_evictions() });
     report.finish(args, ended.map_err(Error::into_failure))
@@ -155,7 +157,9 @@ impl Run<'_> {
         let serve = || {
             let mut transfer = Transfer::new(self);
             while let Some(names) = queue.next() {
-                work(&mut transfer, &names).inspect_err(|_| queue.close())?;
+                interrupt::check()
+                    .and_then(|()| work(&mut transfer, &names))
+                    .inspect_err(|_| queue.close())?;
             }
             Ok(())
         };
@@ -206,6 +210,7 @@ impl<'a> Names<'a> {
     /// Returns at least one name, or `None` at the end.
     fn next_page(&mut self) -> Result<Option<Vec<Name>>, Error> {
         while let Some(cursor) = self.cursor.take() {
+            interrupt::check()?;
             let reply =
                 self.server.call(command!("SCAN", cursor, "MATCH", self.pattern, "COUNT", SCAN_COUNT));
             // After a restart or a failover, Redis has another order, and the old cursor would skip keys.

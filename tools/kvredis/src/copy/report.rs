@@ -22,13 +22,13 @@ pub(super) enum Verdict {
     /// It has expired or was deleted since the scan.
     Gone,
     Deleted,
-    Different,
+    Different(&'static str),
     Missing,
     Extra,
     Failed(String),
 }
 
-#[derive(Clone, Copy, Default, Serialize)]
+#[derive(Clone, Copy, Default, PartialEq, Serialize)]
 struct Counts {
     copied: u64,
     equal: u64,
@@ -99,9 +99,7 @@ impl Report {
             Verdict::Copied => (&mut counts.copied, None),
             Verdict::Equal => (&mut counts.equal, None),
             Verdict::Deleted => (&mut counts.deleted, None),
-            Verdict::Different => {
-                (&mut counts.different, Some(("different", "the target has another value or time to live")))
-            }
+            Verdict::Different(reason) => (&mut counts.different, Some(("different", *reason))),
             Verdict::Missing => (&mut counts.missing, Some(("missing", "only in the source"))),
             Verdict::Extra => (&mut counts.extra, Some(("extra", "only in the target"))),
             Verdict::Failed(reason) => (&mut counts.failed, Some(("failed", reason.as_str()))),
@@ -162,9 +160,10 @@ impl Report {
                 output::human_duration(self.began.elapsed())
             ))?,
         }
-        ended.map_err(|failure| {
-            failure.hint("remove the cause, and run the same command again to continue")
-        })?;
+        ended.map_err(|failure| failure.hint("the same command continues the copy"))?;
+        if counts == Counts::default() && args.pattern != "*" {
+            output::message(format!("warning: no key matches {:?}", args.pattern));
+        }
         if counts.failed > 0 {
             Err(Failure::new(Exit::Failed, "INCOMPLETE", "some keys have failed"))
         } else if counts.different + counts.missing + counts.extra == 0 {

@@ -12,7 +12,7 @@ use super::reader::Reader;
 use super::report::Verdict;
 use super::server::{Endpoint, Error, Server, command, parse};
 use super::staging::Staging;
-use super::{Name, Run};
+use super::{Name, Run, interrupt};
 use crate::layout::Kind;
 use crate::limits::STRING_BYTES_MAX;
 
@@ -163,7 +163,14 @@ impl<'a> Transfer<'a> {
                 source.and_then(|source| Ok((self.is_equal(key, source.as_ref(), target?)?, source)));
             let outcome = match compared {
                 Ok((true, _)) => Ok(Verdict::Equal),
-                Ok(_) if key.target.is_some() && !run.args.replace => Ok(Verdict::Different),
+                Ok(_)
+                    if let Some(target) = key.target
+                        && !run.args.replace =>
+                {
+                    Ok(Verdict::Different(
+                        key.source.difference(&target).unwrap_or("the target has another value"),
+                    ))
+                }
                 Ok((_, Some(part))) => {
                     writes.push((key, part));
                     continue;
@@ -233,6 +240,7 @@ impl<'a> Transfer<'a> {
         let digest = Reader { destination: &destination, ..reader(run, key.name, key.source) }.read_parts(
             &mut self.source,
             |writes| {
+                interrupt::check()?;
                 run.report.count_part();
                 check_arguments(&run.to, &writes)?;
                 staging.write(writes)
@@ -251,7 +259,7 @@ impl<'a> Transfer<'a> {
 impl Key<'_> {
     /// The target's key, if it may be equal.
     fn twin(&self) -> Option<Outline> {
-        self.target.filter(|target| target.resembles(&self.source))
+        self.target.filter(|target| self.source.difference(target).is_none())
     }
 }
 
@@ -294,7 +302,7 @@ fn digest_of_large(
 ) -> Result<u128, Error> {
     reader(run, name, outline).read_parts(server, |_| {
         run.report.count_part();
-        Ok(())
+        interrupt::check()
     })
 }
 
