@@ -10,7 +10,7 @@ use clap::Args;
 use crate::load::{self, Load};
 use crate::outage;
 use crate::report::{Figures, Report};
-use crate::store::{Cluster, Kind, Place, Read, Via};
+use crate::store::{Cluster, Kind, Place, Read, Target, Via};
 use crate::transfers::{ALL, Accounts, HOT, Transfer};
 
 const KEYS: u64 = 10_000;
@@ -74,17 +74,30 @@ struct Cell {
 }
 
 /// The cells of puts and gets, in order.
-const CELLS: [Cell; 13] = [
+const CELLS: [Cell; 20] = [
+    cell("put, 256, unary, any node", 256, 0.0, Read::Lease, Via::Unary(Target::AnyNode)),
+    cell("get by quorum, 256, unary, any node", 256, 1.0, Read::Quorum, Via::Unary(Target::AnyNode)),
+    cell("put, 256, unary, leader", 256, 0.0, Read::Lease, Via::Unary(Target::Leader)),
+    cell("get by quorum, 256, unary, leader", 256, 1.0, Read::Quorum, Via::Unary(Target::Leader)),
+    cell("put, 256, unary, follower", 256, 0.0, Read::Lease, Via::Unary(Target::Follower)),
+    cell("get by quorum, 256, unary, follower", 256, 1.0, Read::Quorum, Via::Unary(Target::Follower)),
+    cell("put, 256, unary, 256 connections", 256, 0.0, Read::Lease, Via::Unary(Target::OwnConnection)),
+    cell(
+        "get by quorum, 256, unary, 256 connections",
+        256,
+        1.0,
+        Read::Quorum,
+        Via::Unary(Target::OwnConnection),
+    ),
     cell("put, 1 caller", 1, 0.0, Read::Lease, Via::Best),
     cell("put, 64", 64, 0.0, Read::Lease, Via::Best),
     cell("put, 256", 256, 0.0, Read::Lease, Via::Best),
     cell("put, 1000", 1000, 0.0, Read::Lease, Via::Best),
-    cell("put, 256, unary", 256, 0.0, Read::Lease, Via::Unary),
     cell("get by lease, 1 caller", 1, 1.0, Read::Lease, Via::Best),
     cell("get by quorum, 1 caller", 1, 1.0, Read::Quorum, Via::Best),
     cell("get by lease, 256", 256, 1.0, Read::Lease, Via::Best),
     cell("get by quorum, 256", 256, 1.0, Read::Quorum, Via::Best),
-    cell("get by lease, 256, unary", 256, 1.0, Read::Lease, Via::Unary),
+    cell("get by lease, 256, unary, any node", 256, 1.0, Read::Lease, Via::Unary(Target::AnyNode)),
     cell("half put, half get by lease, 256", 256, 0.5, Read::Lease, Via::Best),
     cell("half put, half get by quorum, 256", 256, 0.5, Read::Quorum, Via::Best),
     cell("put, 4096", 4096, 0.0, Read::Lease, Via::Best),
@@ -199,6 +212,9 @@ fn connections(kind: Kind, via: Via, callers: usize, most: usize) -> usize {
     match (kind, via) {
         (Kind::Synod { .. }, Via::Best) => 1,
         (Kind::ZooKeeper, _) => callers.min(8 * most),
+        (_, Via::Unary(Target::OwnConnection)) => callers,
+        // Each of these is a connection to each of the three nodes.
+        (_, Via::Unary(Target::AnyNode)) => callers.min(most.div_ceil(3)),
         _ => callers.min(most),
     }
 }

@@ -24,7 +24,7 @@ if [ "${1:-}" = slow ]; then
   packages+=(celery==5.7.0 kombu==5.7.0 rq==3.1.0)
   npm install --prefix "$work" --silent --no-audit --no-fund --ignore-scripts --save-exact ioredis@6.1.0 bullmq@6.9.0 \
     @biomejs/biome@2.6.11
-  (cd tests/console && "$NODE_PATH/.bin/biome" check "../../$tests/queues")
+  (cd tests/console && "$NODE_PATH/.bin/biome" check "../../$tests/queues" ../../bench/redis_bullmq.cjs)
   if [ "${STREAMS:-}" = 1 ]; then
     packages+=(taskiq==0.13.0 taskiq-redis==1.2.4)
     php -l "$tests/queues/symfony_jobs.php"

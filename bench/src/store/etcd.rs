@@ -49,13 +49,12 @@ pub(super) fn nodes(place: &Place, dir: &Path, is_tuned: bool) -> Result<Vec<Nod
     Ok(ports.chunks(2).zip(1..).map(node).collect())
 }
 
-/// A caller that is connected to the leader. A follower would only forward its calls.
+/// A caller of the gRPC service.
 #[derive(Clone)]
 pub(crate) struct Caller(KvClient<Plain>);
 
 pub(super) async fn connect(nodes: &[Node]) -> Result<Caller> {
-    let leader = leader(nodes).await?;
-    let (connection, origin) = plain::connect(&nodes[leader].client).await?;
+    let (connection, origin) = plain::connect(nodes).await?;
     Ok(Caller(KvClient::with_origin(connection, origin)))
 }
 

@@ -73,8 +73,19 @@ pub(crate) enum Via {
     /// The fastest way that the store offers. For Synod this is its client library, which sends frames of
     /// many calls over one stream.
     Best,
-    /// One gRPC call for each operation. For etcd and ZooKeeper the same as `Best`.
-    Unary,
+    /// One gRPC call for each operation. For ZooKeeper the same as `Best`.
+    Unary(Target),
+}
+
+/// The nodes that get unary calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Target {
+    /// All nodes in turn, call by call.
+    AnyNode,
+    Leader,
+    Follower,
+    /// Each caller has a connection of its own. The connections go to all nodes in turn.
+    OwnConnection,
 }
 
 /// How a read is made linearizable. etcd and ZooKeeper have only one way.
@@ -201,14 +212,27 @@ impl Cluster {
         for number in 0..connections.clamp(1, callers) {
             shared.push(match (self.kind, via) {
                 (Kind::Synod { .. }, Via::Best) => Caller::Synod(synod::connect(&self.nodes).await?),
-                (Kind::Synod { .. }, Via::Unary) => {
-                    Caller::SynodUnary(synod::connect_unary(&self.nodes).await?)
+                (Kind::Synod { .. }, Via::Unary(_)) => {
+                    Caller::SynodUnary(synod::connect_unary(self.targets(via, number).await?).await?)
                 }
-                (Kind::Etcd | Kind::EtcdTuned, _) => Caller::Etcd(etcd::connect(&self.nodes).await?),
+                (Kind::Etcd | Kind::EtcdTuned, _) => {
+                    Caller::Etcd(etcd::connect(self.targets(via, number).await?).await?)
+                }
                 (Kind::ZooKeeper, _) => Caller::ZooKeeper(zookeeper::connect(&self.nodes, number).await?),
             });
         }
         Ok(shared.into_iter().cycle().take(callers).collect())
+    }
+
+    /// Returns the nodes that the connection with this number calls.
+    async fn targets(&self, via: Via, number: usize) -> Result<&[Node]> {
+        let index = match via {
+            Via::Unary(Target::AnyNode) => return Ok(&self.nodes),
+            Via::Best | Via::Unary(Target::Leader) => self.leader().await?,
+            Via::Unary(Target::Follower) => self.leader().await? + 1,
+            Via::Unary(Target::OwnConnection) => number,
+        };
+        Ok(std::slice::from_ref(&self.nodes[index % self.nodes.len()]))
     }
 
     /// Returns the index of the leader; with several groups, that of group 1.

@@ -1,6 +1,8 @@
 //! A minimal gRPC connection for unary calls. It needs little CPU time, because the load shares two cores
 //! with the stores.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use anyhow::{Context as _, Result};
@@ -12,18 +14,28 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response, Uri};
 use tonic::codegen::{BoxFuture, Service};
 
-/// A connection. Clones share it.
-#[derive(Clone)]
-pub(crate) struct Plain(SendRequest<Body>);
+use super::Node;
 
-/// Connects to an address. Returns the connection and the origin for its requests.
-pub(super) async fn connect(address: &str) -> Result<(Plain, Uri)> {
-    let stream = TcpStream::connect(address).await.with_context(|| address.to_owned())?;
-    stream.set_nodelay(true)?;
-    let (requests, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
-    // This task ends with the last clone, or when the server closes the connection. After that, calls fail.
-    tokio::spawn(connection);
-    Ok((Plain(requests), format!("http://{address}").parse()?))
+/// Connections that take the calls in turn, like those of a load balancer. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Plain {
+    connections: Arc<[SendRequest<Body>]>,
+    calls: Arc<AtomicUsize>,
+}
+
+/// Connects to each node. Also returns the origin for the requests.
+pub(super) async fn connect(nodes: &[Node]) -> Result<(Plain, Uri)> {
+    let mut connections = Vec::new();
+    for node in nodes {
+        let stream = TcpStream::connect(&node.client).await.with_context(|| node.client.clone())?;
+        stream.set_nodelay(true)?;
+        let (requests, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
+        // This task ends with the last clone, or when the server closes the connection. After that, calls fail.
+        tokio::spawn(connection);
+        connections.push(requests);
+    }
+    let origin = format!("http://{}", nodes[0].client).parse()?;
+    Ok((Plain { connections: connections.into(), calls: Arc::default() }, origin))
 }
 
 impl Service<Request<Body>> for Plain {
@@ -31,11 +43,12 @@ impl Service<Request<Body>> for Plain {
     type Error = hyper::Error;
     type Future = BoxFuture<Response<Incoming>, hyper::Error>;
 
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), hyper::Error>> {
-        self.0.poll_ready(cx)
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), hyper::Error>> {
+        Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        Box::pin(self.0.send_request(request))
+        let turn = self.calls.fetch_add(1, Ordering::Relaxed) % self.connections.len();
+        Box::pin(self.connections[turn].clone().send_request(request))
     }
 }

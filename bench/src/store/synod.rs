@@ -90,16 +90,12 @@ impl Transacts for Client {
     }
 }
 
-/// A caller of the unary service at the leader.
+/// A caller of the unary service.
 #[derive(Clone)]
 pub(crate) struct Unary(KvClient<Plain>);
 
 pub(super) async fn connect_unary(nodes: &[Node]) -> Result<Unary> {
-    unary(&nodes[leader(nodes).await?]).await
-}
-
-async fn unary(node: &Node) -> Result<Unary> {
-    let (connection, origin) = plain::connect(&node.client).await?;
+    let (connection, origin) = plain::connect(nodes).await?;
     Ok(Unary(KvClient::with_origin(connection, origin)))
 }
 
