@@ -49,6 +49,17 @@ impl<K: Clone + Eq + Hash> Cache<K> {
         Ok(())
     }
 
+    /// Inserts an entry, or gives it another value. It keeps its age.
+    pub(crate) fn replace(&mut self, key: K, value: Bytes) -> Result<(), Abort> {
+        let Some(entry) = self.entries.get_mut(&key) else { return self.insert(key, value) };
+        let bytes = self.bytes - entry.len() + value.len();
+        self.memory.resize(bytes.min(self.bytes_max))?;
+        *entry = value;
+        self.bytes = bytes;
+        self.shrink_to(self.bytes_max);
+        Ok(())
+    }
+
     pub(crate) fn clear(&mut self) -> Result<(), Abort> {
         self.shrink_to(0);
         self.memory.resize(0)
@@ -67,6 +78,16 @@ impl<K: Clone + Eq + Hash> Cache<K> {
 mod tests {
     use super::*;
     use crate::budget::Budget;
+
+    #[test]
+    fn a_growing_entry_pushes_the_oldest_out() {
+        let mut cache = Cache::new(1000, Budget::new(0).reserve());
+        for (key, bytes) in [(0, 10), (1, 10), (1, 700)] {
+            cache.replace(key, vec![0; bytes].into()).unwrap();
+        }
+        assert_eq!(cache.get(&0), None);
+        assert_eq!(cache.get(&1).unwrap().len(), 700);
+    }
 
     #[test]
     fn the_oldest_entries_make_room() {

@@ -114,6 +114,7 @@ impl Cli {
             script_threads: Arc::new(Semaphore::new(self.script_threads.into())),
             connections_max: self.max_connections as usize,
             pages: Arc::new(Mutex::new(Cache::new(self.memory / 8, budget.reserve()))),
+            values: Arc::new(Mutex::new(Cache::new(self.memory / 16, budget.reserve()))),
             budget,
             redelivers: self.redeliver,
             splits_large_writes: self.split_large_writes,

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use crate::budget::Budget;
 use crate::collection::PageCache;
 use crate::demand::Demand;
+use crate::predictor::ValueCache;
 
 /// The release of Redis whose behavior the commands follow. Clients choose their commands by it.
 pub(crate) const REDIS_VERSION: &str = "7.2.4";
@@ -26,6 +27,7 @@ pub(crate) struct Gateway {
     pub(crate) connections_max: usize,
     pub(crate) budget: Arc<Budget>,
     pub(crate) pages: PageCache,
+    pub(crate) values: ValueCache,
     pub(crate) redelivers: bool,
     pub(crate) splits_large_writes: bool,
     /// The patterns of `--evict`.
@@ -42,6 +44,11 @@ pub(crate) struct Gateway {
 impl Gateway {
     pub(crate) fn demand(&self, root: &str) -> Arc<Demand> {
         self.demands.lock().entry(root.to_owned()).or_default().clone()
+    }
+
+    /// Asks the evictors of all roots for memory. Returns whether one of them may succeed.
+    pub(crate) fn ask_for_memory(&self, bytes: usize) -> bool {
+        self.demands.lock().values().filter(|of_root| of_root.pressure.ask(bytes)).count() > 0
     }
 
     /// The time since 1970, at least a microsecond after the last call. Scripts use it to name entries.
@@ -74,6 +81,12 @@ pub(crate) struct ClusterMemory {
     pub(crate) limit: u64,
 }
 
+impl ClusterMemory {
+    pub(crate) fn room(self) -> u64 {
+        self.limit.saturating_sub(self.used)
+    }
+}
+
 /// An amount of data, in the two units of a tenant's limits.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Volume {
@@ -103,6 +116,11 @@ pub(crate) struct Stats {
     pub(crate) errors: BTreeMap<String, u64>,
     pub(crate) rounds: u64,
     pub(crate) conflicts: u64,
+    pub(crate) mispredictions: u64,
+    /// The queries for several keys, by their consistency.
+    pub(crate) quorum_reads: u64,
+    pub(crate) lease_reads: u64,
+    pub(crate) transactions: u64,
     pub(crate) sweeps: u64,
     pub(crate) swept_pages: u64,
     pub(crate) redelivered: u64,

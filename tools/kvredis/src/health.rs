@@ -13,16 +13,21 @@ use crate::logins::{Background, Logins, is_refusal};
 use crate::user::User;
 
 /// Time between two checks.
-const INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 /// Time after which refused credentials are tried again. Each refusal is a line in the audit log of a node.
-const REFUSED_PAUSE: Duration = Duration::from_secs(600);
+pub(crate) const REFUSED_PAUSE: Duration = Duration::from_secs(600);
 
 /// Runs until it is dropped.
 pub(crate) async fn watch(logins: Arc<Logins>) {
     let mut background = Background::new(logins.clone(), logins.main_root().to_owned(), REFUSED_PAUSE);
     let mut logged = None;
+    let mut has_advised = false;
     loop {
         let connected = background.connect().await;
+        if !has_advised && let Some(engine) = background.engines().first() {
+            advise_one_group(&engine.user).await;
+            has_advised = true;
+        }
         let (checked, memory) = match background.engines().first() {
             Some(engine) if background.has_own_login() => {
                 tokio::join!(read_all_groups(&engine.user), fullest_node(&logins, &engine.user))
@@ -54,15 +59,35 @@ async fn read_all_groups(user: &User) -> Result<(), Error> {
 
 /// `None` if no node has a limit, or the gateway's own credentials may not monitor the cluster.
 async fn fullest_node(logins: &Logins, user: &User) -> Option<ClusterMemory> {
+    usage_of_nodes(logins, user).await.iter().filter_map(memory_of).min_by_key(|node| node.room())
+}
+
+/// The reports of the nodes that answer.
+pub(crate) async fn usage_of_nodes(logins: &Logins, user: &User) -> Vec<v1::UsageResponse> {
     let routing = user.client.routing().await;
     let members = routing.groups.iter().flat_map(|group| &group.members);
     let addresses = BTreeSet::from_iter(members.map(|member| &member.address));
     let ask = async |address: &String| {
         let mut node = client::admin(address, INTERVAL, &logins.own_access()).await.ok()?;
-        let usage = node.usage(v1::UsageRequest::default()).await.ok()?.into_inner();
-        let used = usage.replicas.iter().map(|replica| replica.state_bytes).sum();
-        (usage.state_bytes_max > 0).then_some(ClusterMemory { used, limit: usage.state_bytes_max })
+        Some(node.usage(v1::UsageRequest::default()).await.ok()?.into_inner())
     };
-    let nodes = join_all(addresses.into_iter().map(ask)).await;
-    nodes.into_iter().flatten().min_by_key(|node| node.limit.saturating_sub(node.used))
+    join_all(addresses.into_iter().map(ask)).await.into_iter().flatten().collect()
+}
+
+/// `None` if the node has no limit.
+pub(crate) fn memory_of(usage: &v1::UsageResponse) -> Option<ClusterMemory> {
+    let used = usage.replicas.iter().map(|replica| replica.state_bytes).sum();
+    (usage.state_bytes_max > 0).then_some(ClusterMemory { used, limit: usage.state_bytes_max })
+}
+
+/// Logs a hint if the root spans groups that share all their nodes. Such groups add no room.
+async fn advise_one_group(user: &User) {
+    let groups = user.client.routing().await.groups;
+    let nodes = groups.iter().map(|group| BTreeSet::from_iter(group.members.iter().map(|it| &it.address)));
+    if groups.len() > 1 && BTreeSet::from_iter(nodes).len() == 1 && !user.root.contains('{') {
+        tracing::info!(
+            "the keys are in {} groups on the same nodes; with one group, pipelines and scripts need no two-phase commit",
+            groups.len()
+        );
+    }
 }

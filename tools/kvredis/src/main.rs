@@ -2,7 +2,8 @@
 //!
 //! A command passes these modules: `server` accepts the client, `resp` parses its bytes, and `connection` gathers its
 //! commands into a job. `logins` finds the user's `engine`, which runs `commands` and `scripts` on a `view` of the keys,
-//! and commits their effects as one transaction. `layout` and `collection` define the stored form.
+//! and commits their effects as one transaction. `layout` and `collection` define the stored form, and `predictor` saves
+//! reads.
 //!
 //! In the background, `waiters` wakes blocked commands, `bus` delivers messages, `sweeper` deletes unused pages, `evictor`
 //! makes room, and `health` checks the cluster. `copy` is a command of its own, and only a client of Redis' protocol.
@@ -31,6 +32,7 @@ mod logins;
 mod metrics;
 mod overtime;
 mod peer;
+mod predictor;
 mod pressure;
 mod reader;
 mod receipts;
@@ -38,6 +40,7 @@ mod receipts;
 mod reference;
 mod resp;
 mod scripts;
+mod seeded;
 mod server;
 #[cfg(test)]
 #[cfg(feature = "simulation")]

@@ -47,6 +47,15 @@ impl Collector for Metrics {
         page.metric("kvredis_rounds", "Attempts to read, compute and commit", Counter(stats.rounds))?;
         page.metric("kvredis_conflicts", "Attempts whose keys had changed", Counter(stats.conflicts))?;
         page.metric(
+            "kvredis_mispredictions",
+            "Conflicts of attempts with predicted values",
+            Counter(stats.mispredictions),
+        )?;
+        let reads = [("linearizable", stats.quorum_reads), ("lease", stats.lease_reads)];
+        let reads = reads.into_iter().map(|(kind, count)| (vec![label("consistency", kind)], Counter(count)));
+        page.family("kvredis_reads", "Reads of keys and pages, except for a lone GET", reads)?;
+        page.metric("kvredis_transactions", "Transactions of commands", Counter(stats.transactions))?;
+        page.metric(
             "kvredis_blocked_connections",
             "Connections that wait for an element",
             Gauge(stats.blocked),

@@ -18,7 +18,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::cli::Cli;
 use crate::connection::{self, Socket};
-use crate::evictor::Evictor;
+use crate::evictor::{Evictor, moves};
 use crate::faults::Faults;
 use crate::gateway::Gateway;
 use crate::limits::GUEST_TIMEOUT;
@@ -76,6 +76,9 @@ impl Server<'_> {
         let mut background: JoinSet<()> = logins.roots().into_iter().map(sweeper).collect();
         for root in logins.roots().into_iter().filter(|_| !self.gateway.evictable.is_empty()) {
             background.spawn(Evictor::new(logins.clone(), root).run());
+        }
+        if !self.gateway.evictable.is_empty() {
+            background.spawn(moves::make_room(logins.clone()));
         }
         background.spawn(health::watch(logins.clone()));
         if let Some(faults) = &faults {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use client::{Client, Consistency, ErrorKind, KeyExpiry, Txn, TxnReply};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::abort::Abort;
 use crate::bus::Bus;
@@ -16,6 +17,7 @@ use crate::demand::Demand;
 use crate::gateway::Gateway;
 use crate::layout;
 use crate::peer::Peer;
+use crate::predictor::Predictor;
 use crate::pressure::Shortage;
 use crate::waiters::Waiters;
 
@@ -40,6 +42,9 @@ pub(crate) struct User {
     /// The last keys of scans by their cursors.
     pub(crate) cursors: Mutex<Cache<u64>>,
     pub(crate) peers: Mutex<BTreeMap<u64, Arc<Peer>>>,
+    pub(crate) predictor: Predictor,
+    /// The time until which reads use the query of release 0.4.0.
+    pub(crate) has_old_nodes_until: Mutex<Instant>,
     /// The reason of the last `OOM` from the cluster.
     shortage: Mutex<Shortage>,
     is_retired: AtomicBool,
@@ -61,6 +66,8 @@ impl User {
             bus: Arc::new(Bus::new(client.clone(), &root)),
             demand: gateway.demand(&root),
             peers: Mutex::default(),
+            predictor: Predictor::new(gateway.values.clone()),
+            has_old_nodes_until: Mutex::new(Instant::now()),
             shortage: Mutex::default(),
             is_retired: AtomicBool::new(false),
             is_diagnosing: AtomicBool::new(false),
@@ -92,6 +99,7 @@ impl User {
         txn: Txn,
         may_be_large: bool,
     ) -> Result<TxnReply, client::Error> {
+        self.gateway.stats.lock().transactions += 1;
         if may_be_large {
             self.client.transact_large(expiries, txn).await
         } else {
@@ -141,9 +149,7 @@ impl User {
     pub(crate) fn ask_evictors(&self, bytes: usize) -> bool {
         match *self.shortage.lock() {
             _ if self.gateway.evictable.is_empty() => false,
-            Shortage::Memory => {
-                self.gateway.demands.lock().values().filter(|of_root| of_root.pressure.ask(bytes)).count() > 0
-            }
+            Shortage::Memory => self.gateway.ask_for_memory(bytes),
             Shortage::Tenant => self.demand.pressure.ask(bytes),
             Shortage::Disk => false,
         }

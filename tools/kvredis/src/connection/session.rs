@@ -403,7 +403,7 @@ impl Session {
             return Err(Abort::too_many_keys());
         }
         let keys: Vec<_> = names.iter().map(|name| user.key(database, name)).collect();
-        let (stamps, _) = Stamp::read(user, &keys).await?;
+        let stamps = Stamp::read(user, &keys).await?;
         Ok(keys.into_iter().zip(stamps).collect())
     }
 

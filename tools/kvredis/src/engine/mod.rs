@@ -23,6 +23,7 @@ use crate::demand::RETRY_PAUSE;
 use crate::layout;
 use crate::scripts::Scripts;
 use crate::user::User;
+use crate::view::Shortcuts;
 use direct::Plan;
 pub(crate) use job::{Job, Unit, Verdict, Watched};
 use queue::{Batch, Queue};
@@ -123,7 +124,7 @@ impl Engine {
     }
 
     async fn read_only_round(&self, job: &Job) -> Option<Vec<Verdict>> {
-        let mut round = Round::read(self, &[job], Vec::new()).await;
+        let mut round = Round::read(self, &[job], Vec::new(), Shortcuts::Off).await;
         round.allow_assumptions(&[job]);
         round.finish(&[job]).await
     }
@@ -153,7 +154,8 @@ impl Engine {
                 return;
             }
             let began = Instant::now();
-            let mut round = Round::read(self, &jobs_of(&batch), guesses).await;
+            let shortcuts = choose_shortcuts(&jobs_of(&batch), conflicts);
+            let mut round = Round::read(self, &jobs_of(&batch), guesses, shortcuts).await;
             // The jobs that arrived during the read share the commit. A `WATCH` could be newer than that read.
             if !round.has_failed() && self.queue.lock().absorb(&mut batch, |(job, _)| job.watched.is_none()) {
                 round.view.mark_outdated();
@@ -169,8 +171,8 @@ impl Engine {
                 return;
             }
             guesses = round.view.used_keys();
-            if round.view.has_assumed() {
-                explorations += 1;
+            explorations += u32::from(round.view.has_assumed());
+            if round.view.has_assumed() || round.view.relies_on_predictions() {
                 for job in jobs_of(&batch) {
                     job.add_delay(began.elapsed());
                 }
@@ -181,6 +183,17 @@ impl Engine {
                 tokio::time::sleep(began.elapsed().min(PAUSE_MAX).mul_f64(rand::random())).await;
             }
         }
+    }
+}
+
+/// A `WATCH` would take a wrong value for a change. After a conflict, another shortcut would probably fail, too.
+fn choose_shortcuts(jobs: &[&Job], conflicts: u64) -> Shortcuts {
+    if !jobs.iter().any(|job| job.may_write()) {
+        Shortcuts::Off
+    } else if conflicts > 0 || jobs.iter().any(|job| job.watched.is_some()) {
+        Shortcuts::Learning
+    } else {
+        Shortcuts::On
     }
 }
 

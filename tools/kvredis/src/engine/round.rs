@@ -12,7 +12,7 @@ use crate::commands::{Command, Prefetch};
 use crate::limits::REPLY_BYTES_MAX;
 use crate::overtime::COMMAND_BYTES;
 use crate::resp::Reply;
-use crate::view::View;
+use crate::view::{Shortcuts, View};
 
 /// Length from which a `RENAME` or `COPY` doesn't try to hold all pages. They would exceed a usual transaction anyway.
 const LAZY_COPY_LEN: usize = if cfg!(test) { 8 } else { 1 << 19 };
@@ -29,10 +29,19 @@ pub(super) struct Round<'a> {
 
 impl<'a> Round<'a> {
     /// `guesses` are the keys and pages that the last attempt needed. Reading them at once makes this one shorter.
-    pub(super) async fn read(engine: &'a Engine, jobs: &[&Job], guesses: Vec<Vec<u8>>) -> Round<'a> {
+    pub(super) async fn read(
+        engine: &'a Engine,
+        jobs: &[&Job],
+        guesses: Vec<Vec<u8>>,
+        shortcuts: Shortcuts,
+    ) -> Round<'a> {
         let gateway = &engine.user.gateway;
         gateway.stats.lock().rounds += 1;
-        let new_view = || View::new(&engine.user, &jobs[0].peer, jobs[0].database);
+        let new_view = || {
+            let mut view = View::new(&engine.user, &jobs[0].peer, jobs[0].database);
+            view.shortcuts = shortcuts;
+            view
+        };
         let mut round = Round {
             engine,
             view: new_view(),
@@ -69,7 +78,12 @@ impl<'a> Round<'a> {
             self.view.lazy_copy_from =
                 Some(if jobs[0].progress.lock().has_many_pages { 0 } else { LAZY_COPY_LEN });
         }
-        match self.run(jobs, is_merged).await {
+        let mut result = self.run(jobs, is_merged).await;
+        if !is_merged && matches!(result, Err(Abort::Refused(_))) {
+            jobs[0].undo_commit();
+            result = Box::pin(self.view.confirm_refusal()).await.and(result);
+        }
+        match result {
             Err(abort) if self.view.lazy_copy_from == Some(LAZY_COPY_LEN) && abort.exceeds_round() => {
                 jobs[0].progress.lock().has_many_pages = true;
                 jobs[0].add_delay(self.view.overtime.get());
@@ -77,7 +91,9 @@ impl<'a> Round<'a> {
             }
             Ok(verdicts) => Some(verdicts),
             Err(Abort::Conflict) => {
-                self.engine.user.gateway.stats.lock().conflicts += 1;
+                let stats = &self.engine.user.gateway.stats;
+                stats.lock().conflicts += 1;
+                stats.lock().mispredictions += u64::from(self.view.relies_on_predictions());
                 for job in jobs {
                     job.undo_commit();
                 }
@@ -95,6 +111,9 @@ impl<'a> Round<'a> {
             Box::pin(self.view.check_assumptions()).await?;
         }
         let verdicts = verdicts?;
+        if !self.view.has_changes() && self.view.shortcuts == Shortcuts::On {
+            Box::pin(self.view.confirm_reads()).await?;
+        }
         let commit = self.view.prepare_commit().await?;
         if self.view.has_changes() && !jobs.iter().all(|job| job.begin_commit()) {
             return Err(Abort::Conflict);

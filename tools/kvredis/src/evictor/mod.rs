@@ -1,9 +1,10 @@
-//! Deletes keys that match `--evict` when a write finds no room.
+//! Deletes keys that match `--evict` when a write or a shard move finds no room.
 //!
 //! A `survey` scans the matching keys, and ranks them. Each step then deletes the first few, unless they were written since.
 //! Nodes and tenants learn of the new room a little later. So another step follows only when the room has been used, or
 //! has had time to appear.
 
+pub(crate) mod moves;
 mod survey;
 
 use std::sync::Arc;

@@ -3,6 +3,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::mem;
 
 use client::ScanOptions;
 use futures_util::future::join_all;
@@ -59,7 +60,6 @@ async fn simulate(seed: u64) {
             _ = join_all((0..4).map(|client| run.produce(client))) => {}
             _ = join_all((0..2).map(|client| run.fill_cache(client))), if has_cache => {}
         }
-        run.delete_cache().await;
         run.check().await;
         assert_eq!(run.history.borrow().has_evicted, has_cache);
     };
@@ -97,6 +97,7 @@ struct History {
     /// The jobs that the consumer group has delivered as new.
     delivered: BTreeSet<u64>,
     has_evicted: bool,
+    mispredictions: u64,
 }
 
 impl Run<'_> {
@@ -110,7 +111,12 @@ impl Run<'_> {
         for step in 0..8 {
             let fault = self.cluster.any_fault(&mut rng).await.unwrap();
             sleep(rng.below(2000) as u32 * MS).await;
-            self.gateways.borrow_mut()[rng.below(2) as usize] = start_gateway(self.cluster);
+            let dead = mem::replace(
+                &mut self.gateways.borrow_mut()[rng.below(2) as usize],
+                start_gateway(self.cluster),
+            );
+            self.history.borrow_mut().mispredictions += dead.logins.gateway.stats.lock().mispredictions;
+            drop(dead);
             fault.heal().await.unwrap();
             self.cluster.move_shards(&[rng.below(4) as u32], 1 + step % 2).await.unwrap();
             let goal = self.history.borrow().acknowledged.len() + 10;
@@ -207,14 +213,6 @@ impl Run<'_> {
         }
     }
 
-    /// A move needs room for a second copy of its shard.
-    async fn delete_cache(&self) {
-        let keys = Vec::from_iter((0..=self.last_cached.get()).map(|number| format!("cache:{number}")));
-        for some in keys.chunks(20) {
-            self.connect(0).await.until(&format!("DEL {}", some.join(" ")), Reply::Integer(0)).await;
-        }
-    }
-
     async fn subscribe(&self, client: usize) {
         loop {
             let mut connection = self.connect(client).await;
@@ -258,6 +256,7 @@ impl History {
         assert_eq!(distinct.len(), done.len(), "a job ran twice");
         assert!(self.acknowledged.is_subset(&distinct), "a job was lost");
         assert!(self.refused.is_disjoint(&distinct), "a refused job ran");
+        assert!(self.mispredictions > 0);
         assert!(self.received.iter().any(|messages| messages.last() == done.last()));
         for messages in self.received.iter().filter(|messages| !messages.is_empty()) {
             assert!(done.windows(messages.len()).any(|jobs| jobs == messages), "a gap in {messages:?}");

@@ -3,6 +3,7 @@
 //! A seed fixes the faults and the commands. It doesn't replay a run exactly, because scripts run on real threads.
 
 mod faults;
+mod shortcuts;
 mod timing;
 
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use tokio::time::{advance, sleep};
 
 use crate::cli::Cli;
 use crate::connection;
-use crate::evictor::Evictor;
+use crate::evictor::{Evictor, moves};
 use crate::logins::{Logins, Upstream};
 use crate::peer::Peer;
 use crate::resp::{Protocol, Reply};
@@ -64,6 +65,7 @@ impl TestGateway {
         tasks.spawn(Sweeper::new(logins.clone(), ROOT.to_owned(), cli.sweep_interval).run());
         if !logins.gateway.evictable.is_empty() {
             tasks.spawn(Evictor::new(logins.clone(), ROOT.to_owned()).run());
+            tasks.spawn(moves::make_room(logins.clone()));
         }
         TestGateway { logins, tasks, shutdown: watch::Sender::new(()) }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{MS, TestGateway, numbers, start_cluster};
+use super::{MS, TestGateway, cluster_builder, numbers, start_cluster};
 use crate::abort::Abort;
 use crate::layout::Kind;
 use crate::peer::Peer;
@@ -191,4 +191,26 @@ async fn a_sweeper_leaves_the_pages_of_an_open_stage() {
 #[tokio::test]
 async fn a_stage_that_a_sweeper_has_given_up_cannot_commit() {
     assert_eq!(commit_a_stage_after(20_000 * MS).await, (Err(Abort::Conflict), Reply::Array(Vec::new())));
+}
+
+#[tokio::test]
+async fn a_full_cache_makes_room_for_a_shard_move_while_it_is_written() {
+    let builder = cluster_builder(1).configure(|config| config.bounds.state_bytes = 2 << 20);
+    let cluster = builder.start().await.unwrap();
+    let mut gateway = TestGateway::start(&cluster, "--evict cache:*");
+    let mut connection = gateway.connect();
+    let mut write = async |numbers: std::ops::Range<u32>| {
+        for number in numbers {
+            assert_eq!(connection.call(&format!("SET cache:{number} {:020000}", 0)).await, Some(Reply::ok()));
+            sleep(100 * MS).await;
+        }
+    };
+    write(0..130).await;
+    cluster.move_shards(&[0, 1, 2, 3], 1).await.unwrap();
+    tokio::select! {
+        () = write(130..600) => panic!("the move waits"),
+        settled = cluster.wait().settled() => settled.unwrap(),
+    }
+    let left = gateway.connect().call("DBSIZE").await;
+    assert!(matches!(left, Some(Reply::Integer(40..))), "{left:?}");
 }

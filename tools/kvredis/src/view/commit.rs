@@ -5,11 +5,14 @@
 use client::{Condition, ErrorKind, KeyExpiry, Transaction, TxnError};
 
 use super::changes::{Change, Expiry, Value};
+use super::fetch::Source;
 use super::placement::Placed;
 use super::{Fetched, Stamp, View};
 use crate::abort::Abort;
 use crate::layout;
 use crate::limits::{BATCH_BYTES_MAX, TXN_KEYS_MAX};
+use crate::reader::Reader;
+use crate::seeded::{self, Bug};
 
 /// The changes of a view, ready for their transaction.
 pub(crate) struct Commit<'a> {
@@ -39,6 +42,7 @@ impl Commit<'_> {
             }
             result => result?,
         }
+        view.teach_commit(&placed.heads);
         if placed.stages.drain(..).any(|(_, garbage)| !garbage.is_empty()) {
             view.user.demand.wake();
         }
@@ -95,18 +99,42 @@ async fn send_split(view: &View, placed: &Placed) -> Result<(), Abort> {
     }
 }
 
-/// Tries to prove without a log entry that all observations held at one moment. Two equal reads don't always prove
-/// it: versions only grow, but a key can become absent or permanent again in between.
+/// Tries to prove without a log entry that all observations held at one moment: at that of a second read, or just before it.
 async fn is_one_moment(view: &View) -> Result<bool, Abort> {
     let count = view.observed().count();
     if count == 0 || (!view.is_outdated && (view.is_atomic || count == 1)) {
         return Ok(true);
     }
-    let (keys, first): (Vec<&Vec<u8>>, Vec<&Fetched>) = view.observed().unzip();
-    let (second, is_atomic) = Stamp::read(&view.user, &keys).await?;
-    let is_same = first.iter().map(|first| first.stamp).eq(second);
-    let cannot_recur = first.iter().all(|first| first.exists() && !first.observed.deadline);
-    Ok(is_same && (is_atomic || cannot_recur))
+    let keys = Vec::from_iter(view.observed().map(|(key, _)| key));
+    let mut earlier = view.observed().map(|(_, fetched)| fetched);
+    let mut reader = Reader::new(&view.user, &keys);
+    reader.wants_values = false;
+    let mut are_steady = true;
+    while let Some(part) = reader.next().await? {
+        for (at, (state, first)) in part.states.iter().zip(&mut earlier).enumerate() {
+            let second = Stamp::of(state.as_ref());
+            if first.observed.value && first.stamp.version != second.version {
+                return Err(Abort::Conflict);
+            }
+            if first.stamp != second {
+                return Ok(false);
+            }
+            are_steady &= is_steady(first, part.revisions.get(at).copied());
+        }
+    }
+    Ok(reader.is_atomic || are_steady)
+}
+
+/// Whether a key that two reads found equal was also the same in between. Versions only grow, but a deadline can return.
+/// So can absence, unless the shard still has the same revision.
+fn is_steady(first: &Fetched, later_revision: Option<u64>) -> bool {
+    match first.source {
+        _ if first.exists() => !first.observed.deadline,
+        Source::Read { revision: Some(revision) } => {
+            later_revision == Some(revision) || seeded::is_on(Bug::RevisionIgnored)
+        }
+        Source::Read { revision: None } | Source::Predicted(_) => false,
+    }
 }
 
 #[derive(Default)]
@@ -150,10 +178,10 @@ impl Draft {
     }
 
     fn compare(mut self, key: &[u8], fetched: &Fetched) -> Draft {
-        self.transaction = if fetched.observed.value {
-            self.transaction.when_version(key, fetched.stamp.version)
-        } else {
-            self.transaction.when(key, Condition::Present(fetched.exists()))
+        self.transaction = match fetched.compared_value() {
+            Some(value) if !seeded::is_on(Bug::PresenceCompared) => self.transaction.when_value(key, value),
+            None if fetched.observed.value => self.transaction.when_version(key, fetched.stamp.version),
+            _ => self.transaction.when(key, Condition::Present(fetched.exists())),
         };
         if fetched.observed.deadline {
             self.expiries.push(KeyExpiry::when_deadline(key, fetched.stamp.deadline));

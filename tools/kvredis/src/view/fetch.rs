@@ -13,11 +13,11 @@ use redis_layout::keys::PageKey;
 use super::{Value, View};
 use crate::abort::Abort;
 use crate::limits::KEYS_MAX;
+use crate::predictor::Prediction;
 use crate::reader::Reader;
 use crate::user::User;
 
-/// Number of keys that are read with their values in any case. A later command often needs them, and nodes of all releases
-/// answer such a query.
+/// Number of keys that are read with their values in any case. A later command often needs them.
 pub(crate) const FEW_KEYS: usize = 16;
 /// Size of the fetched values from which on no further ones are fetched on a guess.
 pub(super) const GUESSED_BYTES_MAX: usize = 16 << 20;
@@ -32,22 +32,18 @@ pub(crate) struct Stamp {
 }
 
 impl Stamp {
-    fn of(state: Option<&KeyState>) -> Stamp {
+    pub(super) fn of(state: Option<&KeyState>) -> Stamp {
         state.map(|state| Stamp { version: state.version, deadline: state.deadline }).unwrap_or_default()
     }
 
-    /// Returns the stamps of keys, and whether they held at one moment.
-    pub(crate) async fn read<K: AsRef<[u8]> + Sync>(
-        user: &User,
-        keys: &[K],
-    ) -> Result<(Vec<Stamp>, bool), Abort> {
+    pub(crate) async fn read<K: AsRef<[u8]> + Sync>(user: &User, keys: &[K]) -> Result<Vec<Stamp>, Abort> {
         let mut reader = Reader::new(user, keys);
-        reader.wants_values = keys.len() <= FEW_KEYS;
+        reader.wants_values = false;
         let mut stamps = Vec::with_capacity(keys.len());
         while let Some(part) = reader.next().await? {
             stamps.extend(part.states.iter().map(|state| Stamp::of(state.as_ref())));
         }
-        Ok((stamps, reader.is_atomic))
+        Ok(stamps)
     }
 }
 
@@ -55,7 +51,17 @@ pub(super) struct Fetched {
     pub(super) content: Content,
     pub(super) ttl: Option<Duration>,
     pub(super) stamp: Stamp,
+    pub(super) source: Source,
     pub(super) observed: Observed,
+}
+
+pub(super) enum Source {
+    Read {
+        /// That of the key's shard, if it is known.
+        revision: Option<u64>,
+    },
+    /// The stamp and the time to live of an existing key are unknown.
+    Predicted(Prediction),
 }
 
 pub(super) enum Content {
@@ -75,6 +81,26 @@ pub(super) struct Observed {
 impl Fetched {
     pub(super) fn exists(&self) -> bool {
         !matches!(self.content, Content::Absent)
+    }
+
+    pub(super) fn is_predicted(&self) -> bool {
+        matches!(self.source, Source::Predicted(_))
+    }
+
+    /// The value that a commit must compare in place of the version.
+    pub(super) fn compared_value(&self) -> Option<&Bytes> {
+        let Source::Predicted(prediction) = &self.source else { return None };
+        prediction.value.as_ref().filter(|_| self.observed.value)
+    }
+
+    /// Whether a later read agrees. For a predicted key, it must include the value.
+    pub(super) fn matches(&self, state: Option<&KeyState>) -> bool {
+        match &self.source {
+            Source::Read { .. } => self.stamp == Stamp::of(state),
+            Source::Predicted(prediction) => {
+                prediction.value.as_deref() == state.map(|state| &state.value[..])
+            }
+        }
     }
 }
 
@@ -96,7 +122,11 @@ impl View {
         mut guessed: Vec<Vec<u8>>,
         guessed_bytes_max: usize,
     ) -> Result<(), Abort> {
-        keys.retain(|key| self.fetched.get(key).is_none_or(|it| matches!(it.content, Content::Skipped)));
+        // A command that needs no new key needs the time to live of a predicted one.
+        let needs_ttl = keys.iter().all(|key| self.fetched.contains_key(key));
+        let is_incomplete =
+            |it: &Fetched| matches!(it.content, Content::Skipped) || (needs_ttl && it.is_predicted());
+        keys.retain(|key| self.fetched.get(key).is_none_or(is_incomplete));
         keys.sort_unstable();
         keys.dedup();
         guessed.retain(|key| !self.fetched.contains_key(key) && keys.binary_search(key).is_err());
@@ -111,23 +141,25 @@ impl View {
         {
             return Err(Abort::too_many_keys());
         }
-        let is_unknown = |key: &Vec<u8>| !self.fetched.contains_key(key);
-        if self.may_assume
-            && self.fetches >= FETCHES_MAX
-            && keys.len() <= FEW_KEYS
-            && keys.iter().all(is_unknown)
-        {
+        let are_new = keys.iter().all(|key| !self.fetched.contains_key(key));
+        if are_new && self.predict(&keys) {
+            return self.check_size();
+        }
+        if self.may_assume && self.fetches >= FETCHES_MAX && keys.len() <= FEW_KEYS && are_new {
             return self.assume_absent(keys);
         }
         self.fetches += 1;
         let (user, is_first) = (self.user.clone(), self.fetched.is_empty());
-        let mut reader = Reader::new(&user, &keys);
+        let mut reader = Reader::new(&user, &keys).with(self.consistency());
         loop {
             reader.wants_values = reader.unread() > guesses || self.fetched_bytes < guessed_bytes_max;
             let Some(part) = reader.next().await? else { break };
             self.is_time_outdated |= self.time.is_some() && part.states.iter().any(Option::is_some);
-            for (key, state) in part.keys.iter().zip(part.states) {
-                self.store(key, state, part.has_values)?;
+            for (at, (key, state)) in part.keys.iter().zip(part.states).enumerate() {
+                if (part.has_values || state.is_none()) && PageKey::of_collection(key).is_none() {
+                    self.teach_read(key, state.as_ref().map(|state| &state.value[..]));
+                }
+                self.store(key, state, part.revisions.get(at).copied(), part.has_values)?;
             }
             self.check_size()?;
         }
@@ -138,7 +170,7 @@ impl View {
     fn assume_absent(&mut self, keys: Vec<Vec<u8>>) -> Result<(), Abort> {
         self.is_atomic = false;
         for key in keys {
-            self.store(&key, None, true)?;
+            self.store(&key, None, None, true)?;
             self.assumed.push(key);
         }
         self.check_size()
@@ -151,14 +183,21 @@ impl View {
     /// Fails with a conflict unless all keys that were assumed to be absent are. No reply and no error is valid before that.
     pub(crate) async fn check_assumptions(&self) -> Result<(), Abort> {
         match Stamp::read(&self.user, &self.assumed).await {
-            Ok((stamps, _)) if stamps.iter().all(|stamp| *stamp == Stamp::default()) => Ok(()),
+            Ok(stamps) if stamps.iter().all(|stamp| *stamp == Stamp::default()) => Ok(()),
             // A wrong path may lead to a key that the user may not read.
             Ok(_) | Err(Abort::Refused(_)) => Err(Abort::Conflict),
             Err(abort) => Err(abort),
         }
     }
 
-    fn store(&mut self, key: &[u8], state: Option<KeyState>, has_value: bool) -> Result<(), Abort> {
+    fn store(
+        &mut self,
+        key: &[u8],
+        state: Option<KeyState>,
+        revision: Option<u64>,
+        has_value: bool,
+    ) -> Result<(), Abort> {
+        let is_same = self.fetched.get(key).is_none_or(|earlier| earlier.matches(state.as_ref()));
         let stamp = Stamp::of(state.as_ref());
         let mut ttl = state.as_ref().and_then(|state| state.ttl);
         let value = state.map(|state| Bytes::from(state.value));
@@ -171,7 +210,8 @@ impl View {
         let mut observed = Observed::default();
         match self.fetched.get(key) {
             // The commands have seen an earlier state of the key.
-            Some(earlier) if earlier.stamp != stamp => return Err(Abort::Conflict),
+            Some(_) if !is_same => return Err(Abort::Conflict),
+            Some(earlier) if earlier.is_predicted() => observed = earlier.observed,
             Some(earlier) => (ttl, observed) = (earlier.ttl, earlier.observed),
             None => self.fetched_key_bytes += key.len(),
         }
@@ -181,7 +221,10 @@ impl View {
             Some(value) if has_value => Content::Present(Value::Stored(value)),
             Some(_) => Content::Skipped,
         };
-        self.fetched.insert(key.to_vec(), Fetched { content, ttl, stamp, observed });
+        self.fetched.insert(
+            key.to_vec(),
+            Fetched { content, ttl, stamp, source: Source::Read { revision }, observed },
+        );
         Ok(())
     }
 }

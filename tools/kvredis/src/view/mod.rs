@@ -7,6 +7,7 @@ mod commit;
 mod fetch;
 mod pages;
 mod placement;
+mod shortcuts;
 mod trial;
 
 use std::collections::BTreeMap;
@@ -35,6 +36,7 @@ pub(crate) use changes::{Expiry, Value};
 pub(crate) use commit::Commit;
 use fetch::{Content, Fetched, GUESSED_BYTES_MAX, Observed};
 pub(crate) use fetch::{FEW_KEYS, Stamp};
+pub(crate) use shortcuts::Shortcuts;
 pub(crate) use trial::Trial;
 
 /// Maximum age of the counts of subscribers in the reply to `PUBLISH`.
@@ -115,6 +117,7 @@ pub(crate) struct View {
     fetched_key_bytes: usize,
     /// Number of times that commands have waited for keys.
     fetches: usize,
+    pub(crate) shortcuts: Shortcuts,
     /// Whether it may assume that keys are absent, instead of fetching them one by one.
     pub(crate) may_assume: bool,
     assumed: Vec<Vec<u8>>,
@@ -145,6 +148,7 @@ impl View {
             fetched_bytes: 0,
             fetched_key_bytes: 0,
             fetches: 0,
+            shortcuts: Shortcuts::Off,
             may_assume: false,
             assumed: Vec::new(),
             is_atomic: true,
@@ -208,6 +212,9 @@ impl View {
         let ttl = match self.changes.expiry(key) {
             Expiry::Keep => {
                 let fetched = self.observe(key)?;
+                if fetched.is_predicted() && fetched.exists() {
+                    return Err(Stop::Missing(key.to_vec()));
+                }
                 fetched.observed.deadline = true;
                 fetched.ttl
             }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use redis_layout::keys::{Id, PageKey, page_key};
 use redis_layout::page::{self, Link};
 
-use super::{Stamp, View};
+use super::{Shortcuts, Stamp, View};
 use crate::abort::Abort;
 use crate::collection::DAMAGED;
 use crate::reader::Reader;
@@ -17,7 +17,7 @@ pub(super) async fn fetch(view: &mut View) -> Result<(), Abort> {
     let missing = Vec::from_iter(view.pager.lock().take_missing());
     let user = view.user.clone();
     let keys = Vec::from_iter(missing.iter().map(|(key, _)| key));
-    let mut reader = Reader::new(&user, &keys).at_most(QUERY_PAGES_MAX);
+    let mut reader = Reader::new(&user, &keys).at_most(QUERY_PAGES_MAX).with(view.consistency());
     let mut missing = missing.iter();
     while let Some(part) = reader.next().await? {
         for (state, (key, wanted)) in part.states.into_iter().zip(&mut missing) {
@@ -53,12 +53,15 @@ pub(super) async fn read_linked(
     Ok(pages)
 }
 
-/// A wrong page under an unchanged head stays wrong, so the round must not try again.
+/// A wrong page under an unchanged head stays wrong, so the round must not try again. But a shortcut may have led to it.
 async fn explain_mismatch(view: &View, page: &[u8]) -> Abort {
+    if view.shortcuts == Shortcuts::On {
+        return Abort::Conflict;
+    }
     let head = PageKey::parse(page).expect("the pager asks for pages").head;
     let earlier = view.fetched.get(head).map(|fetched| fetched.stamp);
     match Stamp::read(&view.user, &[head]).await {
-        Ok((stamps, _)) if earlier == Some(stamps[0]) => Abort::refused(DAMAGED),
+        Ok(stamps) if earlier == Some(stamps[0]) => Abort::refused(DAMAGED),
         Ok(_) => Abort::Conflict,
         Err(abort) => abort,
     }

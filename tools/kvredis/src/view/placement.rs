@@ -93,6 +93,12 @@ impl Placed {
         let mut candidates = Vec::from_iter(changed_collections(view).map(|it| Candidate::of(view, it)));
         let mut load = load_without_pages(view, &candidates);
         let is_large = !load.fits(false);
+        // A stage needs the version of its head, and compared values must not make a transaction too large.
+        let whole = candidates.iter().fold(load, |sum, candidate| sum.plus(candidate.load));
+        let has_copy = candidates.iter().any(|candidate| candidate.collection.origin.is_some());
+        if (has_copy || !whole.fits(false)) && view.compared_values().next().is_some() {
+            return Err(Abort::Conflict);
+        }
         candidates.sort_by_key(|candidate| candidate.load.request_bytes + candidate.load.read_bytes);
         for Candidate { collection, encoded, freed, load: own } in candidates {
             // A stage takes a key for its marker.
@@ -245,7 +251,7 @@ fn load_without_pages(view: &View, collections: &[Candidate<'_>]) -> Load {
         keys: keys + usize::from(!changes.messages.is_empty()),
         pages: 0,
         request_bytes: USES_PER_KEY * key_bytes
-            + strings.chain(heads).sum::<usize>()
+            + strings.chain(heads).chain(view.compared_values().map(Bytes::len)).sum::<usize>()
             + changes.messages.len(),
         read_bytes: view.fetched_bytes,
     }
