@@ -7,9 +7,11 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
 use crate::cache::Cache;
@@ -26,6 +28,9 @@ const PENALTY: i16 = if cfg!(test) { 2 } else { 64 };
 /// The lowest score. A pattern recovers soon after another gateway has stopped writing.
 const SCORE_MIN: i16 = -4 * PENALTY;
 
+/// Time after a commit for which the cluster is probably still up. A lease lets reads succeed about as long.
+const ACTIVE_TIME: Duration = Duration::from_millis(250);
+
 /// The first byte of an entry in the cache. The value follows [`PRESENT`].
 const ABSENT: u8 = 0;
 const PRESENT: u8 = 1;
@@ -40,6 +45,7 @@ pub(crate) struct Predictor {
     /// It keeps the entries of users apart.
     seed: u64,
     scores: Mutex<HashMap<u64, i16>>,
+    committed_at: Mutex<Option<Instant>>,
 }
 
 pub(crate) struct Prediction {
@@ -50,7 +56,15 @@ pub(crate) struct Prediction {
 
 impl Predictor {
     pub(crate) fn new(cache: ValueCache) -> Predictor {
-        Predictor { cache, seed: rand::random(), scores: Mutex::default() }
+        Predictor { cache, seed: rand::random(), scores: Mutex::default(), committed_at: Mutex::default() }
+    }
+
+    pub(crate) fn on_commit(&self) {
+        *self.committed_at.lock() = Some(Instant::now());
+    }
+
+    pub(crate) fn has_recent_commit(&self) -> bool {
+        self.committed_at.lock().is_some_and(|at| at.elapsed() < ACTIVE_TIME)
     }
 
     /// Returns `None` if the key should be read.

@@ -130,6 +130,12 @@ impl User {
         });
     }
 
+    /// Whether a round may commit without a read. In an outage, the read would fail with `TRYAGAIN`, but the commit ends as
+    /// `UNKNOWN`, and may later pop an element for nobody.
+    pub(crate) fn may_predict(&self) -> bool {
+        self.predictor.has_recent_commit() && self.gateway.health.lock().problem.is_none()
+    }
+
     pub(crate) fn on_error(&self, error: client::Error) -> Abort {
         let is_final = error.is_another_cluster() || error.kind == ErrorKind::NotAuthenticated;
         if is_final && !self.is_retired.swap(true, Relaxed) {

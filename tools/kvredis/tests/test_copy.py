@@ -216,6 +216,14 @@ def test_a_signal_ends_the_copy_with_a_summary_and_without_temporary_keys(new_va
     assert new("KEYS *") == []
 
 
+def test_a_source_that_refuses_info_or_connections_loses_nothing_silently(new_valkey):
+    old, new = new_valkey("--user", "default", "on", "nopass", "~*", "+@all", "-info"), new_valkey()
+    old.pipeline("HSET fine a 1", "HSET fields a 1", "HEXPIRE fields 9000 FIELDS 1 a")
+    assert copy(old, new, code=1) == ({"fields": "failed"}, {"copied": 1, "failed": 1})
+    assert old("CONFIG SET maxclients 1") == "OK"
+    copy(f"{url(old)}/1", new, code=5)
+
+
 def test_deadlines_are_absolute_so_that_late_replies_cannot_move_them(new_valkey):
     old, new = (new_valkey("--user", "default", "on", "nopass", "~*", "+@all", "-pttl", "-pexpire") for _ in range(2))
     assert old("SET session 1 EX 100000") == "OK"

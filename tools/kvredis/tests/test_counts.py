@@ -2,10 +2,6 @@
 
 import pytest
 
-# Like a job queue, it finds a job's keys only while it runs.
-FINISH = """local id = redis.call('rpop', KEYS[1])
-    if redis.call('exists', 'job:' .. id .. ':parent') == 1 then return -1 end
-    return redis.call('hincrby', 'job:' .. id, 'runs', 1)"""
 METRICS = {
     "quorum": 'reads_total{consistency="linearizable"}',
     "lease": 'reads_total{consistency="lease"}',
@@ -36,18 +32,3 @@ def test_a_write_reads_by_lease_unless_it_has_no_effect(cost):
     assert cost("SETNX lock 1") == (1, {"lease": 1, "transactions": 1})
     assert cost("SETNX lock 2") == (0, {"lease": 1, "quorum": 1})
     assert cost("STRLEN lock") == (1, {"quorum": 1})
-
-
-def test_a_job_needs_no_read_after_the_first_few(client, cost):
-    for job in range(5):
-        client.multi(f"HSET job:{job} runs 0", f"LPUSH wait {job}")
-        client("EVAL", FINISH, 1, "wait")
-    assert cost("HSET job:9 runs 0") == (1, {"transactions": 1})
-    assert cost("LPUSH wait 9") == (1, {"transactions": 1})
-    assert cost("EVAL", FINISH, 1, "wait") == (1, {"transactions": 1})
-
-
-def test_predictions_end_when_another_gateway_writes_the_key(gateway, client, remote):
-    writers = [client] * 10 + [remote, client, client] * 20
-    assert [writer("RPUSH list x") for writer in writers] == list(range(1, 71))
-    assert gateway.metric("mispredictions_total") == 1

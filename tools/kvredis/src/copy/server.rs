@@ -6,7 +6,10 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use cmdline::failure::{Exit, Failure};
+use cmdline::output;
 use redis::{Client, Cmd, Connection, FromRedisValue, RedisError, Value};
+
+use super::interrupt;
 
 /// Maximum time to connect and log in. A server that expects TLS may never answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -61,6 +64,8 @@ pub(super) struct Login {
 /// The parts of a server's `INFO` that matter here.
 #[derive(Clone, Default)]
 pub(super) struct Facts {
+    /// Whether the server refuses `INFO`.
+    are_hidden: bool,
     pub(super) is_gateway: bool,
     pub(super) is_cluster: bool,
     /// Whether it is known to have `PEXPIRETIME`.
@@ -76,7 +81,7 @@ pub(super) struct Facts {
 
 impl Facts {
     fn parse(info: &str) -> Facts {
-        let mut facts = Facts::default();
+        let mut facts = Facts { are_hidden: info.is_empty(), ..Facts::default() };
         for (name, value) in info.lines().filter_map(|line| line.split_once(':')) {
             let number =
                 |field: &str| value.split(',').find_map(|pair| pair.strip_prefix(field)?.parse::<u64>().ok());
@@ -130,7 +135,15 @@ impl Endpoint {
         patience: Duration,
     ) -> Result<Endpoint, Error> {
         let endpoint = Endpoint { client, login, database, facts: Facts::default(), clock: None, patience };
-        let (_, facts) = endpoint.open()?;
+        let (_, mut facts) = endpoint.open()?;
+        if facts.are_hidden {
+            output::message(format!(
+                "warning: {endpoint} refuses INFO, so evictions, databases above 15 and other nodes of a cluster go unnoticed"
+            ));
+            let probe = Server::new(&endpoint).call(command!("HPTTL", "", "FIELDS", 1, ""));
+            facts.has_expiring_fields =
+                !matches!(probe, Err(Error::Refused(text)) if text.contains("unknown command"));
+        }
         let time = Server::new(&endpoint).call(redis::cmd("TIME")).and_then(parse::<(u32, u32)>);
         let clock = time.ok().map(|(seconds, micros)| Clock {
             since_1970: Duration::from_secs(seconds.into()) + Duration::from_micros(micros.into()),
@@ -175,7 +188,10 @@ impl Endpoint {
                 {
                     return Err(Error::Fatal(Exit::Unknown, "UNAVAILABLE", reason));
                 }
-                Err(Error::Temporary(_)) => sleep(RETRY_PAUSE),
+                Err(Error::Temporary(_)) => {
+                    interrupt::check()?;
+                    sleep(RETRY_PAUSE);
+                }
                 result => return result,
             }
         }
@@ -228,6 +244,8 @@ impl Endpoint {
             "TRYAGAIN" | "UNKNOWN" | "LOADING" | "BUSY" | "MASTERDOWN" | "NOREPLICAS" => {
                 Error::Temporary(reason)
             }
+            // Redis has no code for this. As a refusal of `SELECT`, it would hide a database.
+            "ERR" if reason.contains("max number of clients") => Error::Temporary(reason),
             "WRONGTYPE" | "NOGROUP" => Error::Changed,
             "NOAUTH" | "WRONGPASS" | "DENIED" => Error::Fatal(Exit::NotAllowed, "NOT_AUTHENTICATED", reason),
             "OOM" => Error::Fatal(Exit::Limit, "FULL", reason),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Error, v1};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::health::{INTERVAL, REFUSED_PAUSE, memory_of, usage_of_nodes};
 use crate::logins::{Background, Logins, is_refusal};
@@ -12,6 +12,10 @@ use crate::user::User;
 
 /// Time between two checks while a move waits. It tries again only after seconds, and writes use up the room meanwhile.
 const WAITING_INTERVAL: Duration = Duration::from_millis(250);
+/// Time without progress after which a shard probably can't fit. Eviction makes a step at least once per second.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// Time for which the cache may then work again.
+const HOPELESS_PAUSE: Duration = Duration::from_secs(600);
 /// Estimated memory of a key besides its name and value, and of a shard's sessions.
 const KEY_BYTES: u64 = 32;
 const SESSIONS_BYTES: u64 = 64 << 10;
@@ -19,13 +23,28 @@ const SESSIONS_BYTES: u64 = 64 << 10;
 /// Runs until it is dropped.
 pub(crate) async fn make_room(logins: Arc<Logins>) {
     let mut background = Background::new(logins.clone(), logins.main_root().to_owned(), REFUSED_PAUSE);
+    // The lowest lack so far, and its time.
+    let mut best: Option<(u64, Instant)> = None;
     loop {
         let _connected = background.connect().await;
         let lacking = match background.engines().first() {
             Some(engine) if background.has_own_login() => lacking_bytes(&logins, &engine.user).await,
             _ => Ok(None),
         };
+        best = match lacking {
+            Ok(Some(bytes @ 1..)) => {
+                best.filter(|(lowest, _)| *lowest <= bytes).or(Some((bytes, Instant::now())))
+            }
+            _ => None,
+        };
         let pause = match lacking {
+            _ if best.is_some_and(|(_, since)| since.elapsed() > PATIENCE) => {
+                tracing::warn!(
+                    "eviction can't make room for a shard move; see `kvctl status`, and raise limits.state"
+                );
+                best = None;
+                HOPELESS_PAUSE
+            }
             Ok(Some(0)) => WAITING_INTERVAL,
             Ok(Some(bytes)) => {
                 // A step frees twice the request.

@@ -61,6 +61,8 @@ impl TestGateway {
             user_roots: Vec::new(),
         };
         let logins = Arc::new(Logins::new(Arc::new(cli.gateway()), upstream));
+        // No health check runs here, so rounds also predict during the outage of one group.
+        logins.gateway.health.lock().problem = None;
         let mut tasks = JoinSet::new();
         tasks.spawn(Sweeper::new(logins.clone(), ROOT.to_owned(), cli.sweep_interval).run());
         if !logins.gateway.evictable.is_empty() {

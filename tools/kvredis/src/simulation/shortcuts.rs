@@ -1,10 +1,11 @@
-//! No reply depends on a lease, a prediction or a repeated absence (P7). Each scenario also catches a seeded bug.
+//! No reply depends on a lease, a prediction or a repeated absence (P7). Each shortcut has a scenario that catches a seeded bug.
 
 use client::v1;
 use client::v1::kv_client::KvClient;
 use tokio::time::sleep;
 
 use super::{Connection, MS, ROOT, TestCluster, TestGateway, cluster_builder, numbers, start_cluster};
+use crate::abort::Abort;
 use crate::layout;
 use crate::resp::Reply;
 use crate::seeded::{self, Bug};
@@ -39,7 +40,9 @@ fn a_commit_compares_predicted_values() {
 
 #[test]
 fn a_command_without_effect_confirms_predicted_values() {
-    let replies = compare(Bug::PredictionTrusted, async || mispredict("LPOP q", "RPUSH q 7", "LPOP q").await);
+    let replies = compare(Bug::PredictionTrusted, async || {
+        mispredict("RPUSH q 1; LPOP q", "RPUSH q 7", "LPOP q").await
+    });
     assert_eq!(replies, [Reply::bulk("7"), Reply::Null]);
 }
 
@@ -55,6 +58,50 @@ fn a_refusal_confirms_predicted_values() {
 #[tokio::test]
 async fn a_time_to_live_is_never_predicted() {
     assert_eq!(mispredict("RPUSH q 1", "EXPIRE q 9000", "PERSIST q").await, Reply::Integer(1));
+}
+
+#[tokio::test]
+async fn a_job_needs_no_read_after_the_first_few() {
+    let cluster = start_cluster(1).await;
+    let mut gateway = TestGateway::start(&cluster, "--reply-timeout 1m");
+    gateway.keep_time_moving_for_scripts();
+    let mut connection = gateway.connect();
+    // Like a job queue, it finds a job's key only while it runs.
+    let finish = "EVAL return(redis.call('hincrby','job:'..redis.call('rpop',KEYS[1]),'runs',1)) 1 wait";
+    let mut counts = Vec::new();
+    for job in 0..6 {
+        connection.call(&format!("HSET job:{job} runs 0; LPUSH wait {job}")).await;
+        assert_eq!(connection.call(finish).await, Some(Reply::Integer(1)));
+        let stats = std::mem::take(&mut *gateway.logins.gateway.stats.lock());
+        counts.push([stats.quorum_reads, stats.lease_reads, stats.transactions]);
+    }
+    assert_eq!(counts[0], [0, 3, 2]);
+    assert_eq!(counts[5], [0, 0, 2]);
+}
+
+#[tokio::test]
+async fn predictions_end_when_another_gateway_writes_the_key() {
+    let cluster = start_cluster(1).await;
+    let mut gateways = [(); 2].map(|()| TestGateway::start(&cluster, ""));
+    let mut connections = gateways.each_mut().map(TestGateway::connect);
+    let writers = [vec![0; 10], [1, 0, 0].repeat(20)].concat();
+    for (writer, length) in writers.into_iter().zip(1..) {
+        assert_eq!(connections[writer].call("RPUSH q x").await, Some(Reply::Integer(length)));
+    }
+    assert_eq!(gateways[0].logins.gateway.stats.lock().mispredictions, 1);
+}
+
+#[tokio::test]
+async fn a_pop_during_an_outage_is_not_executed() {
+    let cluster = start_cluster(1).await;
+    let mut gateway = TestGateway::start(&cluster, "");
+    let mut connection = gateway.connect();
+    for _ in 0..5 {
+        connection.call("RPUSH q 1").await;
+    }
+    let _outage = [cluster.crash(1).await.unwrap(), cluster.crash(2).await.unwrap()];
+    sleep(1000 * MS).await;
+    assert_eq!(connection.call("LPOP q").await, Some(Abort::timeout().reply()));
 }
 
 /// A client that uses only one node.

@@ -214,3 +214,20 @@ async fn a_full_cache_makes_room_for_a_shard_move_while_it_is_written() {
     let left = gateway.connect().call("DBSIZE").await;
     assert!(matches!(left, Some(Reply::Integer(40..))), "{left:?}");
 }
+
+#[tokio::test]
+async fn a_move_that_cannot_fit_leaves_the_cache_alone_after_a_while() {
+    let builder = cluster_builder(1).shards(2).configure(|config| config.bounds.state_bytes = 2 << 20);
+    let cluster = builder.start().await.unwrap();
+    let mut gateway = TestGateway::start(&cluster, "--evict cache:*");
+    let mut connection = gateway.connect();
+    for number in 0..90 {
+        assert_eq!(connection.call(&format!("SET job:{number} {:020000}", 0)).await, Some(Reply::ok()));
+    }
+    cluster.move_shards(&[0, 1], 1).await.unwrap();
+    for (wait, left) in [(45_000, 0), (5000, 1)] {
+        connection.call("SET cache:1 x").await;
+        sleep(wait * MS).await;
+        assert_eq!(connection.call("EXISTS cache:1").await, Some(Reply::Integer(left)));
+    }
+}

@@ -113,13 +113,13 @@ async fn is_one_moment(view: &View) -> Result<bool, Abort> {
     while let Some(part) = reader.next().await? {
         for (at, (state, first)) in part.states.iter().zip(&mut earlier).enumerate() {
             let second = Stamp::of(state.as_ref());
-            if first.observed.value && first.stamp.version != second.version {
+            if first.exists() != state.is_some()
+                || (first.observed.value && first.stamp.version != second.version)
+                || (first.observed.deadline && first.stamp.deadline != second.deadline)
+            {
                 return Err(Abort::Conflict);
             }
-            if first.stamp != second {
-                return Ok(false);
-            }
-            are_steady &= is_steady(first, part.revisions.get(at).copied());
+            are_steady &= first.stamp == second && is_steady(first, part.revisions.get(at).copied());
         }
     }
     Ok(reader.is_atomic || are_steady)

@@ -118,6 +118,7 @@ pub(crate) struct View {
     /// Number of times that commands have waited for keys.
     fetches: usize,
     pub(crate) shortcuts: Shortcuts,
+    may_predict: bool,
     /// Whether it may assume that keys are absent, instead of fetching them one by one.
     pub(crate) may_assume: bool,
     assumed: Vec<Vec<u8>>,
@@ -149,6 +150,7 @@ impl View {
             fetched_key_bytes: 0,
             fetches: 0,
             shortcuts: Shortcuts::Off,
+            may_predict: user.may_predict(),
             may_assume: false,
             assumed: Vec::new(),
             is_atomic: true,

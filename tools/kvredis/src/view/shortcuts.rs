@@ -34,7 +34,8 @@ impl View {
 
     /// Predicts all of these keys, or none: a query for one takes the others along. Returns whether it has.
     pub(super) fn predict(&mut self, keys: &[Vec<u8>]) -> bool {
-        if self.shortcuts != Shortcuts::On || self.fetched.len() + keys.len() > KEYS_MAX {
+        if self.shortcuts != Shortcuts::On || !self.may_predict || self.fetched.len() + keys.len() > KEYS_MAX
+        {
             return false;
         }
         let predictions: Option<Vec<_>> = keys.iter().map(|key| self.user.predictor.predict(key)).collect();
@@ -86,6 +87,7 @@ impl View {
             return;
         }
         let predictor = &self.user.predictor;
+        predictor.on_commit();
         for (_, fetched) in self.observed() {
             if let Source::Predicted(prediction) = &fetched.source {
                 predictor.on_confirmed(prediction);
