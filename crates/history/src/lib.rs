@@ -35,6 +35,8 @@ mod window;
 pub const STEPS: u64 = 10_000_000;
 /// A guess may use one in this many of the remaining steps.
 const GUESS_SHARE: u64 = 10;
+/// Number of operations with an unknown outcome whose subsets a search can try without a guess.
+const FEW_UNKNOWN: usize = 16;
 
 /// A transaction, as in the client library.
 pub type Txn = kvstore::txn::Txn<FirstCondition>;
@@ -220,11 +222,14 @@ pub fn check_within(history: &History, steps: u64) -> Verdict {
     Verdict::Ordered(figures)
 }
 
-/// Tries the order of writes that the projections of a part suggest. Returns whether it is valid, and the number of steps.
+/// Tries the order of writes that the projections of a part suggest, or else short lifetimes. Returns whether that gives a
+/// valid order, and the number of steps.
 fn try_guess(part: &part::Part<'_>, steps_max: u64) -> (bool, u64) {
     let mut steps_left = steps_max;
     let Some(writes) = projection::order_of_writes(part, &mut steps_left) else {
-        return (false, steps_max - steps_left);
+        let unknown = part.ops.iter().filter(|op| op.returned.is_none()).count();
+        let is_ordered = unknown > FEW_UNKNOWN && search::Search::guess(part, &mut steps_left).is_some();
+        return (is_ordered, steps_max - steps_left);
     };
     let mut search = search::Search::with_writes(part, &writes, steps_left);
     (search.run() == search::End::Ordered, steps_max - steps_left + search.steps())

@@ -10,7 +10,7 @@ use kvstore::txn::TxnReply;
 
 use super::op::Op;
 use super::part::{self, Part, Sets};
-use super::search::{End, Search};
+use super::search::Search;
 use super::{History, Operation, Outcome, Txn};
 
 /// Returns the numbers of the operations that write, in an order that fits all projections. `None` if there is no such
@@ -19,12 +19,7 @@ pub(super) fn order_of_writes(part: &Part<'_>, steps_left: &mut u64) -> Option<V
     let history = project(part)?;
     let mut order = Vec::new();
     for projection in part::split(&history) {
-        let mut search = Search::guided(&projection, *steps_left);
-        let end = search.run();
-        *steps_left -= search.steps();
-        if end != End::Ordered {
-            return None;
-        }
+        let search = Search::guess(&projection, steps_left)?;
         let writes = search.order().map(|op| &projection.ops[op]).filter(|op| !op.observes());
         order.extend(writes.map(|op| op.operation.client as usize));
     }

@@ -26,6 +26,9 @@ use super::op::Op;
 use super::part::Part;
 use super::spec::State;
 
+/// The lifetimes that [`Search::guess`] tries after an unlimited one. Short ones are quick, but more often miss the order.
+const LIFETIMES: [usize; 5] = [4, 8, 16, 32, 64];
+
 /// The result of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
@@ -73,6 +76,8 @@ pub(super) struct Search<'p, 'a> {
     predecessors: Vec<Vec<usize>>,
     /// For keys that only grow, the longest value that an operation needs. Empty unless the search is guided.
     guides: HashMap<usize, &'a [u8]>,
+    /// Number of answers after its call within which an operation with an unknown outcome may take effect.
+    lifetime: usize,
     state: State,
     done: Vec<bool>,
     /// The operations that aren't done, in the order of their calls: a doubly linked list. Its head is the
@@ -125,6 +130,7 @@ impl<'p, 'a> Search<'p, 'a> {
             by_return,
             predecessors: part.ops.iter().enumerate().map(twin).map(Vec::from_iter).collect(),
             guides: HashMap::new(),
+            lifetime: usize::MAX,
             state: State::new(part.initial.clone()),
             done: vec![false; count],
             next: (0..=count).map(|op| if op == count { 0 } else { op + 1 }).collect(),
@@ -157,6 +163,24 @@ impl<'p, 'a> Search<'p, 'a> {
             }
         }
         Search { guides, ..Search::new(part, steps_max) }
+    }
+
+    /// Returns a search that has found an order, and subtracts all steps from `steps_left`. `None` proves nothing.
+    ///
+    /// Unknown transfers can explain a balance in many ways, and a search tries each subset of them. But most take effect
+    /// soon or never, so if the usual search takes too long, further ones leave the older operations out.
+    pub(super) fn guess(part: &'p Part<'a>, steps_left: &mut u64) -> Option<Search<'p, 'a>> {
+        for lifetime in [usize::MAX].into_iter().chain(LIFETIMES) {
+            let mut search = Search { lifetime, ..Search::guided(part, *steps_left / 2) };
+            let end = search.run();
+            *steps_left -= search.steps;
+            match end {
+                End::Ordered => return Some(search),
+                End::Stuck if lifetime == usize::MAX => break,
+                End::Stuck | End::Undecided | End::Stopped => {}
+            }
+        }
+        None
     }
 
     /// Creates a search that uses only these writes, and keeps their order on each key. If it gets stuck, there may be
@@ -460,7 +484,8 @@ impl<'p, 'a> Search<'p, 'a> {
         let mut ranked = Vec::new();
         for (op, rank) in near {
             let this = &self.part.ops[op];
-            if self.predecessors[op].iter().any(|earlier| !self.done[*earlier]) {
+            let is_pending = |earlier: &usize| !self.done[*earlier] && !self.has_expired(*earlier);
+            if self.has_expired(op) || self.predecessors[op].iter().any(is_pending) {
                 continue;
             }
             for held in this.ways() {
@@ -475,6 +500,12 @@ impl<'p, 'a> Search<'p, 'a> {
         }
         ranked.sort_unstable_by_key(|(rank, order, op, held)| Reverse((*rank, *order, *op, !held)));
         self.choices.extend(ranked.into_iter().map(|(.., op, held)| (op, held)));
+    }
+
+    fn has_expired(&self, op: usize) -> bool {
+        let Some(oldest) = self.due.checked_sub(self.lifetime) else { return false };
+        let ops = &self.part.ops;
+        ops[op].returned.is_none() && Some(ops[op].operation.invoked) < ops[self.by_return[oldest]].returned
     }
 
     /// The distance between the state after this operation and the needs of the due operation.
