@@ -8,8 +8,6 @@ use cmdline::failure::Exit;
 use cmdline::output;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::server::Error;
-
 static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 /// Starts a thread that waits for SIGINT and SIGTERM.
@@ -34,10 +32,6 @@ pub(super) fn listen() -> io::Result<()> {
     std::thread::Builder::new().spawn(move || runtime.block_on(wait)).map(drop)
 }
 
-/// Fails after the first signal.
-pub(super) fn check() -> Result<(), Error> {
-    if IS_INTERRUPTED.load(Relaxed) {
-        return Err(Error::Fatal(Exit::Interrupted, "INTERRUPTED", "the copy was interrupted".to_owned()));
-    }
-    Ok(())
+pub(super) fn has_happened() -> bool {
+    IS_INTERRUPTED.load(Relaxed)
 }

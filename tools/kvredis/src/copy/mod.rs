@@ -27,7 +27,7 @@ use crate::glob;
 use crate::limits::DATABASES;
 use args::CopyArgs;
 use report::{Report, Verdict};
-use server::{Endpoint, Error, Server, command, parse};
+use server::{Endpoint, Error, Server, check_interrupt, command, parse};
 use transfer::Transfer;
 
 /// Number of threads. They mostly wait for replies.
@@ -157,7 +157,7 @@ impl Run<'_> {
         let serve = || {
             let mut transfer = Transfer::new(self);
             while let Some(names) = queue.next() {
-                interrupt::check()
+                check_interrupt()
                     .and_then(|()| work(&mut transfer, &names))
                     .inspect_err(|_| queue.close())?;
             }
@@ -210,7 +210,7 @@ impl<'a> Names<'a> {
     /// Returns at least one name, or `None` at the end.
     fn next_page(&mut self) -> Result<Option<Vec<Name>>, Error> {
         while let Some(cursor) = self.cursor.take() {
-            interrupt::check()?;
+            check_interrupt()?;
             let reply =
                 self.server.call(command!("SCAN", cursor, "MATCH", self.pattern, "COUNT", SCAN_COUNT));
             // After a restart or a failover, Redis has another order, and the old cursor would skip keys.

@@ -49,6 +49,14 @@ impl Error {
     }
 }
 
+/// Fails after the first signal.
+pub(super) fn check_interrupt() -> Result<(), Error> {
+    if interrupt::has_happened() {
+        return Err(Error::Fatal(Exit::Interrupted, "INTERRUPTED", "the copy was interrupted".to_owned()));
+    }
+    Ok(())
+}
+
 pub(super) type Reply = Result<Value, Error>;
 
 pub(super) fn parse<T: FromRedisValue>(value: Value) -> Result<T, Error> {
@@ -189,7 +197,7 @@ impl Endpoint {
                     return Err(Error::Fatal(Exit::Unknown, "UNAVAILABLE", reason));
                 }
                 Err(Error::Temporary(_)) => {
-                    interrupt::check()?;
+                    check_interrupt()?;
                     sleep(RETRY_PAUSE);
                 }
                 result => return result,

@@ -10,9 +10,9 @@ use redis::{Arg, Cmd};
 use super::content::{Outline, PART_BYTES, PART_ELEMENTS, Part};
 use super::reader::Reader;
 use super::report::Verdict;
-use super::server::{Endpoint, Error, Server, command, parse};
+use super::server::{Endpoint, Error, Server, check_interrupt, command, parse};
 use super::staging::Staging;
-use super::{Name, Run, interrupt};
+use super::{Name, Run};
 use crate::layout::Kind;
 use crate::limits::STRING_BYTES_MAX;
 
@@ -240,7 +240,7 @@ impl<'a> Transfer<'a> {
         let digest = Reader { destination: &destination, ..reader(run, key.name, key.source) }.read_parts(
             &mut self.source,
             |writes| {
-                interrupt::check()?;
+                check_interrupt()?;
                 run.report.count_part();
                 check_arguments(&run.to, &writes)?;
                 staging.write(writes)
@@ -302,7 +302,7 @@ fn digest_of_large(
 ) -> Result<u128, Error> {
     reader(run, name, outline).read_parts(server, |_| {
         run.report.count_part();
-        interrupt::check()
+        check_interrupt()
     })
 }
 
