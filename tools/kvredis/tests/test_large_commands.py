@@ -49,9 +49,10 @@ def test_a_pipeline_of_usual_commands_needs_no_large_transaction(start_cluster, 
     assert client.pipeline("RENAME a d", "RENAME b e", "RENAME c f") == ["OK"] * 3
     assert client.pipeline("DEL d", "DEL e", "DEL f") == [1] * 3
     assert client("EXISTS", *range(100)) == 0
+    assert client("SET 0 x") == "OK"
     assert client("DEL", *range(5000)) == Refusal("TRYAGAIN")
     cluster.kvctl("upgrade", "finish")
-    assert client("DEL", *range(5000)) == 0
+    assert client("DEL", *range(5000)) == 1
 
 
 def test_a_watch_of_many_keys_notices_one_change(client, remote):
