@@ -767,6 +767,10 @@ impl Cluster {
         answer: Response,
         now: Instant,
     ) {
+        // The index comes from the node, which may be faulty.
+        if group.0 >= self.router.groups().len() {
+            return;
+        }
         self.links[link.0].probes.retain(|(of, _)| *of != group);
         match answer {
             Response::Found(found) => {

@@ -61,6 +61,16 @@ fn a_cluster_of_another_id_is_not_spoken_to() {
 }
 
 #[test]
+fn an_answer_to_an_unknown_call_or_probe_is_ignored() {
+    let mut engine = engine();
+    let answer =
+        |id| (id, Response::Found(kvstore::query::Answer::WrongGroup { shard: ShardId(0), owner: None }));
+    let answers = [u64::MAX >> 1, (1 << 63) + 1, u64::MAX].map(answer);
+    engine.on_answers(LinkId(0), answers.into(), LogTime(1), Instant::now());
+    assert_eq!(engine.cluster.link_to(NodeId(1)), Some(LinkId(0)));
+}
+
+#[test]
 fn one_refusal_locks_a_client_out_only_after_it_has_tried_the_other_nodes_again() {
     let mut engine = engine();
     let now = Instant::now();
