@@ -41,6 +41,14 @@ impl Time {
         Some(deadline.saturating_sub(now_ms).min(TTL_MS_MAX))
     }
 
+    /// The time to live of a key, in the form that `to_ttl_ms` gives to an argument.
+    fn ttl_ms_of(self, view: &mut View, key: &[u8]) -> Result<Option<i64>, Stop> {
+        match self {
+            Time::Seconds | Time::Milliseconds => view.ttl_ms(key),
+            Time::UnixSeconds | Time::UnixMilliseconds => view.ms_until_deadline(key),
+        }
+    }
+
     fn unit_ms(self) -> i64 {
         if matches!(self, Time::Seconds | Time::UnixSeconds) { 1000 } else { 1 }
     }
@@ -65,7 +73,8 @@ pub(super) fn get(view: &mut View, args: &[Bytes], time: Time) -> Outcome {
         return Ok(Reply::Integer(-2));
     }
     let offset_ms = view.now_ms() - time.origin_ms(view.now_ms());
-    let rounded = view.ttl_ms(&key)?.map(|ttl_ms| (offset_ms + ttl_ms + time.unit_ms() / 2) / time.unit_ms());
+    let rounded =
+        time.ttl_ms_of(view, &key)?.map(|ttl_ms| (offset_ms + ttl_ms + time.unit_ms() / 2) / time.unit_ms());
     Ok(Reply::Integer(rounded.unwrap_or(-1)))
 }
 
@@ -74,7 +83,8 @@ pub(super) fn set(view: &mut View, args: &[Bytes], time: Time) -> Outcome {
     let ttl_ms =
         time.to_ttl_ms(integer(&args[1])?, view.now_ms()).ok_or_else(|| invalid(time.expire_command()))?;
     let key = view.key(&args[0]);
-    let applies = view.exists(&key)? && (args.len() == 2 || conditions.hold(view.ttl_ms(&key)?, ttl_ms));
+    let applies =
+        view.exists(&key)? && (args.len() == 2 || conditions.hold(time.ttl_ms_of(view, &key)?, ttl_ms));
     if applies {
         view.expire(key, Expiry::In(ttl_ms))?;
     }

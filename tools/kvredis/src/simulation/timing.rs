@@ -60,6 +60,20 @@ async fn a_command_that_joins_a_round_sees_the_writes_since_its_read() {
 }
 
 #[tokio::test]
+async fn a_delayed_read_finds_the_same_deadline() {
+    let cluster = start_cluster(7).await;
+    let mut gateway = TestGateway::start(&cluster, "");
+    let engine = gateway.logins.log_in(b"", None).await.unwrap();
+    gateway.connect().call("SET k 1 EX 60").await;
+    let mut view = View::new(&engine.user, &Arc::new(Peer::new(0, ([0; 4], 0).into())), 0);
+    let key = view.key(b"k");
+    sleep(3000 * MS).await;
+    view.fetch(vec![key.clone()], Vec::new()).await.unwrap();
+    assert!(matches!(view.ttl_ms(&key), Ok(Some(56_500..57_500))));
+    assert!(matches!(view.ms_until_deadline(&key), Ok(Some(59_500..60_500))));
+}
+
+#[tokio::test]
 async fn a_push_at_any_moment_wakes_a_new_waiter() {
     let cluster = start_cluster(2).await;
     let mut gateways = [(); 2].map(|()| TestGateway::start(&cluster, ""));

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::{Deadline, KeyState};
 use redis_layout::keys::PageKey;
+use tokio::time::Instant;
 
 use super::{Value, View};
 use crate::abort::Abort;
@@ -49,7 +50,8 @@ impl Stamp {
 
 pub(super) struct Fetched {
     pub(super) content: Content,
-    pub(super) ttl: Option<Duration>,
+    /// The time to live, and when the gateway received it.
+    pub(super) ttl: Option<(Duration, Instant)>,
     pub(super) stamp: Stamp,
     pub(super) source: Source,
     pub(super) observed: Observed,
@@ -199,7 +201,7 @@ impl View {
     ) -> Result<(), Abort> {
         let is_same = self.fetched.get(key).is_none_or(|earlier| earlier.matches(state.as_ref()));
         let stamp = Stamp::of(state.as_ref());
-        let mut ttl = state.as_ref().and_then(|state| state.ttl);
+        let mut ttl = state.as_ref().and_then(|state| state.ttl).map(|ttl| (ttl, Instant::now()));
         let value = state.map(|state| Bytes::from(state.value));
         if PageKey::of_collection(key).is_some() {
             if has_value {

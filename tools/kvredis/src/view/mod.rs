@@ -18,6 +18,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use tokio::time::Instant;
 
 use crate::abort::Abort;
 use crate::budget::Reservation;
@@ -99,6 +100,8 @@ pub(crate) struct View {
     pub(crate) database: u8,
     /// The time since 1970, for deadlines. It stands still during a round, like the fetched times to live.
     now: Duration,
+    /// When `now` was taken.
+    now_taken: Instant,
     /// The result of `TIME` for the running command or script, once it has asked.
     time: Option<Duration>,
     /// Whether a key was fetched after that. Its value may contain a later time.
@@ -136,6 +139,7 @@ impl View {
             peer: peer.clone(),
             database,
             now: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(),
+            now_taken: Instant::now(),
             time: None,
             is_time_outdated: false,
             has_counted_subscribers: false,
@@ -183,6 +187,7 @@ impl View {
     pub(crate) fn mark_outdated(&mut self) {
         self.is_outdated = true;
         self.now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        self.now_taken = Instant::now();
     }
 
     pub(crate) fn exists(&mut self, key: &[u8]) -> Result<bool, Stop> {
@@ -218,11 +223,20 @@ impl View {
                     return Err(Stop::Missing(key.to_vec()));
                 }
                 fetched.observed.deadline = true;
-                fetched.ttl
+                fetched.ttl.map(|(ttl, _)| ttl)
             }
             expiry => expiry.duration(),
         };
         Ok(ttl.map(|ttl| i64::try_from(ttl.as_millis()).unwrap_or(TTL_MS_MAX).max(1)))
+    }
+
+    /// The same, but counted from [`View::now_ms`]. A throttled read may arrive seconds after that.
+    pub(crate) fn ms_until_deadline(&mut self, key: &[u8]) -> Result<Option<i64>, Stop> {
+        let delay = match (self.changes.expiry(key), self.fetched.get(key).and_then(|fetched| fetched.ttl)) {
+            (Expiry::Keep, Some((_, received))) => received.saturating_duration_since(self.now_taken),
+            _ => Duration::ZERO,
+        };
+        Ok(self.ttl_ms(key)?.map(|ttl_ms| ttl_ms + i64::try_from(delay.as_millis()).unwrap_or(0)))
     }
 
     /// Whether the view shows that one of the keys has changed since it had its stamp. The time depends only on the size of
