@@ -23,8 +23,11 @@ if [ "${1:-}" = slow ]; then
   packages+=(redis==8.2.1 django==5.2.7 flask==3.1.3 flask-session==0.8.0 limits==5.8.0)
   packages+=(celery==5.7.0 kombu==5.7.0 rq==3.1.0)
   npm install --prefix "$work" --silent --no-audit --no-fund --ignore-scripts --save-exact ioredis@6.1.0 bullmq@6.9.0 \
-    @biomejs/biome@2.6.11
+    @biomejs/biome@2.6.11 typescript@7.1.2 @types/node@22.15.3
   (cd tests/console && "$NODE_PATH/.bin/biome" check "../../$tests/queues" ../../bench/redis_bullmq.cjs)
+  # TypeScript ignores NODE_PATH, so it checks a copy beside the packages.
+  cp bench/redis_bullmq.cjs "$work"
+  (cd "$work" && node_modules/.bin/tsc --checkJs --strict --noEmit --skipLibCheck --module nodenext --types node redis_bullmq.cjs)
   if [ "${STREAMS:-}" = 1 ]; then
     packages+=(taskiq==0.13.0 taskiq-redis==1.2.4)
     php -l "$tests/queues/symfony_jobs.php"
