@@ -77,7 +77,7 @@ fn a_full_disk_refuses_writes_and_goes_on_once_there_is_room() {
     let runtime = crate::nemesis::runtime();
     let client = runtime.block_on(short_timeout(&nodes));
     let put = |n: u32| runtime.block_on(client.put(format!("large-{n}").as_bytes(), &value(n)));
-    let ballast: Vec<Ballast> = nodes.ids().iter().map(|id| Ballast::leave(&nodes, *id, 0)).collect();
+    let mut ballast: Vec<Ballast> = nodes.ids().iter().map(|id| Ballast::leave(&nodes, *id, 0)).collect();
     let (mut written, mut unsure) = (0, 0);
     let refused = loop {
         match put(written) {
@@ -101,6 +101,8 @@ fn a_full_disk_refuses_writes_and_goes_on_once_there_is_room() {
     let leader = nodes.await_leader(1);
     nodes.kill(&[leader]);
     until("another leader, on full disks", TIMEOUT, || nodes.leader(1).filter(|now| *now != leader));
+    // The mark of new formats has freed the block of the old identity file.
+    ballast.push(Ballast::leave(&nodes, leader, 0));
     // The restarted node can't even store its incremented start counter. It ends with an error message.
     nodes.start_node(leader);
     until("it ends", TIMEOUT, || nodes.ended(leader));
