@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::proxy::{CLIENT, Link};
 use tests::work::env_or;
@@ -28,7 +28,7 @@ const COMMAND: &str = r#"
 trap '' TERM
 exec 9>>"$JOURNAL"
 flock -n 9
-echo "$SYNOD_TOKEN $PPID $$ $?" >&9
+echo "$SYNOD_TOKEN $KVCTL_PID $PPID $?" >&9
 while read -r line; do
   "$@" --timeout 60s txn -c "version $LOCK = $SYNOD_TOKEN; put $LOCK-report $SYNOD_TOKEN"
   echo $? >"$JOURNAL.$SYNOD_TOKEN"
@@ -39,7 +39,8 @@ done"#;
 struct Holder {
     token: u32,
     kvctl_pid: u32,
-    command_pid: u32,
+    /// The process between `kvctl` and the command.
+    guard_pid: u32,
     /// Whether the command of an earlier holder was still alive.
     overlaps: bool,
 }
@@ -63,8 +64,8 @@ impl Lock {
     fn holders(&self) -> Vec<Holder> {
         let holder = |line: &str| {
             let numbers: Vec<u32> = line.split(' ').map_while(|word| word.parse().ok()).collect();
-            let [token, kvctl_pid, command_pid, code] = numbers[..] else { return None };
-            Some(Holder { token, kvctl_pid, command_pid, overlaps: code != 0 })
+            let [token, kvctl_pid, guard_pid, code] = numbers[..] else { return None };
+            Some(Holder { token, kvctl_pid, guard_pid, overlaps: code != 0 })
         };
         fs::read_to_string(&self.journal).unwrap_or_default().lines().filter_map(holder).collect()
     }
@@ -89,7 +90,7 @@ impl Lock {
         let log = File::options().create(true).append(true).open(self.journal.with_extension("log")).unwrap();
         // It mustn't connect before the proxy knows its pid.
         let mut command = Command::new("sh");
-        command.args(["-c", r#"read -r line && exec "$@""#, "sh"]).args(kvctl());
+        command.args(["-c", r#"read -r line && export KVCTL_PID=$$ && exec "$@""#, "sh"]).args(kvctl());
         command
             .args(["lock", &self.name, "--wait=1h", "--ttl", "9s", "--", "sh", "-c", COMMAND, "sh"])
             .args(kvctl());
@@ -194,17 +195,19 @@ fn the_token_stops_each_write_of_a_paused_holder() {
         let paused = locks.each_mut().map(|lock| lock.await_holder(&nodes, 0));
         for holder in paused {
             signal(holder.kvctl_pid, Signal::STOP);
-            signal(holder.command_pid, Signal::STOP);
+            // As long as `kvctl` runs, it continues a stopped guard.
+            waitpid(Pid::from_raw(holder.kvctl_pid.cast_signed()), WaitOptions::UNTRACED).unwrap();
+            signal(holder.guard_pid, Signal::STOP);
         }
         for (lock, late) in locks.iter_mut().zip(paused) {
             let next = lock.await_holder(&nodes, late.token);
             assert!(next.overlaps, "the file lock shows that the paused command is alive");
             assert_eq!(lock.write_as(next), 0);
-            // In the worst case the command wakes up first.
-            signal(late.command_pid, Signal::CONT);
+            // In the worst case the command wakes up before `kvctl` and its guard.
             assert_eq!(lock.write_as(late), 4, "P13: {late:?} writes after {next:?}");
             let report = tests::kvctl(&nodes.endpoints(), &["get", &format!("{}-report", lock.name)]);
             assert_eq!(report.trim(), next.token.to_string());
+            signal(late.guard_pid, Signal::CONT);
             signal(late.kvctl_pid, Signal::CONT);
             assert_eq!([lock.finish(late), lock.finish(next)], [Some(1), Some(0)]);
             refused += 1;
