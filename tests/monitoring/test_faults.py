@@ -50,8 +50,8 @@ def test_a_paused_node_a_lost_majority_and_full_memory(site):
     pages = {it["alertname"] for it in site.notified(to="page")}
     assert pages == {"SynodGroupUnavailable", "SynodBudgetBurningFast", "SynodWritesRefused"}
     assert total("127.0.0.1:9090", "prometheus_rule_evaluation_failures_total") == 0
-    # Two dashboards have tests of their own.
-    for name in {path.stem for path in (DEPLOY / "grafana/dashboards").iterdir()} - {"mirrors", "tenants"}:
+    tested_elsewhere = {"gateways", "mirrors", "tenants"}
+    for name in {path.stem for path in (DEPLOY / "grafana/dashboards").iterdir()} - tested_elsewhere:
         assert wrong_panels(name) == []
     check_inhibition(site)
 

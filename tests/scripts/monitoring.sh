@@ -4,10 +4,10 @@
 #
 #   tests/scripts/monitoring.sh [PART...]    runs tests/monitoring/test_PART.py [default: all]
 #
-# BIN is the directory of kvserver, kvctl, kvmon and kvmirror [default: target/debug].
+# BIN is the directory of kvserver, kvctl, kvmon, kvmirror and kvredis [default: target/debug].
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-[ $# -gt 0 ] || set -- rules kvmon traces healthy faults network mirror tenants
+[ $# -gt 0 ] || set -- rules kvmon traces healthy faults network mirror tenants gateway
 
 tools=$PWD/target/monitoring
 # Debian's Prometheus lacks discovery by Consul, and conda-forge has neither promtool nor Alertmanager.
