@@ -139,7 +139,7 @@ impl Groups for InterGroupService {
         count(&handlers.stats.traffic.forward_messages, 1);
         let header = headers.get(wire::traceparent::KEY).and_then(|value| value.to_str().ok());
         let (answer, held) = handlers.on_forward(call, header).await?;
-        Ok(with_room(answer, held))
+        Ok(handlers.stats.activity.report(&handlers.stats.traffic, with_room(answer, held)))
     }
 
     type ForwardManyStream = Results<v1::ForwardManyResponse>;
@@ -164,7 +164,7 @@ impl Groups for InterGroupService {
         let respond = |answers| v1::ForwardManyResponse { answers };
         let mut response = Response::new(results::run(&handlers.context.env, calls.collect(), respond));
         response.extensions_mut().insert(Unfinished);
-        Ok(response)
+        Ok(handlers.stats.activity.report(&handlers.stats.traffic, response))
     }
 
     async fn transfer_leader(

@@ -457,7 +457,8 @@ impl Forwarder {
         if let Some(span) = &span {
             insert_text(request.metadata_mut(), wire::traceparent::KEY, &span.traceparent().to_string());
         }
-        Some(self.groups.reach(node).await?.forward(request).await.map(tonic::Response::into_inner))
+        let response = self.groups.reach(node).await?.forward(request).await;
+        Some(response.map(|response| self.groups.stats.activity.receive(response)))
     }
 
     fn tried(&self, group: GroupId, result: Option<CallResult<Machine>>) -> Tried {

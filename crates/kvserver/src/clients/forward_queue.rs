@@ -124,7 +124,8 @@ async fn exchange(
     let request =
         v1::ForwardManyRequest { calls, from, cluster: cluster_bytes(groups.context.node.cluster()) };
     let mut peer = groups.reach(node).await.ok_or(None)?;
-    let mut responses = while_awaited(waiters, peer.forward_many(request)).await?.into_inner();
+    let response = while_awaited(waiters, peer.forward_many(request)).await?;
+    let mut responses = groups.stats.activity.receive(response);
     while let Some(response) = while_awaited(waiters, responses.message()).await? {
         for v1::ForwardedAnswer { index, answer } in response.answers {
             if let Some(waiter) = waiters.get_mut(index as usize).and_then(Option::take) {

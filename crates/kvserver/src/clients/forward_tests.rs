@@ -1,4 +1,5 @@
 //! Counts the messages in which a follower forwards unary calls, and tests that each call keeps its own outcome.
+//! Also tests that forwarding doesn't bypass the rate limit of large answers.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,6 +18,8 @@ use wire::v1;
 use wire::v1::groups_server::GroupsServer;
 use wire::v1::kv_server::Kv;
 
+use super::large::LargeAnswers;
+use super::rate_limit::Large;
 use super::unary::Unary;
 use crate::fake::FakeNode;
 use crate::peer_service::InterGroupService;
@@ -26,6 +29,8 @@ struct Pair {
     follower: Unary,
     leader: Arc<FakeNode>,
     stats: Arc<Stats>,
+    /// The limits of the leader and of the follower.
+    limits: [Arc<LargeAnswers>; 2],
 }
 
 impl Pair {
@@ -46,17 +51,24 @@ impl Pair {
         }));
         let handlers = FakeNode::parts(&leader, |_| {}).peer_handlers();
         let stats = handlers.stats.clone();
+        let leader_limits = handlers.large.clone();
         let service = InterGroupService::default();
         service.begin(handlers);
         let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).unwrap();
         let mut follower = FakeNode::default();
         follower.address = Some(incoming.local_addr().unwrap().to_string());
         tokio::spawn(Server::builder().add_service(GroupsServer::new(service)).serve_with_incoming(incoming));
-        Pair { follower: FakeNode::parts(&Arc::new(follower), |_| {}).unary(), leader, stats }
+        let follower = FakeNode::parts(&Arc::new(follower), |_| {});
+        Pair { follower: follower.unary(), leader, stats, limits: [leader_limits, follower.large] }
     }
 
     async fn put(&self, bytes: usize) {
         assert_eq!(self.follower.put(put(bytes)).await.unwrap().into_inner().length, bytes as u64);
+    }
+
+    /// Whether the leader and the follower would delay an answer that exceeds the burst.
+    fn delays(&self, large: Large) -> [bool; 2] {
+        self.limits.each_ref().map(|limits| !limits.delay_of(large, 32 << 20).is_zero())
     }
 
     /// Returns the numbers of calls and of messages since the last time.
@@ -114,4 +126,29 @@ async fn each_call_of_a_message_keeps_its_deadline() {
     };
     tokio::join!(time_out, pair.put(2), pass_time);
     assert_eq!(pair.take_counts(), [2, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_follower_delays_large_transactions_while_the_leader_is_busy() {
+    let _clock = hold_clock();
+    let pair = Pair::start();
+    // One call goes alone, and two share a message.
+    for forwarded in [1, 2] {
+        for (calls_per_s, is_busy) in [(490, false), (500, true), (0, false)] {
+            pair.stats.traffic.calls.fetch_add(calls_per_s, Relaxed);
+            tokio::time::advance(Duration::from_secs(1)).await;
+            join_all((0..forwarded).map(|bytes| pair.put(bytes))).await;
+            assert_eq!(pair.delays(Large::Txn), [is_busy; 2], "{calls_per_s} calls, {forwarded} forwarded");
+            assert_eq!(pair.delays(Large::Value), [is_busy, false]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn forwarded_calls_make_a_leader_busy() {
+    let _clock = hold_clock();
+    let pair = Pair::start();
+    join_all((0..50).map(|bytes| pair.put(bytes))).await;
+    tokio::time::advance(Duration::from_millis(100)).await;
+    assert_eq!(pair.delays(Large::Value), [true; 2]);
 }

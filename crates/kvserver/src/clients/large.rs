@@ -50,9 +50,10 @@ impl LargeAnswers {
 
     /// Returns how long the rate limit delays a large answer.
     pub(crate) fn delay_of(&self, large: Large, bytes: usize) -> Duration {
-        let traffic = &self.stats.traffic;
-        let calls = traffic.client_calls();
-        self.rate.delay_of(large, bytes, calls, Instant::now())
+        let Stats { activity, traffic, .. } = &*self.stats;
+        // The node that reads a value delays it, but the client's node delays the reply of a transaction.
+        let is_busy = activity.is_busy(traffic) || (large == Large::Txn && activity.is_peer_busy());
+        self.rate.delay_of(large, bytes, is_busy, Instant::now())
     }
 
     /// Reserves memory for the answer to a unary call, and waits until there is enough.

@@ -19,11 +19,9 @@ const BURST_BYTES: u64 = 16 << 20;
 /// groups.
 const TXN_WEIGHT: u64 = 16;
 
-/// Number of calls per second from which on a node counts as busy.
-const BUSY_CALLS_PER_S: u128 = 500;
-
-/// Minimum time between two measurements of the call rate.
-const MEASURE: Duration = Duration::from_millis(100);
+/// Maximum delay of an answer. Without it, many transactions at once would make the reads of other clients time out
+/// for minutes.
+const DELAY_MAX: Duration = Duration::from_secs(3);
 
 /// The kind of a large answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,40 +32,28 @@ pub(crate) enum Large {
 
 /// The rate limiter for the large answers of a node.
 #[derive(Debug)]
-pub(super) struct AnswerRateLimiter(Mutex<State>);
-
-#[derive(Debug)]
-struct State {
+pub(super) struct AnswerRateLimiter {
     /// Time from which on the next answer may be sent, without the burst.
-    free_from: Instant,
-    measured: Instant,
-    calls: u64,
-    is_busy: bool,
+    free_from: Mutex<Instant>,
 }
 
 impl AnswerRateLimiter {
     pub(super) fn new(now: Instant) -> AnswerRateLimiter {
-        AnswerRateLimiter(Mutex::new(State { free_from: now, measured: now, calls: 0, is_busy: false }))
+        AnswerRateLimiter { free_from: Mutex::new(now) }
     }
 
-    /// Returns the delay of an answer. `calls` is the total number of calls that the node has received.
-    pub(super) fn delay_of(&self, large: Large, bytes: usize, calls: u64, now: Instant) -> Duration {
-        let mut state = self.0.lock();
-        let since = now.saturating_duration_since(state.measured);
-        if since >= MEASURE {
-            let came = u128::from(calls.saturating_sub(state.calls));
-            state.is_busy = came * 1000 >= BUSY_CALLS_PER_S * since.as_millis();
-            state.measured = now;
-            state.calls = calls;
-        }
-        if !state.is_busy {
-            state.free_from = now;
+    /// Returns the delay of an answer.
+    pub(super) fn delay_of(&self, large: Large, bytes: usize, is_busy: bool, now: Instant) -> Duration {
+        let mut free_from = self.free_from.lock();
+        if !is_busy {
+            *free_from = now;
             return Duration::ZERO;
         }
         let weight = if large == Large::Txn { TXN_WEIGHT } else { 1 };
         let saved_up = now.checked_sub(time_for(BURST_BYTES)).unwrap_or(now);
-        state.free_from = state.free_from.max(saved_up) + time_for(bytes as u64 * weight);
-        state.free_from.saturating_duration_since(now)
+        let due = (*free_from).max(saved_up) + time_for(bytes as u64 * weight);
+        *free_from = due.min(now + DELAY_MAX);
+        free_from.saturating_duration_since(now)
     }
 }
 
@@ -86,17 +72,25 @@ mod tests {
         let began = Instant::now();
         let limiter = AnswerRateLimiter::new(began);
         let at = |ms| began + Duration::from_millis(ms);
-        // 40 calls per second.
-        assert!((1..50).all(|n| limiter.delay_of(Large::Value, 8 * MIB, n * 4, at(n * 100)).is_zero()));
-        let mut wait = |large| limiter.delay_of(large, 8 * MIB, 10_000, at(5_100)).as_millis();
+        assert!((1..50).all(|n| limiter.delay_of(Large::Value, 8 * MIB, false, at(n * 100)).is_zero()));
+        let mut wait = |large| limiter.delay_of(large, 8 * MIB, true, at(5_100)).as_millis();
         // The first answer uses up the burst. A byte of a transaction has a higher weight.
         let waits = [Large::Value, Large::Value, Large::Value, Large::Txn].map(&mut wait);
         assert_eq!(waits, [0, 50, 175, 2175]);
         assert_eq!(
-            limiter.delay_of(Large::Value, 16 * MIB, 20_000, at(9_000)),
+            limiter.delay_of(Large::Value, 16 * MIB, true, at(9_000)),
             Duration::ZERO,
             "saved up again"
         );
-        assert!(!limiter.delay_of(Large::Value, MIB, 20_000, at(9_000)).is_zero());
+        assert!(!limiter.delay_of(Large::Value, MIB, true, at(9_000)).is_zero());
+    }
+
+    #[test]
+    fn a_burst_of_transactions_delays_later_reads_only_briefly() {
+        let now = Instant::now();
+        let limiter = AnswerRateLimiter::new(now);
+        let longest = (0..100).map(|_| limiter.delay_of(Large::Txn, 8 * MIB, true, now)).max();
+        assert_eq!(longest, Some(DELAY_MAX));
+        assert_eq!(limiter.delay_of(Large::Value, 8 * MIB, true, now + DELAY_MAX).as_millis(), 125);
     }
 }

@@ -118,7 +118,7 @@ struct NoAnswer {
 /// The client between groups. Each node has one.
 pub(crate) struct GroupClient {
     pub(crate) context: Arc<NodeContext>,
-    stats: Arc<Stats>,
+    pub(crate) stats: Arc<Stats>,
     /// These two answer the calls that go to this node.
     responder: Responder,
     pub(super) reporter: Arc<LoadReporter>,

@@ -1,5 +1,6 @@
 //! Statistics of the calls to this node, for metrics, traces and for rebalancing.
 
+mod activity;
 pub(crate) mod calls;
 pub(crate) mod cost;
 pub(crate) mod counters;
@@ -8,6 +9,7 @@ pub(crate) mod lock_call;
 pub(crate) mod spans;
 pub(crate) mod usage;
 
+use crate::stats::activity::Activity;
 use crate::stats::calls::Calls;
 use crate::stats::counters::{Loads, Outcomes, Traffic};
 use crate::stats::latency::Latencies;
@@ -18,6 +20,7 @@ use crate::stats::usage::UsageStats;
 #[derive(Debug, Default)]
 pub(crate) struct Stats {
     pub(crate) traffic: Traffic,
+    pub(crate) activity: Activity,
     pub(crate) calls: Calls,
     pub(crate) spans: Spans,
     pub(crate) outcomes: Outcomes,
