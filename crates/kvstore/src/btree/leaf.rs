@@ -270,6 +270,11 @@ impl Leaf {
     }
 
     fn remove(&mut self, at: usize) {
+        if self.len() == 1 {
+            // The pair may be large, and a write to a shared block would copy it.
+            *self = Leaf::default();
+            return;
+        }
         self.resize(at, 0);
         let len = self.len();
         let block = self.own(self.used());

@@ -214,9 +214,15 @@ impl Pairs {
     pub(crate) fn edit<T>(&mut self, key: &[u8], edit: impl FnOnce(&mut Entry<'_>) -> T) -> T {
         let above = self.branches.cover(key);
         let branch = Arc::make_mut(&mut self.branches.children[above].node);
-        let at = branch.cover(key);
+        let mut at = branch.cover(key);
+        let found = branch.children[at].node.find(key);
+        // A large pair stays alone in its leaf. Adding the key and then splitting the leaf would copy the pair.
+        let needs_leaf = found.is_none() && branch.children[at].node.used() > LEAF_BYTES;
+        if needs_leaf {
+            at = branch.add_leaf_beside(at, key);
+        }
         let leaf = &mut branch.children[at].node;
-        let (before, found) = (leaf.len(), leaf.find(key));
+        let before = leaf.len();
         self.allocated -= leaf.allocated_bytes();
         let mut entry = Entry { leaf, key, at: found };
         let measure = |entry: &Entry<'_>| {
@@ -256,6 +262,8 @@ impl Pairs {
                 branch.index();
                 self.branches.split_or_join(above);
             }
+        } else if needs_leaf {
+            self.branches.split_or_join(above);
         }
         result
     }

@@ -284,6 +284,19 @@ impl Branch {
         self.index();
     }
 
+    /// Adds an empty leaf for a key in the range of a leaf that has one other pair. Returns its index.
+    pub(super) fn add_leaf_beside(&mut self, at: usize, key: &[u8]) -> usize {
+        let other = self.children[at].node.key(0);
+        let (added, low) = if key < other {
+            (at, std::mem::replace(&mut self.lows[at], Key::from(other)))
+        } else {
+            (at + 1, Key::from(key))
+        };
+        self.insert(added, low, Leaf::default());
+        self.index();
+        added
+    }
+
     /// Splits a leaf into two of about the same size, and splits these again if they are too large. If pairs
     /// are added in ascending order, it splits before the last pair, so that full leaves remain.
     pub(super) fn split_leaf(&mut self, at: usize, ascending: bool) {

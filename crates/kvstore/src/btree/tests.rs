@@ -306,3 +306,30 @@ fn a_value_beyond_a_leaf_stands_alone() {
     assert_sound(&pairs);
     assert_eq!((pairs.len(), pairs.get(&[20]).map(Value::version)), (40, Some(3)));
 }
+
+/// A copy of megabytes for a small write would delay the heartbeats of all groups on the node.
+#[test]
+fn writes_beside_a_large_value_dont_copy_it() {
+    let (mut pairs, mut model) = (Pairs::default(), Model::new());
+    run(&mut pairs, &mut model, 1, &Step::Set(vec![5], vec![7; 2 * LEAF_BYTES]));
+    // The clone keeps the block alive, so a copy can't get its address.
+    let old = pairs.clone();
+    let address = |pairs: &Pairs| pairs.get(&[5]).unwrap().as_bytes().as_ptr();
+    // Each of these keys is the nearest one above the value, and together they split its branch.
+    let above = (0..=BRANCH_CHILDREN as u8).rev().map(|number| vec![6, number]);
+    for key in [vec![4]].into_iter().chain(above) {
+        let steps = [
+            Step::Remove(key.clone()),
+            Step::SetUntil(key.clone(), 3),
+            Step::Remove(key.clone()),
+            Step::Append(key, vec![1]),
+        ];
+        for step in steps {
+            run(&mut pairs, &mut model, 2, &step);
+            assert_eq!(address(&pairs), address(&old), "{step:?}");
+            assert_same(&pairs, &model);
+            assert_sound(&pairs);
+        }
+    }
+    assert_eq!(pairs.branches.children.len(), 2);
+}
