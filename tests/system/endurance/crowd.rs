@@ -55,8 +55,6 @@ struct Crowd {
 impl Crowd {
     fn start() -> Crowd {
         let nodes = Nodes::start(Plan::new(3));
-        // Otherwise the cluster would spread its leaders during a phase.
-        nodes.await_even_leaders(4 * TIMEOUT);
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let options =
@@ -163,6 +161,8 @@ fn one_client_cant_hurt_the_others() {
         }
     });
     std::thread::sleep(Duration::from_secs(3));
+    // Otherwise the cluster would spread its leaders during a phase. On a busy machine, the large puts can move them.
+    crowd.nodes.await_even_leaders(4 * TIMEOUT);
     let usual = crowd.meanwhile(|_| {});
     println!("alone: {usual}");
 
