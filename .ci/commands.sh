@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The commands of the steps in .ci/run: first those that install tools, then the builds and checks.
 
-readonly SCHEDULES=3000 SCRIPTS=3000 CLUSTERS=600 CLUSTERS_WITH_MEMBERS=200 COMBINATIONS=40 CONSTRAINED=30
+readonly SCHEDULES=1000 CLUSTERS=200 CLUSTERS_WITH_MEMBERS=200 COMBINATIONS=40 CONSTRAINED=30
 # The folders whose slow tests mostly compute, and are quicker if they are optimized first.
 readonly SEARCH_FOLDERS=(model testing/testkit crates/scripted crates/testcluster)
 readonly SEARCH_TESTS=(--test models --test sim --test schedules --test clusters)
@@ -262,14 +262,22 @@ deep_bugs() {
 }
 
 # Runs half of the schedules of one group on each core, and then the random scripts of shard moves and transactions.
+# The seeds begin at $1, and end before $2.
 random_schedules() {
-  local seeds=target/sim/examples/seeds
-  "$seeds" --seeds "0..$((SCHEDULES / 2))" &
+  local seeds=target/sim/examples/seeds first=${1:-0} end=${2:-$SCHEDULES}
+  local middle=$(((first + end) / 2))
+  "$seeds" --seeds "$first..$middle" &
   local half=$!
-  "$seeds" --seeds "$((SCHEDULES / 2))..$SCHEDULES"
+  "$seeds" --seeds "$middle..$end"
   wait "$half"
-  "$seeds" --kind moves --seeds "0..$SCRIPTS"
-  "$seeds" --kind transactions --seeds "0..$SCRIPTS"
+  "$seeds" --kind moves --seeds "$first..$end"
+  "$seeds" --kind transactions --seeds "$first..$end"
+}
+
+# Continues after the seeds of the group `proof`, with twice as many.
+more_seeds() {
+  random_schedules "$SCHEDULES" $((3 * SCHEDULES))
+  target/sim/sim --seeds "$CLUSTERS..$((3 * CLUSTERS))"
 }
 
 # Simulates whole clusters in virtual time: the first seeds, the first ones with changes of members, watchers
