@@ -30,10 +30,12 @@ pub const V0_2: Release = Release { version: "0.2.0", commit: "091a5f5" };
 pub const V0_3: Release = Release { version: "0.3.0", commit: "653577e" };
 /// The release that added bundles, batches, `kvredis` and the exercises.
 pub const V0_4: Release = Release { version: "0.4.0", commit: "823103c" };
+/// The release that added holds and marks, large transactions, `synod.v2` and the client for asyncio.
+pub const V0_5: Release = Release { version: "0.5.0", commit: "050cc13" };
 /// All releases, oldest first.
-pub const ALL: [Release; 4] = [V0_1, V0_2, V0_3, V0_4];
+pub const ALL: [Release; 5] = [V0_1, V0_2, V0_3, V0_4, V0_5];
 /// The release whose nodes can be in one cluster with those of this build.
-pub const PREVIOUS: Release = V0_4;
+pub const PREVIOUS: Release = V0_5;
 
 /// The data directories of a cluster of three nodes after `kill -9`.
 pub struct Data {
@@ -59,6 +61,7 @@ impl Release {
     /// Unpacks its data directories. They have checkpoints, recycled log segments, a group that joined and one
     /// that left, a long value, and the empty key. From 0.2.0 on, they also have keys that expire, a watched
     /// prefix, a replaced node and a drained one, from 0.3.0 on a full tenant, and from 0.4.0 on bundles.
+    /// The nodes of 0.5.0 have a hold that keeps the formats of 0.4.0.
     ///
     /// # Panics
     /// If the archive is damaged, or the temporary directory can't be written.

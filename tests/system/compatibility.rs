@@ -183,6 +183,17 @@ lock ls
 import records.tsv --no-header --dry-run
 bench --workload txn --txn-keys 2 --across --clients 2 --seconds 1 --keys 1000
 del --all
+upgrade status
+upgrade hold
+upgrade finish
+scan --count
+node ls
+import records.tsv --no-header --windows-1252 --dry-run
+fault drop-replies 1
+fault delay-requests 1
+fault list
+fault disconnect
+fault heal
 ";
 
 /// The files that [`CALLS`] read. They have every key of their kind.

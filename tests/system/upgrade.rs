@@ -3,7 +3,6 @@
 //! for as long as a hold lasts.
 
 use std::io::Read as _;
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -30,7 +29,8 @@ type Log = (u32, u64, Vec<(Vec<u8>, u128)>);
 /// The logs of 0.1.0 and 0.2.0 come from scripts about shards, with moves, transactions, expiry, watches and snapshots.
 /// Those of 0.3.0 come from a mirror with full tenants, which switched over, failed over, rejoined and was removed, and
 /// from a node that trimmed its changelogs. Those of 0.4.0 come from simulated clusters with bundles, deadlines, large
-/// transactions, tenants and mirrors.
+/// transactions, tenants and mirrors. Those of 0.5.0 come from a node behind a gateway, with large transactions, moves,
+/// and writes to a full store.
 #[test]
 fn released_log_entries_give_the_same_state() {
     let founders: Vec<_> = (1..=3).map(|node| (NodeId(node), Incarnation(u64::from(node)))).collect();
@@ -155,8 +155,6 @@ fn use_kvctl(programs: &Path, endpoints: &[String]) {
             .args(["--timeout", "30s", "-e", &endpoints.join(",")])
             .args(arguments)
             .envs([tests::NODE_TIMEOUT]);
-        // The `lock` of 0.4.0 crashes if its process group lies outside of its pid namespace.
-        command.process_group(0);
         let output = command.stdin(Stdio::null()).output().unwrap();
         assert!(
             output.status.success(),
@@ -345,6 +343,13 @@ fn upgrade(nodes: &Nodes, command: &str) -> Value {
     serde_json::from_str(&kvctl(&nodes.endpoints(), &["-o", "json", "upgrade", command])).unwrap()
 }
 
+/// Checks the formats in use and the release to go back to, in the output of `kvctl upgrade`.
+fn assert_can_go_back(status: &Value, formats: u8, release: &str) {
+    assert_eq!(status["formats_in_use"], formats, "{status}");
+    assert_eq!(status["previous_release"], release, "{status}");
+    assert_eq!(status["can_go_back"], true, "{status}");
+}
+
 /// With this limit, a `copy` makes a cluster use the newest formats, unless it has a hold.
 fn small_cluster(nodes: u32) -> Nodes {
     released_cluster(Plan::new(nodes).with_long_leases().with("--limits.state=32MiB"))
@@ -358,10 +363,10 @@ fn a_held_mirror_uses_every_released_feature_and_goes_back_node_by_node_under_lo
     let [source, target] = clusters.each_ref().map(Nodes::endpoints);
     for endpoints in [&source, &target] {
         kvctl(endpoints, &["scan", ""]);
+        // The release itself would begin formats 11 under this load.
+        kvctl(endpoints, &["upgrade", "hold"]);
         limit_tenant(endpoints);
     }
-    let too_early = kvctl_alone(&["-e", &source.join(","), "upgrade", "hold"]);
-    assert_eq!(too_early.status.code(), Some(4), "{too_early:?}");
     let mirror = Mirror::new(&source, &target);
     let _run = mirror.start();
     let runtime = runtime();
@@ -374,13 +379,13 @@ fn a_held_mirror_uses_every_released_feature_and_goes_back_node_by_node_under_lo
     for (cluster, id) in order {
         restart(&mut clusters[cluster], id, None);
         if id == 1 {
-            assert_eq!(upgrade(&clusters[cluster], "hold")["held"], true);
+            assert_eq!(upgrade(&clusters[cluster], "hold")["already"], true);
         }
         if (cluster, id) == (0, 1) {
-            assert!(kvctl(&source, &["status"]).contains("the nodes run different releases: 0.4.0 on n2 n3"));
+            assert!(kvctl(&source, &["status"]).contains("the nodes run different releases: 0.5.0 on n2 n3"));
         }
     }
-    // The node that got the hold from the operator isn't needed for it.
+    // The hold also survives a restart of an upgraded node.
     restart(&mut clusters[0], 1, None);
     for (round, side) in [(1, "target"), (2, "source")] {
         runtime.block_on(write_everything(&client, round));
@@ -390,7 +395,7 @@ fn a_held_mirror_uses_every_released_feature_and_goes_back_node_by_node_under_lo
     join_group_3(&source);
     for nodes in &clusters {
         let status = upgrade(nodes, "status");
-        assert_eq!(status["can_go_back"], true, "{status}");
+        assert_can_go_back(&status, 10, "0.4.0");
         assert!(status["nodes"].as_array().unwrap().iter().all(|node| node["held"] == true), "{status}");
     }
 
@@ -403,50 +408,33 @@ fn a_held_mirror_uses_every_released_feature_and_goes_back_node_by_node_under_lo
     clusters[0].await_agreement(&[1, 2, 3]);
 }
 
-/// All files of a directory and below it, with their contents.
-fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
-    let mut paths: Vec<PathBuf> =
-        std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
-    paths.sort();
-    let read = |path: PathBuf| {
-        if path.is_dir() { files(&path) } else { vec![(path.clone(), std::fs::read(path).unwrap())] }
-    };
-    paths.into_iter().flat_map(read).collect()
-}
-
 #[test]
 #[ignore = "slow: builds the previous release"]
-fn after_new_formats_the_release_refuses_the_directory_and_changes_nothing() {
+fn a_marked_cluster_goes_back_to_a_release_with_the_same_formats() {
     let mut nodes = small_cluster(3);
     let endpoints = nodes.endpoints();
     kvctl(&endpoints, &["put", "a", "1"]);
+    upgrade(&nodes, "hold");
     for id in nodes.ids() {
         restart(&mut nodes, id, None);
-        upgrade(&nodes, "hold");
     }
     kvctl(&endpoints, &["swap", "a", "b"]);
     kvctl(&endpoints, &["put", "c", "2"]);
-    assert_eq!(upgrade(&nodes, "finish")["can_go_back"], true);
+    assert_can_go_back(&upgrade(&nodes, "status"), 10, "0.4.0");
+    upgrade(&nodes, "finish");
     until("all nodes use the new formats", TIMEOUT, || {
         kvctl(&endpoints, &["swap", "c", "d"]);
         let status = upgrade(&nodes, "status");
         status["nodes"].as_array().unwrap().iter().all(|node| node["formats_in_use"] == 11).then_some(())
     });
-    assert!(kvctl(&endpoints, &["status"]).contains("the cluster can't go back to 0.4.0"));
+    assert!(kvctl(&endpoints, &["status"]).contains("can go back to 0.5.0, which reads the same formats"));
 
     for id in nodes.ids() {
-        nodes.stop(id);
+        assert_can_go_back(&upgrade(&nodes, "status"), 11, "0.5.0");
+        restart(&mut nodes, id, Some(released::binaries(Profile::Dev).join("kvserver")));
+        kvctl(&endpoints, &["swap", "c", "d"]);
     }
-    for id in nodes.ids() {
-        let before = files(&nodes.node(id).data());
-        nodes.node_mut(id).program = Some(released::binaries(Profile::Dev).join("kvserver"));
-        nodes.start_node(id);
-        assert!(!until("the release ends", TIMEOUT, || nodes.ended(id)).success());
-        assert!(nodes.node(id).log().contains("identity has version 2, this release reads 1"));
-        assert!(files(&nodes.node(id).data()) == before, "the release has changed the directory of n{id}");
-        nodes.node_mut(id).program = None;
-    }
-    nodes.start_all();
+    assert!(kvctl(&endpoints, &["status"]).contains("the cluster can't go back to 0.4.0"));
     assert_eq!(kvctl(&endpoints, &["get", "b"]), "1\n");
     nodes.await_agreement(&nodes.ids());
 }
@@ -465,13 +453,15 @@ fn a_single_node_holds_from_its_start_until_the_operator_finishes() {
     kvctl(&endpoints, &["put", "a", "1"]);
     kvctl(&endpoints, &["swap", "a", "b"]);
     let status = upgrade(&nodes, "status");
-    assert_eq!((&status["held"], &status["can_go_back"]), (&true.into(), &true.into()));
+    assert_eq!(status["held"], true);
+    assert_can_go_back(&status, 10, "0.4.0");
 
     upgrade(&nodes, "finish");
     restart(&mut nodes, 1, None);
     kvctl(&endpoints, &["swap", "a", "b"]);
     let status = upgrade(&nodes, "status");
-    assert_eq!((&status["held"], &status["can_go_back"]), (&false.into(), &false.into()));
+    assert_eq!(status["held"], false);
+    assert_can_go_back(&status, 11, "0.5.0");
 }
 
 /// Release 0.3.0 checks no mark that 0.4.0 accepts, but it refuses a checkpoint with bundles.

@@ -11,11 +11,12 @@ import pytest
 from support import PACKAGE
 
 import synod
-from synod import pytest_plugin
+from synod import aio, pytest_plugin
 from synod.testing import Cluster
 
+VERSIONS = ["0.3.0", "0.4.0", "0.5.0"]
 # The last one is written again if RECORD_RELEASE is set.
-RELEASES = [PACKAGE / "../../tests/fixtures/releases" / version / "python.json" for version in ["0.3.0", "0.4.0"]]
+RELEASES = [PACKAGE / "../../tests/fixtures/releases" / version / "python.json" for version in VERSIONS]
 
 # A name has a list of facts, such as its base classes or its parameters.
 Interface = dict[str, list[str]]
@@ -48,8 +49,9 @@ def describe(cls: type) -> Interface:
         found |= {f"{name}.{field.name}": [] for field in dataclasses.fields(cls)}
     found |= {f"{name}.{field}": [f"at {index}"] for index, field in enumerate(getattr(cls, "_fields", []))}
     protocols = ["__enter__", "__exit__", "__iter__", "__next__", "__bool__"]
+    protocols += ["__aenter__", "__aexit__", "__aiter__", "__anext__"]
     # The package itself creates locks and watches.
-    if cls not in (synod.Lock, synod.Watch):
+    if cls not in (synod.Lock, synod.Watch, aio.Lock, aio.Watch):
         protocols.append("__init__")
     for member, value in inspect.getmembers(cls):
         if member.startswith("_") and member not in protocols:
@@ -66,6 +68,8 @@ def interface() -> Interface:
     for value in [*(getattr(synod, name) for name in synod.__all__), Cluster]:
         if inspect.isclass(value):
             found |= describe(value)
+    for name in aio.__all__:
+        found |= {f"aio.{member}": facts for member, facts in describe(getattr(aio, name)).items()}
     return found
 
 

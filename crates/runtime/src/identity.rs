@@ -27,7 +27,7 @@ const MARKED: FileFormat = FileFormat { version: 2, ..SEAL };
 /// The marked file, written in advance. A full disk often begins new formats, and then has no room for another file.
 const PREPARED: FileFormat = FileFormat { name: "identity.marked", ..MARKED };
 /// The newest formats that a directory without a mark may contain.
-const UNMARKED: Formats = Formats::BUNDLES;
+pub(crate) const UNMARKED: Formats = Formats::BUNDLES;
 const LOCK: &str = "lock";
 
 /// Reasons why a data directory can't be used.
@@ -343,14 +343,14 @@ mod tests {
     #[test]
     fn only_releases_that_read_the_mark_open_a_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let as_previous_release = || SEAL.load::<Record>(&RealFs, dir.path());
-        open(dir.path(), NODE).unwrap().mark(Formats::PREVIOUS).unwrap();
-        assert!(as_previous_release().is_ok());
+        let as_release_0_4 = || SEAL.load::<Record>(&RealFs, dir.path());
+        open(dir.path(), NODE).unwrap().mark(UNMARKED).unwrap();
+        assert!(as_release_0_4().is_ok());
 
         open(dir.path(), NODE).unwrap().mark(Formats::NEWEST).unwrap();
         let mut reopened = open(dir.path(), NODE).unwrap();
         assert_eq!(reopened.formats(), Formats::NEWEST);
-        assert!(matches!(as_previous_release(), Err(SealError::Version { found: 2, .. })));
+        assert!(matches!(as_release_0_4(), Err(SealError::Version { found: 2, .. })));
 
         reopened.mark(Formats(Formats::NEWEST.0 + 1)).unwrap();
         drop(reopened);

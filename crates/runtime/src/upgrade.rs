@@ -15,6 +15,7 @@ use tonic::metadata::MetadataMap;
 
 use crate::file_format::{FileFormat, SealError};
 use crate::fs::Fs;
+use crate::identity::UNMARKED;
 
 const SEAL: FileFormat = FileFormat { name: "upgrade", magic: *b"synod-up", version: 1 };
 /// Metadata key of the calls between nodes, and of their responses.
@@ -46,7 +47,7 @@ impl Hold {
     /// The decision of an operator who starts a release of these formats with a hold.
     ///
     /// It outranks the decisions about earlier upgrades. All nodes compute the same number, so a restart with the same
-    /// setting doesn't undo a later `finish`.
+    /// setting doesn't undo a later `finish`. Neither does a release that adds no formats, which needs no hold.
     pub(crate) fn at_start(readable: Formats) -> Hold {
         Hold { number: u64::from(readable.0) * DECISIONS_PER_UPGRADE, is_held: true }
     }
@@ -68,9 +69,9 @@ impl Upgrade {
         if self.hold.is_held { self.in_use.min(self.readable) } else { self.readable }
     }
 
-    /// Whether the previous release can still read all data.
+    /// Whether the formats in use need no mark, so that even a release that knows no marks can open the directories.
     pub fn can_go_back(&self) -> bool {
-        self.in_use <= Formats::PREVIOUS
+        self.in_use <= UNMARKED
     }
 
     /// Adds the knowledge of a peer. Returns whether anything was new.
@@ -107,18 +108,15 @@ impl Upgrade {
 mod tests {
     use super::*;
 
-    const FRESH: Upgrade = Upgrade {
-        readable: Formats::NEWEST,
-        in_use: Formats::PREVIOUS,
-        hold: Hold { number: 0, is_held: false },
-    };
+    const FRESH: Upgrade =
+        Upgrade { readable: Formats::NEWEST, in_use: UNMARKED, hold: Hold { number: 0, is_held: false } };
 
     #[test]
     fn the_later_decision_wins_and_a_hold_wins_a_tie() {
         let decided = |number, is_held| Upgrade { hold: Hold { number, is_held }, ..FRESH };
         let mut own = decided(1, false);
         assert!(own.merge(&decided(1, true)));
-        assert_eq!(own.allowed(), Formats::PREVIOUS);
+        assert_eq!(own.allowed(), UNMARKED);
         assert!(!own.merge(&decided(1, false)));
         assert!(own.merge(&decided(2, false)));
         assert_eq!(own.allowed(), Formats::NEWEST);
@@ -126,8 +124,8 @@ mod tests {
 
     #[test]
     fn a_hold_at_the_start_applies_once_for_each_upgrade() {
-        let finished = Hold { number: Hold::at_start(Formats::PREVIOUS).number + 1, is_held: false };
-        assert!(Hold::at_start(Formats::PREVIOUS) < finished);
+        let finished = Hold { number: Hold::at_start(UNMARKED).number + 1, is_held: false };
+        assert!(Hold::at_start(UNMARKED) < finished);
         assert!(Hold::at_start(Formats::NEWEST) > finished);
     }
 

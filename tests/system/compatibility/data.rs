@@ -13,9 +13,9 @@ use tests::released::{self, Data, Release};
 use super::{Process, first_line_with};
 
 /// The releases whose data has a backup and a recording.
-const WITH_BACKUPS: [Release; 3] = [released::V0_2, released::V0_3, released::V0_4];
+const WITH_BACKUPS: [Release; 4] = [released::V0_2, released::V0_3, released::V0_4, released::V0_5];
 /// The releases that have usage samples and a service.
-const WITH_SERVICES: [Release; 2] = [released::V0_3, released::V0_4];
+const WITH_SERVICES: [Release; 3] = [released::V0_3, released::V0_4, released::V0_5];
 
 /// The nodes of a release's data, started with the programs of this build.
 struct Cluster {
@@ -26,13 +26,17 @@ struct Cluster {
 
 impl Cluster {
     fn start(release: Release) -> Cluster {
+        Cluster::start_with(release, &[])
+    }
+
+    fn start_with(release: Release, flags: &[&str]) -> Cluster {
         let data = release.data();
         let lock = lock_addresses("data");
         let mut nodes = Vec::new();
         let secondary = Some(data.dir.path().join("m1")).filter(|home| home.exists());
         for home in data.nodes.iter().chain(&secondary) {
             let mut command = Command::new(tests::binaries().join("kvserver"));
-            command.args(["--config", "node.toml"]).current_dir(home).stdin(Stdio::null());
+            command.args(["--config", "node.toml"]).args(flags).current_dir(home).stdin(Stdio::null());
             nodes.push(Process(command.env("KVSERVER_LOG", "error").spawn().unwrap()));
         }
         let cluster = Cluster { _nodes: nodes, data, _lock: lock };
@@ -98,6 +102,19 @@ impl Cluster {
         self.kvmirror(&["switchover", "--to", "target", "--max-pause", "40s"]);
         let export = ["--endpoints", "127.0.0.1:27451", "export", "--format", "tsv"];
         assert!(stdout(kvctl(self.data.dir.path(), &export)) == records);
+    }
+
+    /// Runs a subcommand of `kvctl upgrade`. Returns the hold, the formats in use, and the release to go back to.
+    fn upgrade(&self, command: &str) -> Value {
+        let status = self.json(&["upgrade", command]);
+        assert_eq!(status["can_go_back"], true, "{status}");
+        json!([status["held"], status["formats_in_use"], status["previous_release"]])
+    }
+
+    /// The version of each node's identity file. Release 0.4.0 opens only directories with version 1.
+    fn identity_versions(&self) -> Vec<u16> {
+        let files = self.data.nodes.iter().map(|home| fs::read(home.join("data/identity")).unwrap());
+        files.map(|bytes| u16::from_le_bytes([bytes[8], bytes[9]])).collect()
     }
 
     /// Continues an import of 3,000 records, which must write `count` of them, from `first` on. The others aren't in
@@ -169,6 +186,28 @@ fn data_of_0_4_opens_whole_and_its_import_continues_after_a_failover() {
     // Only the timeline after a failover makes an import write version 5 of its file.
     cluster.kvmirror(&["failover", "--to", "source", "--accept-loss"]);
     cluster.assert_import_continues(released::V0_4, 1836, "import/1148");
+}
+
+#[test]
+fn data_of_0_5_opens_whole_and_stays_unmarked_until_its_hold_ends() {
+    // With this limit, a `swap` begins formats 11, unless the cluster has a hold.
+    let cluster = Cluster::start_with(released::V0_5, &["--limits.state=32MiB"]);
+    cluster.assert_whole();
+    cluster.assert_cursor_continues();
+    cluster.assert_tenant_is_limited();
+    cluster.json(&["swap", "n", "m"]);
+    cluster.assert_mirror_switches_over();
+    cluster.kvmirror(&["switchover", "--to", "source", "--max-pause", "40s"]);
+    assert_eq!(cluster.upgrade("status"), json!([true, 10, "0.4.0"]));
+    assert_eq!(cluster.identity_versions(), [1; 3]);
+
+    cluster.upgrade("finish");
+    until("all directories are marked", TIMEOUT, || {
+        cluster.json(&["swap", "n", "m"]);
+        (cluster.identity_versions() == [2; 3]).then_some(())
+    });
+    assert_eq!(cluster.upgrade("status"), json!([false, 11, "0.5.0"]));
+    assert_eq!(cluster.upgrade("hold"), json!([true, 11, "0.5.0"]));
 }
 
 #[test]

@@ -62,7 +62,7 @@ fn kind(kind: Type) -> String {
 
 fn assert_unchanged(release: Release, file: &str, descriptors: &[u8]) {
     let (before, now) = (Names::of(&std::fs::read(release.file(file)).unwrap()), Names::of(descriptors));
-    assert!(before.0.len() > 20);
+    assert!(before.0.len() > 10);
     let lost = before.0.iter().filter(|&(name, was)| now.0.get(name) != Some(was));
     let lost: Vec<String> =
         lost.map(|(name, was)| format!("{name}: was {was}, is {:?}", now.0.get(name))).collect();
@@ -74,9 +74,10 @@ fn messages_and_services_are_as_they_were() {
     for release in released::ALL {
         assert_unchanged(release, "protocol.bin", wire::DESCRIPTORS);
     }
-    for release in [released::V0_3, released::V0_4] {
+    for release in [released::V0_3, released::V0_4, released::V0_5] {
         assert_unchanged(release, "service-protocol.bin", wire::service::DESCRIPTORS);
     }
+    assert_unchanged(released::V0_5, "protocol-v2.bin", wire::v2::DESCRIPTORS);
 }
 
 /// The definitions of a package by name, without their comments. Each is a message, an enum or a service.

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from resp import Error
-from servers import ENV, HOST, KVREDIS, PATIENT, start_gateway
+from servers import ENV, HOST, KVREDIS, PATIENT, Gateway, start_gateway
 from support import until
 
 # The file `kvredis.json` of the last one is written again if RECORD_RELEASE is set.
-RELEASES = [Path(__file__).parents[3] / "tests/fixtures/releases" / version for version in ["0.4.0"]]
+RELEASES = [Path(__file__).parents[3] / "tests/fixtures/releases" / version for version in ["0.4.0", "0.5.0"]]
 # The address of the node in the released data.
 RELEASED_NODE = f"{HOST}:27601"
 # Numbers of elements: the collections of one size fit into their heads, and the others have pages.
@@ -24,6 +24,11 @@ SIZES = {"small": 5, "large": 5000}
 
 def exit_code(*arguments):
     return subprocess.run([KVREDIS, *arguments], env=ENV, capture_output=True, check=False).returncode
+
+
+def flags(*command: str) -> list[str]:
+    usage = subprocess.run([KVREDIS, *command, "--help"], env=ENV, capture_output=True, text=True, check=True).stdout
+    return re.findall(r"(?<= )--?[a-zA-Z][\w-]*|KV[A-Z]+_[A-Z_]+", usage)
 
 
 def announced_keys(endpoints):
@@ -46,11 +51,11 @@ def interface(gateway, endpoints):
     client = gateway.connect()
     assert client("SET a x") == "OK"
     assert isinstance(client("INCR a"), Error)
-    usage = subprocess.run([KVREDIS, "--help"], env=ENV, capture_output=True, text=True, check=True).stdout
     commands = client("COMMAND", "INFO", *client("COMMAND LIST"))
     wrong = [["--nonsense"], ["--memory", "1MiB"], ["--listen", "0.0.0.0:0", "--tls-cert", os.devnull]]
     facts = {
-        "flag": re.findall(r"(?<= )--?[a-zA-Z][\w-]*|KV[A-Z]+_[A-Z_]+", usage),
+        "flag": flags(),
+        "flag of copy": flags("copy"),
         "json": announced_keys(endpoints),
         "exit": [f"{exit_code(*arguments)} for {' '.join(arguments)}" for arguments in wrong],
         "command": [f"{name.decode()}, arity {arity}" for name, arity, *_ in commands],
@@ -108,3 +113,18 @@ def test_released_collections_open_whole_and_survive_the_sweeper(released):
     assert client("TTL hash:large") > 10**8
     assert client("DBSIZE") == 13
     assert client.pipeline("SELECT 3", "GET string") == ["OK", b"three"]
+
+
+@pytest.mark.parametrize("released", RELEASES[1:], ids=lambda release: release.name, indirect=True)
+def test_released_large_writes_and_consumer_groups_open_whole(released: Gateway) -> None:
+    client = released.connect()
+    until(lambda: released.metric("sweeps_total") > 0)
+    assert client("SELECT 5") == "OK"
+    fields = client("HGETALL staged")
+    staged = {b"f%d" % number: b"%04d" % number * 1000 for number in range(2400)}
+    assert dict(zip(fields[::2], fields[1::2], strict=True)) == staged
+    values = client("MGET", *(f"k{number}" for number in range(9000)))
+    assert list(map(int, values)) == list(range(9000))
+    assert client("BITPOS bits 1") == 77
+    assert client("XPENDING jobs g") == [199, b"2-1", b"200-1", [[b"c", b"199"]]]
+    assert client("XREADGROUP GROUP g c COUNT 1 STREAMS jobs >") == [[b"jobs", [[b"201-1", [b"n", b"201"]]]]]

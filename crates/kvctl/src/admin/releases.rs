@@ -42,24 +42,35 @@ impl Releases {
             format!("{release} on {}", names.join(" "))
         };
         let releases: Vec<String> = self.nodes.iter().map(describe).collect();
-        let refused = self
-            .upgrade
-            .as_ref()
-            .filter(|it| !it.can_go_back && self.nodes.contains_key(&it.previous_release));
-        let advice = refused.map_or(String::new(), |it| {
-            format!(
-                "; {} can't read the formats in use, so upgrade those nodes",
-                it.previous_release.escape_default()
-            )
+        let refused = self.nodes.keys().rfind(|release| self.is_too_old(release));
+        let advice = refused.map_or(String::new(), |release| {
+            format!("; {release} can't read the formats in use, so upgrade those nodes")
         });
         self.is_mixed().then(|| format!("the nodes run different releases: {}{advice}", releases.join(", ")))
     }
 
+    /// Whether this release is known to be unable to read the formats in use.
+    fn is_too_old(&self, release: &str) -> bool {
+        let Some(upgrade) = &self.upgrade else { return false };
+        let Some((release, previous)) = parse(release).zip(parse(&upgrade.previous_release)) else {
+            return false;
+        };
+        if upgrade.can_go_back { release < previous } else { release <= previous }
+    }
+
     /// Says whether the cluster can go back, if a node knows that.
     pub(crate) fn way_back(&self) -> Option<String> {
-        let Upgrade { previous_release, can_go_back, held, .. } = self.upgrade.as_ref()?;
+        let Upgrade { previous_release, can_go_back, held, formats, formats_in_use, .. } =
+            self.upgrade.as_ref()?;
         let previous = previous_release.escape_default();
+        let has_unused_formats = formats_in_use < formats;
         Some(match (can_go_back, held) {
+            (true, true) if !has_unused_formats => {
+                format!("the cluster can go back to {previous}; a hold applies to the next upgrade")
+            }
+            (true, false) if !has_unused_formats => {
+                format!("the cluster can go back to {previous}, which reads the same formats")
+            }
             (true, true) => format!("the cluster can go back to {previous} until `kvctl upgrade finish`"),
             (true, false) => {
                 format!("the cluster can still go back to {previous} (`kvctl upgrade hold` keeps that open)")
@@ -83,11 +94,17 @@ impl Releases {
     }
 }
 
+/// The numbers of a release such as `0.5.0`, in an order that compares releases.
+fn parse(release: &str) -> Option<Vec<u32>> {
+    release.split('.').map(|number| number.parse().ok()).collect()
+}
+
 /// The state on which two nodes will agree. The newer release says what the previous one is.
 fn combine(one: Upgrade, other: Upgrade) -> Upgrade {
     let (decision, held) = (one.decision, one.held).max((other.decision, other.held));
     let formats_in_use = one.formats_in_use.max(other.formats_in_use);
-    let newest = std::cmp::max_by_key(one, other, |it| (it.formats, it.formats_in_use));
+    let newest =
+        std::cmp::max_by_key(one, other, |it| (it.formats, it.formats_in_use, parse(&it.previous_release)));
     Upgrade { decision, held, formats_in_use, ..newest }
 }
 
@@ -102,6 +119,20 @@ mod tests {
         let held = Upgrade { held: true, decision: 1, ..fresh };
         for upgrades in [[&marked, &held], [&held, &marked]] {
             assert_eq!(Releases::new([].iter(), upgrades.into_iter()).upgrade.as_ref(), Some(&marked));
+        }
+    }
+
+    #[test]
+    fn the_newer_of_two_releases_with_the_same_formats_names_the_way_back() {
+        let marked = Upgrade { formats: 11, formats_in_use: 11, ..Upgrade::default() };
+        let older = Upgrade { previous_release: "0.4.0".to_owned(), ..marked.clone() };
+        let newer = Upgrade { previous_release: "0.5.0".to_owned(), can_go_back: true, ..marked };
+        for upgrades in [[&older, &newer], [&newer, &older]] {
+            let releases = Releases::new([].iter(), upgrades.into_iter());
+            assert_eq!(releases.upgrade.as_ref(), Some(&newer));
+            assert!(releases.is_too_old("0.4.0"));
+            assert!(!releases.is_too_old("0.5.0"));
+            assert!(!releases.is_too_old("0.10.0"));
         }
     }
 

@@ -165,3 +165,14 @@ impl Reports {
         json
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hold_needs_a_node_that_knows_holds() {
+        let reports = Reports { nodes: Vec::new(), statuses: Vec::new(), upgrades: vec![Ok(None)] };
+        assert_eq!(reports.no_node_decides().exit(), Exit::Precondition);
+    }
+}

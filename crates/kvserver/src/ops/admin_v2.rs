@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use daemon::ports::connections::{Connection, Connections};
+use paxos::rsm::formats::Formats;
 use runtime::api::ReplicaStatus;
 use runtime::upgrade::{Hold, Upgrade};
 use tonic::{Request, Response, Status};
@@ -10,8 +11,10 @@ use wire::v2;
 
 use crate::node::context::NodeContext;
 
-/// The release that reads [`Formats::PREVIOUS`](paxos::rsm::formats::Formats::PREVIOUS).
-const PREVIOUS_RELEASE: &str = "0.4.0";
+/// The release that reads [`Formats::PREVIOUS`].
+const PREVIOUS_RELEASE: &str = "0.5.0";
+/// The oldest release whose formats a hold can keep. It reads [`Formats::BUNDLES`].
+const OLDEST_HELD_RELEASE: &str = "0.4.0";
 /// Minimum number of refused writes that counts as an overload. Single writes also expire after a pause or an election.
 const OVERLOAD_WRITES_MIN: u64 = 10;
 
@@ -61,11 +64,13 @@ fn overload_of(replica: &ReplicaStatus) -> Option<v2::Overload> {
 }
 
 fn encode(upgrade: &Upgrade) -> v2::Upgrade {
+    // A hold may last through several upgrades, and still keeps the way back to the release that it began with.
+    let release = if upgrade.in_use <= Formats::BUNDLES { OLDEST_HELD_RELEASE } else { PREVIOUS_RELEASE };
     v2::Upgrade {
         formats: upgrade.readable.0.into(),
         formats_in_use: upgrade.in_use.0.into(),
-        previous_release: PREVIOUS_RELEASE.to_owned(),
-        can_go_back: upgrade.can_go_back(),
+        previous_release: release.to_owned(),
+        can_go_back: upgrade.in_use <= Formats::PREVIOUS,
         held: upgrade.hold.is_held,
         decision: upgrade.hold.number,
     }

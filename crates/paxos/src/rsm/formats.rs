@@ -54,8 +54,8 @@ impl Formats {
     pub const ROOM: Formats = Formats(11);
     /// Adds large transactions, and the mark of a batch that takes long to apply.
     pub const SLOW_BATCHES: Formats = Formats(11);
-    /// The newest formats that the previous release can read.
-    pub const PREVIOUS: Formats = Formats::BUNDLES;
+    /// The newest formats that the previous release can read. Equals [`Formats::NEWEST`] if this release adds none.
+    pub const PREVIOUS: Formats = Formats::ROOM;
     /// The newest formats that this release can read.
     pub const NEWEST: Formats = Formats::ROOM;
 

@@ -169,7 +169,7 @@ async fn a_hold_at_one_node_spreads_and_survives_power_failures_until_any_node_e
     until_all(&cluster, "a node has no hold", |upgrade| upgrade.hold.is_held).await;
     cluster.write(2, 10).await;
     assert!(matches!(write_with(&cluster, 3, Formats::NEWEST).await, Err(RefusedReason::OldRelease(_))));
-    assert_eq!(write_with(&cluster, 4, Formats::PREVIOUS).await, Ok(()));
+    assert_eq!(write_with(&cluster, 4, Formats::BUNDLES).await, Ok(()));
     until_all(&cluster, "a node is marked", |upgrade| upgrade.can_go_back()).await;
 
     cluster.handle(3).set_hold(Hold { number: 2, is_held: false }).await.unwrap();
@@ -195,7 +195,7 @@ async fn a_node_that_goes_back_after_it_has_missed_new_formats_gets_no_entries()
     cluster.stop_node(old).await;
     assert_eq!(write_with(&cluster, 2, Formats::NEWEST).await, Ok(()));
 
-    cluster.formats = Formats::PREVIOUS;
+    cluster.formats = Formats::BUNDLES;
     cluster.start_node(old).await;
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(write_with(&cluster, 3, Formats::NEWEST).await, Ok(()));

@@ -1,7 +1,8 @@
-//! Holds the formats of the previous release before the faults. Afterwards, every node must still be able to go back (P21).
+//! Holds the formats of a new cluster before the faults. Afterwards, no node may have begun newer ones (P21).
 
 use std::time::Duration;
 
+use paxos::rsm::formats::Formats;
 use tokio::time::{Instant, sleep};
 use wire::v2::admin_client::AdminClient;
 use wire::v2::{SetHoldRequest, StatusRequest, Upgrade};
@@ -30,7 +31,9 @@ pub(super) async fn hold(cluster: &Cluster) {
 
 pub(super) async fn check_hold(cluster: &Cluster) {
     for (endpoint, state) in states(cluster).await {
-        if !(state.held && state.can_go_back) {
+        // `can_go_back` alone shows nothing if the previous release reads the newest formats.
+        let is_unmarked = state.formats_in_use == u32::from(Formats::BUNDLES.0);
+        if !(state.held && state.can_go_back && is_unmarked) {
             cluster.violated("P21", format!("under a hold, {endpoint} has {state:?}"));
         }
     }
