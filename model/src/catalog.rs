@@ -78,6 +78,19 @@ fn basic() -> Vec<Named> {
             }),
         },
         Named {
+            name: "replaced-leader",
+            about: "three voters and a standby; a replaced leader fetches its successor's entry",
+            kind: Kind::Replicas(Bounds {
+                changes: Changes { standbys: &[4], ..FIXED },
+                last_slot: Slot(1),
+                timers: &[Timer::Heartbeat],
+                lost: &["HeartbeatAck", "Preempted"],
+                fetching: &[0],
+                prompt: true,
+                ..two_values.clone()
+            }),
+        },
+        Named {
             name: "leader-change",
             about: "two slots in flight when the leader changes: the next one adopts, and fills holes",
             kind: Kind::Replicas(leader_change()),

@@ -191,6 +191,7 @@ fn counterexamples_of_consensus_violate_a_property_only_with_their_bug() {
         (Mutant::VotesNotAdopted, "consensus", P4),
         (Mutant::CaughtUpIsVote, "learning", P0),
         (Mutant::UnappliedCompacted, "snapshot", P0),
+        (Mutant::LostProposalAnnounced, "replaced-leader", P0),
     ];
     let _alone = alone();
     for (mutant, name, property) in cases {

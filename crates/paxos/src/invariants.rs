@@ -3,6 +3,8 @@
 //! [`violated`] compares the current states of the replicas. [`Monitor`] checks the sequence of steps of one
 //! replica between two starts.
 
+mod proposals;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -14,6 +16,7 @@ use crate::log::SlotState;
 use crate::message::{Command, Entry, Envelope, Message};
 use crate::quorum::Membership;
 use crate::replica::{FIRST_SLOT, Replica};
+use proposals::OpenProposals;
 
 /// A violated property.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,16 +91,23 @@ pub struct Monitor<C> {
     /// Whether a voter rejected the ballot at which the replica leads. Assumed if the replica already led
     /// when the monitor was created.
     refused: bool,
+    proposals: OpenProposals<C>,
 }
 
 impl<C: Command> Monitor<C> {
     /// Starts with a replica that was recovered from `durable`.
     pub fn new(replica: &Replica<C>, durable: Durable<C>) -> Monitor<C> {
-        let (promised, chosen_end) = (replica.promised(), replica.chosen_end());
-        let (applied_end, leading) = (replica.applied_end(), replica.leading());
-        let (trimmed_end, refused) = (replica.log().compacted_end(), leading.is_some());
-        let membership = replica.membership().clone();
-        Monitor { durable, trimmed_end, promised, chosen_end, applied_end, membership, leading, refused }
+        Monitor {
+            durable,
+            trimmed_end: replica.log().compacted_end(),
+            promised: replica.promised(),
+            chosen_end: replica.chosen_end(),
+            applied_end: replica.applied_end(),
+            membership: replica.membership().clone(),
+            leading: replica.leading(),
+            refused: replica.leading().is_some(),
+            proposals: OpenProposals::of(replica),
+        }
     }
 
     /// Starts with a replica whose durable state is unknown, and derives it from the replica's log.
@@ -124,6 +134,7 @@ impl<C: Command> Monitor<C> {
             .or_else(|| self.ends(replica, out))
             .or_else(|| self.written(replica, out))
             .or_else(|| self.dropped(replica))
+            .or_else(|| self.proposals.check_step(replica, out))
     }
 
     /// Checks that a leader gives up its ballot only after a rejection of this very ballot (P10).

@@ -290,6 +290,10 @@ seeded! {
         "After a restart, the last chosen change gives the members, even if it had no effect." against "P4: a change names the membership that it replaces";
     118 FirstVoteDecides "first-vote-decides" in "crates/kvstore/src/txn/seeded.rs":
         "A transaction runs when its home shard and one other shard have voted." against "P17: a transaction needs the votes of all its shards";
+    119 LostProposalAnnounced "lost-proposal-announced" in "crates/paxos/src/replica/seeded.rs":
+        "A leader keeps its ballot after it has fetched another entry for a slot in flight." against "P4: a commit notice covers only proposals that won";
+    120 SkippedProposalAnnounced "skipped-proposal-announced" in "crates/paxos/src/replica/seeded.rs":
+        "A leader keeps its ballot after a snapshot has skipped a slot in flight." against "P4: a commit notice covers only proposals that won";
     0 Canary "canary" in "crates/paxos/src/replica.rs":
         "Every step of a replica fails." against "whoever runs the suite notices failures";
 }
@@ -372,7 +376,7 @@ mod tests {
         assert_eq!(numbers.pop(), Some(0));
         assert!(numbers.is_sorted());
         numbers.dedup();
-        assert_eq!(numbers, (1..=118).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=120).collect::<Vec<_>>());
         for mutant in Mutant::ALL {
             assert_eq!(Mutant::named(mutant.name()), Some(*mutant), "names are unique");
         }

@@ -305,12 +305,13 @@ impl<C: Command> Replica<C> {
         }
     }
 
-    /// Runs at the end of every step: returns newly chosen entries, ends a ballot whose members were replaced,
-    /// continues proposals that were waiting, and limits the size of the log. `since` names the membership at
-    /// the beginning of the step.
+    /// Runs at the end of every step: returns newly chosen entries, ends a ballot whose members were replaced or
+    /// whose proposal lost, continues proposals that were waiting, and limits the size of the log. `since` names the
+    /// membership at the beginning of the step.
     fn settle(&mut self, since: Slot, out: &mut Output<C>) {
         self.deliver(out);
         self.end_replaced_ballot(since, out);
+        self.end_overtaken_ballot(out);
         self.renew_leadership(out);
         self.deliver(out);
         self.bound_log();

@@ -2,6 +2,9 @@
 //! quorum still answers.
 //!
 //! Keeps P3: one entry per slot at its ballot. Its own vote counts like any other, as soon as it is durable.
+//!
+//! Its `chosen_end` tells the followers that their votes at its ballot are chosen. To keep P4, it therefore leads
+//! only while each of its proposals below `chosen_end` is the chosen entry.
 
 use std::collections::BTreeMap;
 
@@ -286,6 +289,20 @@ impl<C: Command> Replica<C> {
                 out.cancel(Timer::DiskStall);
             } else {
                 out.arm(Timer::DiskStall, Delay::Exactly(self.config.limits.disk_stall_us));
+            }
+        }
+    }
+
+    /// Steps down if a catch-up or a snapshot has decided a slot in flight, unless the proposal is known to have won.
+    /// Otherwise the next commit notice could make a follower apply a proposal that lost (P4).
+    pub(super) fn end_overtaken_ballot(&mut self, out: &mut Output<C>) {
+        let Some(leader) = self.leader() else { return };
+        for (slot, proposal) in leader.in_flight.range(..self.chosen_end) {
+            // A snapshot doesn't say which entry won.
+            let chosen = self.log.chosen(*slot);
+            let chosen = seeded::assume_own_entry(chosen, &proposal.entry);
+            if chosen != Some(&proposal.entry) {
+                return self.follow(out);
             }
         }
     }

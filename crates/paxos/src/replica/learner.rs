@@ -15,7 +15,7 @@ use crate::quorum::Membership;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct CommitNotice {
     /// The ballot of the leader that made the statement. Votes at this ballot below `end` are for the chosen
-    /// entry. ZERO if the sender isn't a leader.
+    /// entry, because a leader steps down when a proposal loses. ZERO if the sender isn't a leader.
     ballot: Ballot,
     /// Exclusive end.
     end: Slot,

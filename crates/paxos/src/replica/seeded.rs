@@ -30,6 +30,15 @@ pub(super) fn wins_tie<C>(later: &Known<C>, earlier: &Known<C>) -> bool {
         && matches!((later, earlier), (Known::Accepted(a, _), Known::Accepted(b, _)) if a.round == b.round)
 }
 
+/// Only the log says which entry won a slot. With these bugs, a leader assumes that its own proposal did.
+pub(super) fn assume_own_entry<'a, C>(
+    chosen: Option<&'a Entry<C>>,
+    own: &'a Entry<C>,
+) -> Option<&'a Entry<C>> {
+    let bug = if chosen.is_some() { Mutant::LostProposalAnnounced } else { Mutant::SkippedProposalAnnounced };
+    if mutants::is_on(bug) { Some(own) } else { chosen }
+}
+
 /// A chosen change of the members may have had no effect. With the bug, recovery uses the last one anyway.
 pub(super) fn take_last_change<C: Command>(replica: &mut Replica<C>) {
     if !mutants::is_on(Mutant::LastChangeRecovered) {
