@@ -1,8 +1,9 @@
-//! Checks of the properties P0 to P5 and P10. Tests, golden scripts and models run them after every step.
+//! Checks of the properties P0 to P5, P7 and P10. Tests, golden scripts and models run them after every step.
 //!
 //! [`violated`] compares the current states of the replicas. [`Monitor`] checks the sequence of steps of one
 //! replica between two starts.
 
+mod grants;
 mod proposals;
 
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use crate::log::SlotState;
 use crate::message::{Command, Entry, Envelope, Message};
 use crate::quorum::Membership;
 use crate::replica::{FIRST_SLOT, Replica};
+use grants::Grants;
 use proposals::OpenProposals;
 
 /// A violated property.
@@ -92,6 +94,7 @@ pub struct Monitor<C> {
     /// when the monitor was created.
     refused: bool,
     proposals: OpenProposals<C>,
+    grants: Grants,
 }
 
 impl<C: Command> Monitor<C> {
@@ -107,6 +110,7 @@ impl<C: Command> Monitor<C> {
             leading: replica.leading(),
             refused: replica.leading().is_some(),
             proposals: OpenProposals::of(replica),
+            grants: Grants::of(replica),
         }
     }
 
@@ -119,8 +123,8 @@ impl<C: Command> Monitor<C> {
     }
 
     /// Checks a step: P0, P1, that no end moves backwards, that each vote was requested (P3), that the members
-    /// are those that the chosen entries have made (P4), and that a leader gives up only ballots that were
-    /// rejected (P10).
+    /// are those that the chosen entries have made (P4), the assumptions of commit notices (P4) and leases (P7), and
+    /// that a leader gives up only ballots that were rejected (P10).
     pub fn violated(&mut self, input: &Input<C>, replica: &Replica<C>, out: &Output<C>) -> Option<Violation> {
         self.stepped(input, replica, out).or_else(|| self.whole(replica))
     }
@@ -135,6 +139,7 @@ impl<C: Command> Monitor<C> {
             .or_else(|| self.written(replica, out))
             .or_else(|| self.dropped(replica))
             .or_else(|| self.proposals.check_step(replica, out))
+            .or_else(|| self.grants.check_step(input, replica))
     }
 
     /// Checks that a leader gives up its ballot only after a rejection of this very ballot (P10).

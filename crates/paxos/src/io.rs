@@ -32,6 +32,8 @@ pub enum Timer {
     CatchUp,
     /// After a restart: leases granted before the restart have expired.
     RestartWait,
+    /// Follower: leases granted to earlier leaders have expired.
+    GrantWait,
     /// Leader: its own vote isn't durable yet.
     DiskStall,
     /// Leader: the leadership transfer timed out.

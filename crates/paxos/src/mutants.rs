@@ -294,6 +294,8 @@ seeded! {
         "A leader keeps its ballot after it has fetched another entry for a slot in flight." against "P4: a commit notice covers only proposals that won";
     120 SkippedProposalAnnounced "skipped-proposal-announced" in "crates/paxos/src/replica/seeded.rs":
         "A leader keeps its ballot after a snapshot has skipped a slot in flight." against "P4: a commit notice covers only proposals that won";
+    121 GrantForgotten "grant-forgotten" in "crates/paxos/src/replica/seeded.rs":
+        "A voter that follows a new leader forgets the lease that it granted to the previous one." against "P7: a grant ends only when it expires or its holder gives it up";
     0 Canary "canary" in "crates/paxos/src/replica.rs":
         "Every step of a replica fails." against "whoever runs the suite notices failures";
 }
@@ -376,7 +378,7 @@ mod tests {
         assert_eq!(numbers.pop(), Some(0));
         assert!(numbers.is_sorted());
         numbers.dedup();
-        assert_eq!(numbers, (1..=120).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=121).collect::<Vec<_>>());
         for mutant in Mutant::ALL {
             assert_eq!(Mutant::named(mutant.name()), Some(*mutant), "names are unique");
         }

@@ -140,6 +140,8 @@ pub struct Replica<C: Command> {
     followed: Option<Ballot>,
     /// A lease granted before a restart may still be valid.
     restart_wait: bool,
+    /// A lease granted to a leader before the followed one may still be valid.
+    grant_wait: bool,
     /// The highest ballot seen in a rejection. The next own ballot must be above it.
     highest_rejection: Ballot,
     /// The newest commit notice, while this replica is behind it.
@@ -195,6 +197,7 @@ impl<C: Command> Replica<C> {
             role: Role::Follower,
             followed: None,
             restart_wait: waits,
+            grant_wait: false,
             highest_rejection: Ballot::ZERO,
             commit_notice: None,
             asking: false,
@@ -294,12 +297,13 @@ impl<C: Command> Replica<C> {
     fn on_expired(&mut self, now: MonotonicTime, timer: Timer, out: &mut Output<C>) {
         match timer {
             Timer::Election => self.on_election_due(out),
-            Timer::LeaderSilent => self.followed = None,
+            Timer::LeaderSilent => self.on_leader_silent(),
             Timer::Heartbeat => self.on_heartbeat_due(now, out),
             Timer::CheckQuorum => self.on_check_quorum(out),
             Timer::Resend => self.on_resend(out),
             Timer::CatchUp => self.ask_for_missing(out),
             Timer::RestartWait => self.restart_wait = false,
+            Timer::GrantWait => self.grant_wait = false,
             Timer::DiskStall => self.on_disk_stall(out),
             Timer::Transfer => self.on_transfer_expired(out),
         }

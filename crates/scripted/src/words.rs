@@ -50,6 +50,7 @@ pub(crate) fn timer(word: &str) -> Result<Timer, String> {
         Timer::Resend,
         Timer::CatchUp,
         Timer::RestartWait,
+        Timer::GrantWait,
         Timer::DiskStall,
         Timer::Transfer,
     ];

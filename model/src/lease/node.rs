@@ -22,7 +22,7 @@ use crate::replicas::node::{acknowledged, started, step, value};
 use crate::steps::Checked;
 
 /// The timers that a lease relies on: if they fire early, they break it.
-const BY_THE_CLOCK: [Timer; 2] = [Timer::LeaderSilent, Timer::RestartWait];
+const BY_THE_CLOCK: [Timer; 3] = [Timer::LeaderSilent, Timer::RestartWait, Timer::GrantWait];
 
 /// An event at a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -3,8 +3,10 @@
 //!
 //! Keeps P1 and P2. Answers that confirm a write are sent only after the write is durable. This includes
 //! repeated answers.
+//!
+//! Keeps P7: a lease grant ends only when it expires, or when its holder gives up its ballot.
 
-use super::{ROUND_JUMP_MAX, Replica, Role};
+use super::{ROUND_JUMP_MAX, Replica, Role, seeded};
 use crate::ids::{Ballot, MonotonicTime, NodeId, Slot};
 use crate::io::{Delay, Output, Timer};
 use crate::message::{Command, Entry, Known, Message};
@@ -213,6 +215,7 @@ impl<C: Command> Replica<C> {
         assert!(ballot >= self.promised, "only messages at or above the promise count");
         let other = self.leader().is_none_or(|leader| leader.ballot != ballot);
         assert!(other, "a leader doesn't send Accept or Heartbeat to itself");
+        self.keep_grant(ballot.node, out);
         self.set_promised(ballot, out);
         self.follow(out);
         self.deferred = false;
@@ -223,6 +226,28 @@ impl<C: Command> Replica<C> {
             out.arm(Timer::LeaderSilent, Delay::Exactly(lease));
             self.followed = Some(ballot);
         }
+    }
+
+    /// The ballot of the followed leader, if its lease may rely on this replica. A higher promise shows that this
+    /// leader has given up the ballot, because [`Replica::is_sticky_against`] allows no other.
+    pub(crate) fn grant(&self) -> Option<Ballot> {
+        self.followed.filter(|ballot| self.limits().leases && *ballot == self.promised)
+    }
+
+    /// Waits out the grant to the previous leader before any further promise. A new leader doesn't prove that this
+    /// lease has ended: former members may have elected it, and they needn't overlap with the lease's quorum.
+    fn keep_grant(&mut self, new_leader: NodeId, out: &mut Output<C>) {
+        if self.grant().is_some_and(|ballot| ballot.node != new_leader) {
+            self.grant_wait = true;
+            out.arm(Timer::GrantWait, Delay::Exactly(self.limits().lease_us));
+        }
+        seeded::forget_grant(self);
+    }
+
+    /// No leader has sent a message for one lease, so all grants of this process have expired.
+    pub(super) fn on_leader_silent(&mut self) {
+        self.followed = None;
+        self.grant_wait = false;
     }
 
     /// Returns to the follower role.
@@ -245,15 +270,15 @@ impl<C: Command> Replica<C> {
         out.send(self.node(), to, Message::Preempted { ballot, promised: self.promised, leader });
     }
 
-    /// Whether a lease that this replica granted or holds forbids a promise to `from`. Prepares of the
-    /// current leader are allowed, and so are those that name this leader's released ballot.
-    pub(super) fn is_sticky_against(&self, from: NodeId, released: Option<Ballot>) -> bool {
+    /// Whether a lease that this replica granted or holds forbids a promise to `from`. The current leader's lease
+    /// allows this leader's Prepares, and those that name its released ballot. Earlier grants allow none.
+    pub(crate) fn is_sticky_against(&self, from: NodeId, released: Option<Ballot>) -> bool {
         if !self.limits().pre_vote {
             return false;
         }
         let leads = self.leading().is_some_and(|ballot| ballot.node != from && released != Some(ballot));
         let has_leader = self.followed.is_some_and(|ballot| ballot.node != from && released != Some(ballot));
-        leads || has_leader || self.restart_wait
+        leads || has_leader || self.restart_wait || self.grant_wait
     }
 
     /// Records a ballot from a rejection.

@@ -11,8 +11,11 @@
 //! - An earlier leader may have had entries chosen above s, but has told nobody, because s was open. The quorums
 //!   of successive memberships share a voter ([`Membership::next`]), so each leader of the next voters finds
 //!   these entries.
-//! - Whoever knows that the change is chosen has given up the ballot that chose it, or was elected when no lease
-//!   of an earlier ballot was left.
+//! - While a lease is valid, a quorum of its voters promises no higher ballot to another node. So only the holder can
+//!   get the next change chosen, and it gives up its ballot when it does.
+//! - Former members may elect a leader during that lease, if they have missed two changes. This leader stops at the
+//!   first of them, and serves nothing. To go further it needs promises of the lease's voters, which keep their grants
+//!   even while they follow it.
 
 use std::cmp::Reverse;
 use std::sync::Arc;

@@ -39,6 +39,13 @@ pub(super) fn assume_own_entry<'a, C>(
     if mutants::is_on(bug) { Some(own) } else { chosen }
 }
 
+/// A lease grant outlasts a change of leader. With the bug, only the grant to the followed leader counts.
+pub(super) fn forget_grant<C: Command>(replica: &mut Replica<C>) {
+    if mutants::is_on(Mutant::GrantForgotten) {
+        replica.grant_wait = false;
+    }
+}
+
 /// A chosen change of the members may have had no effect. With the bug, recovery uses the last one anyway.
 pub(super) fn take_last_change<C: Command>(replica: &mut Replica<C>) {
     if !mutants::is_on(Mutant::LastChangeRecovered) {

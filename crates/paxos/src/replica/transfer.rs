@@ -57,9 +57,11 @@ impl<C: Command> Replica<C> {
 
     pub(super) fn on_transfer(&mut self, released: Ballot, out: &mut Output<C>) {
         // A delayed message: there already is another leader.
-        let stale = self.promised > released || self.followed.is_some_and(|followed| followed != released);
+        let stale = self.promised > released;
         let is_voter = self.voters().contains(self.node());
-        let able = is_voter && self.disk_wait.is_none() && !self.restart_wait && !self.state_lost();
+        // A candidate makes a promise to itself, so the rule for all promises applies.
+        let is_free = !self.is_sticky_against(self.node(), Some(released));
+        let able = is_voter && is_free && self.disk_wait.is_none() && !self.state_lost();
         if !stale && able && self.role == Role::Follower {
             let ballot = self.promised.max(self.highest_rejection).next(self.node());
             self.prepare(ballot, Some(released), out);

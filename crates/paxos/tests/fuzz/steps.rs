@@ -20,7 +20,7 @@ use paxos::message::{Entry, Envelope, Known, Message, Payload};
 use paxos::quorum::{DesiredMembers, Voters};
 use paxos::replica::{Config, FIRST_SLOT, Replica, RoleKind};
 
-const TIMERS: [Timer; 9] = [
+const TIMERS: [Timer; 10] = [
     Timer::Election,
     Timer::LeaderSilent,
     Timer::Heartbeat,
@@ -28,6 +28,7 @@ const TIMERS: [Timer; 9] = [
     Timer::Resend,
     Timer::CatchUp,
     Timer::RestartWait,
+    Timer::GrantWait,
     Timer::DiskStall,
     Timer::Transfer,
 ];

@@ -1,10 +1,11 @@
-//! Checks the running replicas after every step: P2 to P5, and that no leader has a lease while there is a
-//! newer leader.
+//! Checks the running replicas after every step: P2 to P5, and that no leader has a lease while a newer
+//! leader can serve.
 
-use paxos::invariants;
+use paxos::{Replica, invariants};
 
 use super::Group;
 use crate::checker::wrong_members;
+use crate::command::Text;
 use crate::violation::Violation;
 
 impl Group {
@@ -29,24 +30,33 @@ impl Group {
         self.check_leases()
     }
 
-    /// Checks that there is no leader with a higher ballot while a lease is valid (P7).
+    /// Checks that no leader with a higher ballot can serve while a lease is valid (P7).
     fn check_leases(&self) -> Result<(), Violation> {
-        let Some(newest) = self.leader().and_then(|id| self.replica(id)?.leading()) else { return Ok(()) };
-        for id in self.nodes.keys() {
-            let Some(replica) = self.replica(*id) else { continue };
-            let held = replica.lease_until().is_some_and(|until| self.clock(*id) < until);
-            if let Some(ballot) = replica.leading()
-                && held
-                && ballot < newest
-            {
+        let replicas = || self.nodes.keys().filter_map(|id| self.replica(*id));
+        for holder in replicas() {
+            let id = holder.node();
+            if holder.lease_until().is_none_or(|until| self.clock(id) >= until) {
+                continue;
+            }
+            if let Some(rival) = replicas().find(|other| is_rival(other, holder)) {
                 let text = format!(
                     "{id} still trusts its lease, although {} has become the leader. A read at {id} could miss a \
                      write that a client was told is stored.",
-                    newest.node
+                    rival.node()
                 );
                 return Err(Violation::new("P7", text));
             }
         }
         Ok(())
     }
+}
+
+/// Whether `other` leads at a higher ballot than `holder`, and could serve. Former members may elect a leader during
+/// a lease. It is harmless while it can only repeat slots that the holder has applied.
+fn is_rival(other: &Replica<Text>, holder: &Replica<Text>) -> bool {
+    let only_repeats = other.membership().since < holder.membership().since
+        && other.next_slot() <= Some(holder.applied_end())
+        && !other.can_propose()
+        && other.lease_until().is_none();
+    other.leading() > holder.leading() && !only_repeats
 }

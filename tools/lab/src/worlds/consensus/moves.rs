@@ -53,6 +53,7 @@ fn timer(id: NodeId, timer: Timer) -> Pending {
         Timer::Resend => "repeats unanswered messages",
         Timer::CatchUp => "asks for missing entries",
         Timer::RestartWait => "ends the wait after a restart",
+        Timer::GrantWait => "ends the wait for an earlier lease",
         Timer::DiskStall => "gives up on the slow disk",
         Timer::Transfer => "gives up the handover",
     };
