@@ -1,11 +1,15 @@
 //! The durable state of a replica: the result of replaying its writes in order (P0).
+//!
+//! A [`Write::ChosenEnd`] confirms only votes that precede it in the log, and that no snapshot has skipped in between.
+//! So the records after a vote decide whether it counts as chosen. This keeps P4 when the driver deletes the beginning
+//! of the log, or copies votes to its end.
 
-use std::collections::BTreeMap;
-use std::ops::Range;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{Ballot, Slot};
 use crate::io::Write;
 use crate::message::{Command, Entry};
+use crate::mutants::{self, Mutant};
 
 /// The durable state of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -14,12 +18,10 @@ pub struct Durable<C> {
     pub promised: Ballot,
     /// For each slot, the vote at the highest ballot.
     pub votes: BTreeMap<Slot, (Ballot, Entry<C>)>,
-    /// Chosen entries that were learnt without such a vote.
+    /// The entries that are known to be chosen: confirmed votes, and entries from other replicas.
     pub chosen: BTreeMap<Slot, Entry<C>>,
-    /// The highest [`Write::ChosenEnd`].
-    pub chosen_end: Slot,
-    /// Slots that only a snapshot covered. `chosen_end` doesn't confirm votes for them.
-    pub snapshot_only_slots: Range<Slot>,
+    /// The slots of the votes that a later [`Write::ChosenEnd`] may confirm.
+    pub pending: BTreeSet<Slot>,
 }
 
 impl<C> Default for Durable<C> {
@@ -28,8 +30,7 @@ impl<C> Default for Durable<C> {
             promised: Ballot::ZERO,
             votes: BTreeMap::new(),
             chosen: BTreeMap::new(),
-            chosen_end: Slot::default(),
-            snapshot_only_slots: Slot::default()..Slot::default(),
+            pending: BTreeSet::new(),
         }
     }
 }
@@ -46,34 +47,36 @@ impl<C: Command> Durable<C> {
                 if higher {
                     self.votes.insert(slot, (ballot, entry));
                 }
+                if !self.chosen.contains_key(&slot) {
+                    self.pending.insert(slot);
+                }
+                if mutants::is_on(Mutant::CopiedVoteConfirmed) {
+                    self.confirm_votes(self.chosen.keys().next_back().copied().unwrap_or_default());
+                }
             }
             Write::Chosen { slot, entry } => {
+                self.pending.remove(&slot);
                 self.chosen.insert(slot, entry);
             }
-            Write::ChosenEnd(end) => self.chosen_end = self.chosen_end.max(end),
-            Write::Installed(end) => {
-                let first = if self.snapshot_only_slots.is_empty() {
-                    self.chosen_end
-                } else {
-                    self.snapshot_only_slots.start
-                };
-                self.snapshot_only_slots = first..end.max(self.snapshot_only_slots.end);
-            }
+            Write::ChosenEnd(end) => self.confirm_votes(end),
+            Write::Installed(end) => self.pending = self.pending.split_off(&end),
         }
     }
 
-    /// Whether the vote for `slot` is known to be for the chosen entry. This held when [`Write::ChosenEnd`]
-    /// was written, and later votes are for the same entry.
-    pub fn has_vote_history(&self, slot: Slot) -> bool {
-        slot < self.chosen_end
-            && !self.snapshot_only_slots.contains(&slot)
-            && !self.chosen.contains_key(&slot)
+    /// Marks the pending votes below `end` as chosen.
+    fn confirm_votes(&mut self, end: Slot) {
+        for slot in self.pending.extract_if(..end, |_| true) {
+            if let Some((_, entry)) = self.votes.get(&slot) {
+                self.chosen.insert(slot, entry.clone());
+            }
+        }
     }
 
     /// Removes the slots below `end`, which a checkpoint contains.
     pub fn trim(&mut self, end: Slot) {
         self.votes = self.votes.split_off(&end);
         self.chosen = self.chosen.split_off(&end);
+        self.pending = self.pending.split_off(&end);
     }
 }
 

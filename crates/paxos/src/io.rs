@@ -106,11 +106,11 @@ pub enum Write<C> {
         /// The chosen entry.
         entry: Entry<C>,
     },
-    /// All slots below are chosen, and the log or a checkpoint contains them. Doesn't need a sync of its own.
+    /// All slots below are chosen. So are the votes for them that precede this record, unless a [`Write::Chosen`] or
+    /// [`Write::Installed`] overrides them. The driver must not move this record. It needs no sync of its own.
     ChosenEnd(Slot),
-    /// A snapshot replaced the log up to this slot in memory. Until a checkpoint covers this slot, votes
-    /// below it may be for entries that weren't chosen, and [`Write::ChosenEnd`] doesn't confirm them. This
-    /// record must be kept as long as such votes are.
+    /// A snapshot replaced the log up to this slot in memory. Earlier votes below this slot may have lost, so no later
+    /// [`Write::ChosenEnd`] confirms them.
     Installed(Slot),
 }
 

@@ -296,6 +296,10 @@ seeded! {
         "A leader keeps its ballot after a snapshot has skipped a slot in flight." against "P4: a commit notice covers only proposals that won";
     121 GrantForgotten "grant-forgotten" in "crates/paxos/src/replica/seeded.rs":
         "A voter that follows a new leader forgets the lease that it granted to the previous one." against "P7: a grant ends only when it expires or its holder gives it up";
+    122 StateConfirmsVotes "state-confirms-votes" in "crates/runtime/src/record.rs":
+        "Recovery trusts the `chosen_end` at the start of a segment, which may precede the record of a snapshot." against "P4: a snapshot confirms no vote";
+    123 CopiedVoteConfirmed "copied-vote-confirmed" in "crates/paxos/src/durable.rs":
+        "Recovery takes a vote for chosen because earlier records say that a higher slot is." against "P4: only a later record confirms a vote";
     0 Canary "canary" in "crates/paxos/src/replica.rs":
         "Every step of a replica fails." against "whoever runs the suite notices failures";
 }
@@ -378,7 +382,7 @@ mod tests {
         assert_eq!(numbers.pop(), Some(0));
         assert!(numbers.is_sorted());
         numbers.dedup();
-        assert_eq!(numbers, (1..=121).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=123).collect::<Vec<_>>());
         for mutant in Mutant::ALL {
             assert_eq!(Mutant::named(mutant.name()), Some(*mutant), "names are unique");
         }

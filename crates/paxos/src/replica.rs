@@ -53,7 +53,8 @@ pub struct Config {
 pub struct Recovered<C> {
     /// The state replayed from the log.
     pub durable: Durable<C>,
-    /// `applied_end` of the restored state machine; [`FIRST_SLOT`] for a new one.
+    /// `applied_end` of the restored state machine; [`FIRST_SLOT`] for a new one. The driver must log it as the next
+    /// `trimmed_end` before any new write: a checkpoint may be ahead of the log, and then skips votes that lost (P4).
     pub state_end: Slot,
     /// Slots below were removed from the log, since a checkpoint contained them.
     pub trimmed_end: Slot,
@@ -177,9 +178,6 @@ impl<C: Command> Replica<C> {
         let mut log = Log::new(compacted_end);
         for (slot, (ballot, entry)) in durable.votes.range(compacted_end..) {
             log.set_vote(*slot, *ballot, entry.clone());
-            if durable.has_vote_history(*slot) {
-                log.set_chosen(*slot, entry.clone());
-            }
         }
         for (slot, entry) in durable.chosen.range(compacted_end..) {
             log.set_chosen(*slot, entry.clone());

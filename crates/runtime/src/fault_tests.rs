@@ -1,4 +1,4 @@
-//! Randomized fault tests of features that only this crate has: the log with crashes and corruption, votes
+//! Randomized fault tests of features that only this crate has: the log with crashes and corruption, its replay, votes
 //! after the loss of a data directory, and groups with several generations. Each test gets a seed, runs the
 //! production code in memory, and stops at the first violated property.
 //!
@@ -6,10 +6,12 @@
 //! no other checker can.
 
 mod log;
+mod recovery;
 mod votes;
 mod world;
 
 pub use log::log;
+pub use recovery::recovery;
 pub use votes::{lives, wiped};
 
 #[cfg(test)]
@@ -18,7 +20,7 @@ mod tests {
 
     #[test]
     fn nothing_breaks_in_a_drill() {
-        for drill in [log, lives, wiped] {
+        for drill in [log, recovery, lives, wiped] {
             let failed: Vec<String> = (0..60).filter_map(|seed| drill(seed).err()).collect();
             assert!(failed.is_empty(), "{}", failed.join("\n"));
         }

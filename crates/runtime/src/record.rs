@@ -8,6 +8,7 @@ use paxos::codec;
 use paxos::durable::Durable;
 use paxos::ids::{Ballot, Generation, GroupId, NodeId, Slot};
 use paxos::io::Write;
+use paxos::log::Log;
 use paxos::message::Payload;
 use paxos::mutants::{self, Mutant};
 use paxos::quorum::{Membership, Voters};
@@ -36,6 +37,8 @@ pub(crate) enum LogRecord {
     /// each checkpoint.
     State {
         promised: Ballot,
+        /// Unused, and written as 0. Earlier releases stored a value that may be ahead of the following records, so it
+        /// must confirm no vote (P4).
         chosen_end: Slot,
         /// Slots below this one were trimmed, because a checkpoint includes them.
         trimmed_end: Slot,
@@ -285,7 +288,9 @@ impl Replayed {
             LogRecord::State { promised, chosen_end, trimmed_end } => {
                 let replayed = self.groups.entry(instance).or_default();
                 replayed.durable.replay(Write::Promised(promised));
-                replayed.durable.replay(Write::ChosenEnd(chosen_end));
+                if mutants::is_on(Mutant::StateConfirmsVotes) {
+                    replayed.durable.replay(Write::ChosenEnd(chosen_end));
+                }
                 replayed.trimmed_end = replayed.trimmed_end.max(trimmed_end);
                 replayed.durable.trim(trimmed_end);
             }
@@ -306,9 +311,23 @@ impl Replayed {
 pub(crate) fn slot_of(write: &Write<Payload>) -> Option<Slot> {
     match write {
         Write::Accepted { slot, .. } | Write::Chosen { slot, .. } => Some(*slot),
-        // These describe only votes in older segments, which are deleted first.
+        // Each segment repeats the promise. The others concern only earlier records, which are deleted first.
         Write::Promised(_) | Write::ChosenEnd(_) | Write::Installed(_) => None,
     }
+}
+
+/// Copies of a replica's votes and chosen entries from `start` on. They don't depend on any earlier record.
+pub(crate) fn copied_writes(log: &Log<Payload>, start: Slot) -> Vec<Write<Payload>> {
+    let mut writes = Vec::new();
+    for (slot, held) in log.from(start) {
+        if let Some((ballot, entry)) = held.vote.clone() {
+            writes.push(Write::Accepted { slot, ballot, entry });
+        }
+        if let Some(entry) = held.chosen.clone() {
+            writes.push(Write::Chosen { slot, entry });
+        }
+    }
+    writes
 }
 
 #[cfg(test)]
@@ -333,6 +352,29 @@ mod tests {
 
     fn hosted() -> LogRecord {
         LogRecord::Hosted { voters: vec![NodeId(1)] }
+    }
+
+    fn is_vote_chosen(records: &[LogRecord]) -> bool {
+        let records: Vec<_> = records.iter().map(|record| (1, record.clone())).collect();
+        replayed(&records).groups[&(GROUP, Generation(1))].durable.chosen.contains_key(&Slot(5))
+    }
+
+    /// The start of a segment, as release 0.5.0 wrote it.
+    const STATE: LogRecord =
+        LogRecord::State { promised: Ballot::ZERO, chosen_end: Slot(51), trimmed_end: Slot(1) };
+    const INSTALLED: LogRecord = LogRecord::Write(Write::Installed(Slot(50)));
+    const CHOSEN_END: LogRecord = LogRecord::Write(Write::ChosenEnd(Slot(51)));
+
+    #[test]
+    fn a_segment_that_begins_with_a_snapshot_confirms_no_skipped_vote() {
+        assert!(is_vote_chosen(&[vote(1), STATE, CHOSEN_END]));
+        assert!(!is_vote_chosen(&[vote(1), STATE, INSTALLED, CHOSEN_END]));
+    }
+
+    #[test]
+    fn a_copied_vote_needs_a_later_confirmation() {
+        assert!(!is_vote_chosen(&[STATE, CHOSEN_END, vote(1)]));
+        assert!(is_vote_chosen(&[vote(1), INSTALLED, vote(1), CHOSEN_END]));
     }
 
     #[test]

@@ -219,8 +219,14 @@ impl Group {
     /// # Errors
     /// The first violated property.
     pub fn start(&mut self, id: NodeId) -> Result<(), Violation> {
-        let node = self.node(id);
-        if node.hosts { self.begin(id, node.disk.recovered(node.lives > 0)) } else { Ok(()) }
+        let node = self.node_mut(id);
+        if !node.hosts {
+            return Ok(());
+        }
+        // See `Recovered::state_end`.
+        node.disk.trim();
+        let recovered = node.disk.recovered(node.lives > 0);
+        self.begin(id, recovered)
     }
 
     fn begin(&mut self, id: NodeId, recovered: Recovered<Text>) -> Result<(), Violation> {
@@ -412,7 +418,7 @@ impl Group {
                 Write::Promised(_) | Write::ChosenEnd(_) | Write::Installed(_) => {}
             }
         }
-        Ok(())
+        if writes.is_empty() { Ok(()) } else { self.check_disk(id) }
     }
 
     /// Writes a checkpoint of a node's state. With `trim`, also removes the part of the log that it covers.

@@ -67,6 +67,12 @@ pub const LAYERS: &[Layer] = &[
         run: |at| seeds(FAULT_TEST_SEEDS, at, runtime::fault_tests::log),
     },
     Layer {
+        name: "recovery",
+        unit: "seeds",
+        about: "two replicas replay a log with lost votes, snapshots, copied votes and many segments",
+        run: |at| seeds(FAULT_TEST_SEEDS, at, runtime::fault_tests::recovery),
+    },
+    Layer {
         name: "wiped",
         unit: "seeds",
         about: "one of three nodes loses its disk and is started anew",

@@ -135,7 +135,8 @@ fn row(mutant: Option<Mutant>, every_layer: bool) -> Result<Row> {
         (name, Some(Mutant::OverwriteGrows | Mutant::VoteWithoutRoom | Mutant::RequestCharged)) => {
             name == "full"
         }
-        ("bundles" | "deep" | "full", Some(_)) => false,
+        (name, Some(Mutant::StateConfirmsVotes | Mutant::CopiedVoteConfirmed)) => name == "recovery",
+        ("bundles" | "deep" | "full" | "recovery", Some(_)) => false,
         ("mirror", Some(mutant)) => mutant.rule().starts_with("P15"),
         ("quota", Some(mutant)) => mutant.rule().starts_with("P16") || mutant.name().contains("quota"),
         _ => true,

@@ -309,7 +309,9 @@ impl fmt::Debug for State {
             let votes = durable.votes.iter().map(|(slot, (ballot, entry))| (slot, ballot, entry.summary()));
             let votes: Vec<String> =
                 votes.map(|(slot, ballot, entry)| format!("{slot}:{ballot}={entry}")).collect();
-            let (promised, end, votes) = (durable.promised, durable.chosen_end, votes.join(" "));
+            let votes = votes.join(" ");
+            let promised = durable.promised;
+            let end = durable.chosen.keys().next_back().map_or(Slot::default(), |slot| slot.next());
             let (checkpoint, trimmed) = (end_of(&node.checkpoint), node.trimmed_end);
             if replica.membership().since > Slot::default() {
                 writeln!(f, "{id} knows the members {}", replica.membership().members)?;

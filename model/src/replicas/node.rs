@@ -434,7 +434,7 @@ impl Node {
     }
 
     /// The content of the disk after all waiting steps are synced.
-    fn written(&self) -> Durable<u8> {
+    pub(super) fn written(&self) -> Durable<u8> {
         let mut durable = self.durable.clone();
         for write in self.waiting.iter().flat_map(|step| &step.writes) {
             durable.replay(write.clone());

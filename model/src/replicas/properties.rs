@@ -103,8 +103,9 @@ pub(crate) fn all<W: Observe>(bounds: &Bounds) -> Vec<Property<Search<W>>> {
     }
     if bounds.checkpoints > 0 {
         all.push(property!(sometimes, "a node that lags installs a snapshot", |state| {
-            // The log says so; nothing else is there of the slots below.
-            state.nodes.iter().any(|node| !node.durable.snapshot_only_slots.is_empty())
+            // It has applied an entry that neither its log nor a checkpoint has.
+            let mut unsaved = state.nodes.iter().filter(|node| node.checkpoint.is_empty());
+            unsaved.any(|node| !node.applied.is_empty() && !node.written().chosen.contains_key(&FIRST_SLOT))
         }));
         all.push(property!(
             sometimes,
@@ -211,8 +212,10 @@ fn one_chosen(state: &View) -> bool {
         && state.nodes.iter().all(|node| {
             let mut known = node.replica.log().from(FIRST_SLOT);
             let mut applied = (FIRST_SLOT.0..).map(Slot).zip(&node.applied);
+            let mut recoverable = node.durable.chosen.range(end_of(&node.checkpoint)..);
             known.all(|(slot, held)| held.chosen.as_ref().is_none_or(|entry| is_chosen(slot, entry)))
                 && applied.all(|(slot, entry)| is_chosen(slot, entry))
+                && recoverable.all(|(slot, entry)| is_chosen(*slot, entry))
         })
 }
 

@@ -1,8 +1,10 @@
 //! Tracks which segments are still needed. A segment is needed while it has a record at or above the released
 //! end of that record's group.
 //!
-//! Only records with a slot count. The others (promises, ends, members) are repeated at the start of each
-//! later segment. Segments are deleted from the oldest on, and never the newest, so the remaining ones start
+//! Only records with a slot count. The others are repeated at the start of each later segment (promises, members),
+//! or concern only earlier records (ends).
+//!
+//! Segments are deleted from the oldest on, and never the newest, so the remaining ones start
 //! with State records for all groups.
 
 use std::collections::{BTreeMap, VecDeque};

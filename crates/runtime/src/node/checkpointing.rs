@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 
 use paxos::ids::{GroupId, MonotonicTime, NodeId, Slot};
-use paxos::io::Write;
 use paxos::rsm::assembled::BatchedStateMachine;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
@@ -18,7 +17,7 @@ use crate::log::SegmentNo;
 use crate::node::Node;
 use crate::node::api::Counters;
 use crate::options::Bounds;
-use crate::record::{GroupInstance, LogRecord};
+use crate::record::{GroupInstance, LogRecord, copied_writes, slot_of};
 
 /// Number of log segments that an idle group may keep alive before its live records are rewritten. With a small state,
 /// checkpoints are only a few segments apart, so this is rarely needed.
@@ -231,21 +230,8 @@ impl<S: StateMachine> Node<S> {
                 // until the next checkpoint.
                 return;
             }
-            let live: Vec<_> = hosted
-                .replica
-                .log()
-                .from(hosted.positions.durable_end)
-                .map(|(s, h)| (s, h.clone()))
-                .collect();
-            for (slot, held) in live {
-                if let Some((ballot, entry)) = held.vote {
-                    let write = LogRecord::Write(Write::Accepted { slot, ballot, entry });
-                    self.append(instance, Some(slot), &write, false);
-                }
-                if let Some(entry) = held.chosen {
-                    let write = LogRecord::Write(Write::Chosen { slot, entry });
-                    self.append(instance, Some(slot), &write, false);
-                }
+            for write in copied_writes(hosted.replica.log(), hosted.positions.durable_end) {
+                self.append(instance, slot_of(&write), &LogRecord::Write(write), false);
             }
             self.commit();
             self.log.reappended(instance.0, instance.1, pinned.since);

@@ -58,9 +58,6 @@ pub(crate) struct LogPositions {
     pub(crate) durable_end: Slot,
     /// `applied_end` of the checkpoint on disk; 0 if it doesn't contain the group.
     pub(crate) checkpoint_end: Slot,
-    /// The last `ChosenEnd` written to the log. A State record repeats this value, which must not be ahead of
-    /// the writes it covers.
-    pub(crate) written_chosen_end: Slot,
 }
 
 impl<S: StateMachine> GroupReplica<S> {
@@ -280,7 +277,7 @@ impl<S: StateMachine> GroupReplica<S> {
     pub(crate) fn state_record(&self) -> LogRecord {
         LogRecord::State {
             promised: self.replica.promised(),
-            chosen_end: self.positions.written_chosen_end,
+            chosen_end: Slot::default(),
             trimmed_end: self.positions.durable_end,
         }
     }

@@ -751,8 +751,7 @@ impl<S: StateMachine> Node<S> {
         match write {
             Write::Accepted { slot, ballot, .. } => self.note(group, *slot, SlotEventKind::Accepted(*ballot)),
             Write::Chosen { slot, .. } => self.note(group, *slot, SlotEventKind::Learnt),
-            Write::ChosenEnd(end) => self.hosted[index].positions.written_chosen_end = *end,
-            Write::Promised(_) | Write::Installed(_) => {}
+            Write::Promised(_) | Write::ChosenEnd(_) | Write::Installed(_) => {}
         }
     }
 

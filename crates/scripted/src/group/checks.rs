@@ -1,6 +1,7 @@
 //! Checks the running replicas after every step: P2 to P5, and that no leader has a lease while a newer
 //! leader can serve.
 
+use paxos::ids::NodeId;
 use paxos::{Replica, invariants};
 
 use super::Group;
@@ -28,6 +29,16 @@ impl Group {
             }
         }
         self.check_leases()
+    }
+
+    /// Checks that each entry that recovery would call chosen is the chosen one (P4).
+    pub(super) fn check_disk(&mut self, id: NodeId) -> Result<(), Violation> {
+        for (slot, entry) in &self.nodes[&id].disk.durable().chosen {
+            if self.checker.chosen().get(slot) != Some(entry) {
+                self.checker.applied(id, *slot, entry)?;
+            }
+        }
+        Ok(())
     }
 
     /// Checks that no leader with a higher ballot can serve while a lease is valid (P7).

@@ -114,8 +114,7 @@ fn held(node: &Node, slot: Slot) -> Held<'_> {
     }
     let durable = node.disk.durable();
     let vote = durable.votes.get(&slot);
-    let chosen =
-        durable.chosen.get(&slot).or(vote.filter(|_| slot < durable.chosen_end).map(|(_, entry)| entry));
+    let chosen = durable.chosen.get(&slot);
     Held { vote, chosen, is_applied: false, is_compacted: slot < node.disk.trimmed_end() }
 }
 
