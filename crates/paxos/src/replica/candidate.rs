@@ -35,10 +35,10 @@ pub(super) struct PromisePart<C> {
 }
 
 impl<C> PromisePart<C> {
-    /// Whether the promise reports a slot that its sender can't have voted for. The new leader would have to
-    /// fill every slot below it (P10).
-    fn is_too_far_ahead(&self) -> bool {
-        let end = self.chosen_end.0.saturating_add(PROMISE_AHEAD_SLOTS_MAX);
+    /// Whether the promise reports a slot so far above all chosen ones that the new leader couldn't fill the gap (P10).
+    /// The candidate's `chosen_end` counts too, because the sender's falls far back if a crash costs it a snapshot.
+    fn is_too_far_ahead(&self, asked_from: Slot) -> bool {
+        let end = self.chosen_end.max(asked_from).0.saturating_add(PROMISE_AHEAD_SLOTS_MAX);
         self.known.iter().any(|(slot, _)| slot.0 >= end)
     }
 }
@@ -305,7 +305,10 @@ impl<C: Command> Replica<C> {
         out: &mut Output<C>,
     ) {
         let Role::Candidate(candidate) = &mut self.role else { return };
-        if candidate.ballot != ballot || part.chunk >= part.chunks || part.is_too_far_ahead() {
+        if candidate.ballot != ballot
+            || part.chunk >= part.chunks
+            || part.is_too_far_ahead(candidate.asked_from)
+        {
             return;
         }
         if let Some(elected) = candidate.on_promise(from, part, &self.membership) {

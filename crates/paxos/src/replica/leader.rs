@@ -43,8 +43,9 @@ pub(super) struct Leader<C> {
     /// Reads wait until all slots below are applied. An earlier leader may have answered requests that depend
     /// on them.
     pub(super) barrier_end: Slot,
-    /// A voter that knew all slots below this end to be chosen. The leader requests them from it.
-    ahead: (NodeId, Slot),
+    /// A voter that knew all slots below this end to be chosen. The leader requests them from it. `None` once the voter
+    /// has reported a lower end, because a crash has cost it a snapshot or its last `ChosenEnd`.
+    ahead: (Option<NodeId>, Slot),
     /// Adopted entries that aren't proposed yet.
     adopted: BTreeMap<Slot, Entry<C>>,
     /// The first slot without a proposal.
@@ -84,7 +85,7 @@ impl<C: Command> Leader<C> {
             change: elected.adopted.iter().find(is_change).map(|(slot, _)| *slot),
             ballot,
             barrier_end: if reads_early { elected.chosen_end } else { barrier_end },
-            ahead: (elected.ahead, elected.chosen_end),
+            ahead: (Some(elected.ahead), elected.chosen_end),
             adopted: elected.adopted,
             next_slot: barrier_end,
             in_flight: BTreeMap::new(),
@@ -388,6 +389,10 @@ impl<C: Command> Replica<C> {
             return;
         }
         leader.responded.insert(from);
+        let (ahead, end) = &mut leader.ahead;
+        if *ahead == Some(from) && ack.chosen_end < *end {
+            *ahead = None;
+        }
         let held = leader.acks.entry(from).or_default();
         held.round = held.round.max(ack.round);
         held.sent_at = held.sent_at.max(ack.sent_at);
@@ -404,8 +409,8 @@ impl<C: Command> Replica<C> {
         let (ahead, end) = leader.ahead;
         if !self.membership.is_quorum(&responded) {
             self.follow(out);
-        } else if self.chosen_end < end && !responded.contains(ahead) {
-            // The replica that knows these slots to be chosen doesn't answer any more. The votes of the
+        } else if self.chosen_end < end && !ahead.is_some_and(|node| responded.contains(node)) {
+            // The replica that knew these slots to be chosen is silent, or has forgotten them. The votes of the
             // answering quorum contain the same entries, so phase 1 at a new ballot finds them.
             self.prepare_again(out);
         } else {

@@ -152,6 +152,31 @@ fn fuzz_steps() {
     sequence::run("paxos_steps", 10_000, history);
 }
 
+/// The sender has voted after a snapshot, and has lost this snapshot in a crash.
+#[test]
+fn a_promise_counts_if_its_votes_are_near_the_candidates_end() {
+    let end = Slot(50_000_000);
+    let limits = Limits { pre_vote: false, leases: false, ..Limits::default() };
+    let config = Config { me: NodeId(1), voters: Voters::new([1, 2, 3].map(NodeId)), limits };
+    let mut replica = Replica::<Payload>::new(Arc::new(config));
+    let now = MonotonicTime(0);
+    let _installed = replica.step(now, Input::Installed(end, None));
+    let own = replica.step(now, Input::Expired(Timer::Election)).after_sync.pop().expect("its own promise");
+    let ballot = replica.promised();
+    let message = Message::Promise {
+        ballot,
+        chosen_end: FIRST_SLOT,
+        compacted_end: FIRST_SLOT,
+        known: vec![(end, Known::Chosen(Entry::Noop))],
+        chunk: 0,
+        chunks: 1,
+    };
+    for envelope in [own, Envelope { from: NodeId(2), to: NodeId(1), message }] {
+        let _sent = replica.step(now, Input::Receive(envelope));
+    }
+    assert_eq!(replica.role_kind(), RoleKind::Leader);
+}
+
 /// A slot far ahead would make the new leader fill all slots below it with Noops, which could take gigabytes
 /// of memory.
 #[test]
