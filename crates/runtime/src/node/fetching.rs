@@ -215,6 +215,7 @@ impl<S: StateMachine> Node<S> {
         Counters::add(&self.shared.counters.snapshots, 1);
         self.shared.updates.send_replace(());
         self.step(index, Input::Installed(end, membership));
+        self.serve_confirmed(index);
         // One checkpoint saves the snapshots of all groups.
         self.fetches.unsaved += 1;
         if self.fetches.unsaved < self.hosted.len()

@@ -222,9 +222,9 @@ impl<S: StateMachine> GroupReplica<S> {
         ReadHandler { reads, env, replica, machine, clock, lease }
     }
 
-    /// Answers from the current state, ignoring locks. Refuses the read while that state is only on disk.
+    /// Answers from the current state, ignoring locks. Refuses the read while the replica waits for a state.
     pub(crate) fn serve_stale(&mut self, read: PendingRead<S>) {
-        if self.catch_up.own.unloaded.is_some() {
+        if !self.has_state() {
             return self.refuse(&read.caller, RefusedReason::NotLeader);
         }
         self.read_handler().answer(read);
@@ -265,6 +265,7 @@ impl<S: StateMachine> GroupReplica<S> {
         self.digests.on_installed();
         self.catch_up.begin_replay();
         self.catch_up.own.on_installed(now);
+        self.reads.on_installed();
         std::mem::replace(&mut self.machine, machine)
     }
 

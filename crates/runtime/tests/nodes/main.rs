@@ -10,6 +10,7 @@ mod guests;
 mod hosting;
 mod journal;
 mod members;
+mod recovery;
 mod slowness;
 mod tracing;
 mod upgrade;

@@ -87,6 +87,11 @@ impl<S: StateMachine> Reads<S> {
         Some(self.rounds.swap_remove(at).1)
     }
 
+    /// Lets the blocked reads check their locks anew. They rely on seeing each batch, and a snapshot has skipped some.
+    pub(crate) fn on_installed(&mut self) {
+        self.confirmed.push((Slot::default(), std::mem::take(&mut self.blocked)));
+    }
+
     /// Whether a read waits for something that only a leader can provide.
     pub(crate) fn needs_leader(&self) -> bool {
         !self.waiting.is_empty() || !self.blocked.is_empty()
