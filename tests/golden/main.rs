@@ -19,8 +19,8 @@ fn consensus() {
 }
 
 /// The scripts of consensus that elect a leader or restart a node without waiting for a lease to end.
-const WITHOUT_LEASES: [&str; 13] =
-    ["06", "07", "09", "13", "15", "17", "35", "36", "45", "47", "50", "53", "54"];
+const WITHOUT_LEASES: [&str; 16] =
+    ["06", "07", "09", "13", "15", "17", "35", "36", "45", "50", "53", "54", "66", "67", "69", "70"];
 
 /// Real nodes have leases. Scripts turn them off by default, so that a timer may fire while no time passes.
 #[test]
