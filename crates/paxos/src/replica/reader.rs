@@ -95,13 +95,13 @@ impl<C: Command> Replica<C> {
     /// if the clock is still below this time.
     pub fn lease_until(&self) -> Option<MonotonicTime> {
         let held_us = self.limits().lease_held_us();
-        self.lease_until_as(|_| held_us)
+        self.lease_until_as(|_, _| held_us)
     }
 
     /// Like [`Replica::lease_until`], for voters whose leases differ in length. `held_us` returns
-    /// [`Limits::lease_held_us`](crate::limits::Limits::lease_held_us) of a voter in µs, or 0 if it grants
-    /// none.
-    pub fn lease_until_as(&self, held_us: impl Fn(NodeId) -> u64) -> Option<MonotonicTime> {
+    /// [`Limits::lease_held_us`](crate::limits::Limits::lease_held_us) of a voter in µs, for a heartbeat
+    /// that was sent at the given time, or 0 if it grants none.
+    pub fn lease_until_as(&self, held_us: impl Fn(NodeId, MonotonicTime) -> u64) -> Option<MonotonicTime> {
         let leader = self.leader()?;
         if !self.limits().leases || leader.released || self.applied_end < leader.barrier_end {
             return None;
@@ -112,7 +112,8 @@ impl<C: Command> Replica<C> {
             if node == self.config.me {
                 Some(MonotonicTime(u64::MAX))
             } else {
-                Some(leader.acks.get(&node)?.sent_at?.plus(held_us(node)))
+                let sent_at = leader.acks.get(&node)?.sent_at?;
+                Some(sent_at.plus(held_us(node, sent_at)))
             }
         };
         self.membership.voters().reached_by_quorum(granted_until).flatten()

@@ -109,13 +109,7 @@ impl Witness {
         boot: u64,
         held_us: u64,
     ) {
-        let held_us = match self.grants.get(&from) {
-            // This message comes from an earlier process of the peer and arrived late. It isn't certain which
-            // process is running, so the shorter duration counts.
-            Some((later, known)) if *later > boot => held_us.min(*known),
-            Some(_) | None => held_us,
-        };
-        self.grants.insert(from, (boot, held_us));
+        self.grants.record(from, boot, held_us, self.network.env.now());
         for hosted in replicas {
             hosted.lease.set_grants(&self.grants);
         }

@@ -7,9 +7,36 @@ use paxos::ids::{MonotonicTime, NodeId};
 use paxos::message::Payload;
 use paxos::replica::Replica;
 
-/// For each voter, the start number (boot) that sent the value, and how long its acknowledgement of a
-/// heartbeat counts for a lease, in µs.
-pub(crate) type Grants = BTreeMap<NodeId, (u64, u64)>;
+/// The duration of each peer's lease grants.
+#[derive(Clone, Default)]
+pub(crate) struct Grants(BTreeMap<NodeId, Grant>);
+
+#[derive(Clone, Copy)]
+struct Grant {
+    /// The highest start number that the peer has announced.
+    boot: u64,
+    /// The time for which its acknowledgement of a heartbeat counts for a lease, in µs.
+    held_us: u64,
+    /// Earlier heartbeats don't count, because a process with shorter grants may have acknowledged them (P7).
+    since: MonotonicTime,
+}
+
+impl Grants {
+    /// Records the duration that a process of a peer has announced.
+    pub(crate) fn record(&mut self, peer: NodeId, boot: u64, held_us: u64, now: MonotonicTime) {
+        let known = self.0.entry(peer).or_insert(Grant { boot, held_us, since: MonotonicTime::default() });
+        if boot >= known.boot && held_us > known.held_us {
+            *known = Grant { boot, held_us, since: now };
+        }
+        // After a late message of an earlier process, it isn't certain which one runs. The shorter duration counts.
+        known.held_us = known.held_us.min(held_us);
+        known.boot = known.boot.max(boot);
+    }
+
+    fn held_us(&self, peer: NodeId, sent_at: MonotonicTime) -> u64 {
+        self.0.get(&peer).filter(|grant| sent_at >= grant.since).map_or(0, |grant| grant.held_us)
+    }
+}
 
 /// The lease of one replica.
 #[derive(Default)]
@@ -33,7 +60,33 @@ impl Lease {
 
     /// The end of the lease, which the grants of the voters limit. `None` if the replica has no lease.
     pub(crate) fn until(&self, replica: &Replica<Payload>) -> Option<MonotonicTime> {
-        let held_us = |node| self.grants.get(&node).map_or(0, |(_, held_us)| *held_us);
+        let held_us = |node, sent_at| self.grants.held_us(node, sent_at);
         *self.until.get_or_init(|| replica.lease_until_as(held_us))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PEER: NodeId = NodeId(2);
+
+    #[test]
+    fn a_longer_grant_extends_no_earlier_acknowledgement() {
+        let mut grants = Grants::default();
+        grants.record(PEER, 1, 300, MonotonicTime(10));
+        assert_eq!(grants.held_us(PEER, MonotonicTime(20)), 300);
+        grants.record(PEER, 2, 3_000, MonotonicTime(1_000));
+        assert_eq!(grants.held_us(PEER, MonotonicTime(20)), 0);
+        assert_eq!(grants.held_us(PEER, MonotonicTime(1_000)), 3_000);
+    }
+
+    #[test]
+    fn late_messages_of_an_earlier_process_extend_no_grant() {
+        let mut grants = Grants::default();
+        grants.record(PEER, 2, 300, MonotonicTime(10));
+        grants.record(PEER, 1, 3_000, MonotonicTime(20));
+        grants.record(PEER, 1, 3_000, MonotonicTime(30));
+        assert_eq!(grants.held_us(PEER, MonotonicTime(40)), 300);
     }
 }
