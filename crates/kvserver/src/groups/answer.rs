@@ -15,6 +15,7 @@ use paxos::ids::{Generation, GroupId, NodeId};
 use paxos::rsm::formats::Formats;
 use runtime::api::{Call, CallResult, ReadConsistency, WriteFlags};
 use shardmaster::ids::SHARDMASTER;
+use shardmaster::query as master;
 use wire::v1;
 use wire::v1::group_answer::Result as Answered;
 use wire::v1::group_call::Kind;
@@ -154,16 +155,26 @@ fn admit(context: &NodeContext, call: v1::GroupCall) -> Result<(GroupId, Call<Ma
         }
         Some(Kind::Read(query)) => {
             let query = machine::Query::decode(group, &query).ok_or(Rejected::Invalid("not a query"))?;
-            // A cluster snapshot never changes, so any replica may answer.
-            let is_in_snapshot = matches!(query, machine::Query::Store(Query::InClusterSnapshot(..)));
-            Call::Read {
-                query,
-                consistency: if is_in_snapshot { ReadConsistency::Stale } else { ReadConsistency::Lease },
-            }
+            Call::Read { consistency: consistency_of(&query), query }
         }
         None => return Err(Rejected::Invalid("neither a write nor a read")),
     };
     Ok((group, call))
+}
+
+/// The weakest consistency that is safe for a query of another node. A wrong clock can make a lease read stale, so a
+/// query may use the lease only if an outdated answer does no lasting harm.
+fn consistency_of(query: &machine::Query) -> ReadConsistency {
+    match query {
+        // A cluster snapshot never changes, so any replica may answer.
+        machine::Query::Store(Query::InClusterSnapshot(..)) => ReadConsistency::Stale,
+        // An outdated answer could leave a group out of a backup, grant a tenant's room twice, or hide lost writes.
+        machine::Query::Master(master::Query::Routing { newer_than: 0 } | master::Query::Tenants)
+        | machine::Query::Store(
+            Query::QuotaCounters | Query::QuotaCountersAndRounds | Query::Usage(_) | Query::Mirror(_),
+        ) => ReadConsistency::Quorum,
+        _ => ReadConsistency::Lease,
+    }
 }
 
 /// The flags of a request that may bring the data of a backup or a mirror.
@@ -281,5 +292,16 @@ mod tests {
         let older = v1::GroupCalls { generation: 0, ..calls(1, vec![prepare(1), prepare(2)]) };
         assert_eq!(codes(&answers_to(older).0), [wrong, wrong]);
         assert!(answers_to(calls(1, Vec::new())).0.is_empty());
+    }
+
+    #[test]
+    fn backups_and_quotas_rely_on_no_lease() {
+        let groups = machine::Query::Master(master::Query::Routing { newer_than: 0 });
+        let tenants = machine::Query::Master(master::Query::Tenants);
+        let counters = machine::Query::Store(Query::QuotaCountersAndRounds);
+        let usage = machine::Query::Store(Query::Usage(Vec::new()));
+        for query in [groups, tenants, counters, usage] {
+            assert_eq!(consistency_of(&query), ReadConsistency::Quorum);
+        }
     }
 }
