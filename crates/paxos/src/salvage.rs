@@ -29,6 +29,9 @@ pub fn remaining<C: Command>(replicas: &[Replica<C>], state_end: Slot) -> Remain
         replicas.iter().flat_map(|replica| replica.log().known_from(state_end)).collect();
     let held: BTreeSet<Slot> = known.iter().map(|(slot, _)| *slot).collect();
     let chosen_end = replicas.iter().map(Replica::chosen_end).fold(state_end, Slot::max);
+    // A snapshot that no checkpoint has saved leaves a gap below later chosen entries.
+    let chosen = known.iter().filter(|(_, known)| matches!(known, Known::Chosen(_)));
+    let chosen_end = chosen.map(|(slot, _)| *slot).fold(chosen_end, Slot::max);
     let mut holes = Vec::new();
     if let Some(lost) = (state_end.0..chosen_end.0).map(Slot).find(|slot| !held.contains(slot)) {
         holes.push(lost..held.range(lost..).next().map_or(chosen_end, |slot| *slot.min(&chosen_end)));
@@ -97,6 +100,13 @@ mod tests {
         let remaining = remaining(&[one, other], Slot(1));
         assert_eq!(values(&remaining), [(1, 10), (2, 0), (3, 0), (4, 40), (5, 0), (6, 60)]);
         assert_eq!(remaining.holes, [Slot(2)..Slot(4), Slot(5)..Slot(6)]);
+    }
+
+    #[test]
+    fn nothing_is_applied_above_a_snapshot_that_is_lost() {
+        let found = remaining(&[replica(&[(1, 1, 10), (900, 1, 9)], 901, 1, 1)], Slot(1));
+        assert_eq!(values(&found), [(1, 10)]);
+        assert_eq!(found.holes, [Slot(2)..Slot(900)]);
     }
 
     #[test]
