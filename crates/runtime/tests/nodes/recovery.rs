@@ -9,10 +9,12 @@ use runtime::options::Bounds;
 use crate::cluster::{Cluster, GROUP, TIMEOUT, ask};
 use crate::journal::{BALLAST, read, write};
 
-#[tokio::test]
-async fn a_replica_without_its_checkpoint_refuses_stale_reads() {
-    let mut cluster =
-        Cluster::simulated(Bounds { checkpoint_log_bytes: 128 << 10, ..Bounds::default() }).await;
+fn small_checkpoints() -> Bounds {
+    Bounds { checkpoint_log_bytes: 128 << 10, ..Bounds::default() }
+}
+
+/// Writes until n1 has a checkpoint, and stops all nodes.
+async fn stop_after_checkpoint(cluster: &mut Cluster) {
     for number in 1..=20 {
         cluster.write(number, 10_000).await;
     }
@@ -21,10 +23,49 @@ async fn a_replica_without_its_checkpoint_refuses_stale_reads() {
     for id in 1..=3 {
         cluster.stop_node(id).await;
     }
+}
+
+#[tokio::test]
+async fn a_replica_without_its_checkpoint_refuses_stale_reads() {
+    let mut cluster = Cluster::simulated(small_checkpoints()).await;
+    stop_after_checkpoint(&mut cluster).await;
     cluster.machine(1).unwrap().disk().put(&cluster.dir(1).join("CURRENT"), None);
     cluster.start_node(1).await;
     let answer = ask(cluster.handle(1), GROUP, read(ReadConsistency::Stale)).await;
     assert!(matches!(answer, CallResult::Refused(_)), "a lost state isn't an empty one");
+    cluster.finish().await;
+}
+
+/// Otherwise the loss of that checkpoint would let later records confirm the votes below its end.
+#[tokio::test]
+async fn a_start_logs_a_checkpoint_that_is_ahead_of_the_log() {
+    let mut cluster = Cluster::simulated(small_checkpoints()).await;
+    cluster.write(0, 10).await;
+    let machines = [1, 2, 3].map(|id| cluster.machine(id).unwrap());
+    let copies = machines.each_ref().map(|machine| machine.copy_disk());
+    stop_after_checkpoint(&mut cluster).await;
+    // All disks go back, except for the checkpoint of n1.
+    let later = machines[0].copy_disk();
+    for (machine, copy) in machines.iter().zip(copies) {
+        machine.replace_disk(copy);
+    }
+    let current = cluster.dir(1).join("CURRENT");
+    for path in later.paths() {
+        if path == current || path.to_string_lossy().contains("checkpoint-") {
+            machines[0].disk().put(&path, Some(later.contents(&path)));
+        }
+    }
+    cluster.start_node(1).await;
+    let checkpoint_end = cluster.replica(1, GROUP).await.unwrap().checkpoint_end;
+    assert!(checkpoint_end > Slot(2));
+    cluster.start_node(2).await;
+    cluster.write(21, 10).await;
+
+    cluster.crash_node(2);
+    cluster.crash_node(1);
+    machines[0].disk().put(&current, None);
+    cluster.start_node(1).await;
+    assert_eq!(cluster.replica(1, GROUP).await.unwrap().compacted_end, checkpoint_end);
     cluster.finish().await;
 }
 

@@ -58,7 +58,10 @@ async fn follow(router: &Router) -> Option<()> {
     let status = cluster.runtime_status().await?;
     if let Some(replica) = status.replicas.first() {
         router.retrier.raise_time(replica.log_time);
-        cluster.learn_roster(cluster.replica.inspect(Machine::roster).await?);
+        // A replica that waits for a snapshot has no roster.
+        if let Some(roster) = cluster.replica.inspect(Machine::roster).await {
+            cluster.learn_roster(roster);
+        }
         if cluster.roster().pending().is_some_and(|goal| goal.nodes() == *replica.membership.voters().nodes())
             && cluster.known.lock().unreadable.is_none()
         {
