@@ -139,7 +139,7 @@ impl<C: Command> Monitor<C> {
             .or_else(|| self.written(replica, out))
             .or_else(|| self.dropped(replica))
             .or_else(|| self.proposals.check_step(replica, out))
-            .or_else(|| self.grants.check_step(input, replica))
+            .or_else(|| self.grants.check_step(input, replica, out))
     }
 
     /// Checks that a leader gives up its ballot only after a rejection of this very ballot (P10).

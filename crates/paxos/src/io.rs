@@ -107,7 +107,8 @@ pub enum Write<C> {
         entry: Entry<C>,
     },
     /// All slots below are chosen. So are the votes for them that precede this record, unless a [`Write::Chosen`] or
-    /// [`Write::Installed`] overrides them. The driver must not move this record. It needs no sync of its own.
+    /// [`Write::Installed`] overrides them, or they are trimmed. The driver must not move this record. It needs no sync
+    /// of its own.
     ChosenEnd(Slot),
     /// A snapshot replaced the log up to this slot in memory. Earlier votes below this slot may have lost, so no later
     /// [`Write::ChosenEnd`] confirms them.

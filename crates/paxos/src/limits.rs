@@ -4,8 +4,8 @@ use bincode::{Decode, Encode};
 
 /// Maximum value of [`Limits::accept_ahead_slots`].
 pub const ACCEPT_AHEAD_SLOTS_MAX: u64 = 1 << 20;
-/// Maximum distance between a slot reported in a promise and the promiser's `chosen_end`. It is larger than
-/// [`ACCEPT_AHEAD_SLOTS_MAX`], because the `chosen_end` of a restarted replica may be a little behind.
+/// Maximum distance between a slot reported in a promise and the higher `chosen_end` of promiser and candidate. It is
+/// larger than [`ACCEPT_AHEAD_SLOTS_MAX`], because a restart may lose the last `ChosenEnd` records.
 pub(crate) const PROMISE_AHEAD_SLOTS_MAX: u64 = ACCEPT_AHEAD_SLOTS_MAX + (1 << 16);
 
 /// Limits and timeouts of one replica. They are local: replicas of a group may use different values, except

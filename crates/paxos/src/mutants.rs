@@ -300,6 +300,8 @@ seeded! {
         "Recovery trusts the `chosen_end` at the start of a segment, which may precede the record of a snapshot." against "P4: a snapshot confirms no vote";
     123 CopiedVoteConfirmed "copied-vote-confirmed" in "crates/paxos/src/durable.rs":
         "Recovery takes a vote for chosen because earlier records say that a higher slot is." against "P4: only a later record confirms a vote";
+    124 GuessedMembersTrusted "guessed-members-trusted" in "crates/paxos/src/replica/acceptor.rs":
+        "A replica without its state judges a candidate by the members that it has guessed." against "P4: a promise hides no change of the members";
     0 Canary "canary" in "crates/paxos/src/replica.rs":
         "Every step of a replica fails." against "whoever runs the suite notices failures";
 }
@@ -382,7 +384,7 @@ mod tests {
         assert_eq!(numbers.pop(), Some(0));
         assert!(numbers.is_sorted());
         numbers.dedup();
-        assert_eq!(numbers, (1..=123).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=124).collect::<Vec<_>>());
         for mutant in Mutant::ALL {
             assert_eq!(Mutant::named(mutant.name()), Some(*mutant), "names are unique");
         }

@@ -291,6 +291,7 @@ impl Group {
         if out.writes.iter().any(|write| matches!(write, Write::Promised(ballot) if ballot.node == id)) {
             self.checker.prepares(promised, chosen_end);
         }
+        self.check_promise(id, &input, &out)?;
         self.carry_out(id, out, led)?;
         self.check_all()
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::{Violation, violation};
 use crate::ids::Ballot;
-use crate::io::{Input, Timer};
+use crate::io::{Input, Output, Timer};
 use crate::message::{Command, Message};
 use crate::replica::{Replica, RoleKind};
 
@@ -23,10 +23,11 @@ impl Grants {
         &mut self,
         input: &Input<C>,
         replica: &Replica<C>,
+        out: &Output<C>,
     ) -> Option<Violation> {
         self.0.retain(|grant| !ends(*grant, input));
         self.0.extend(replica.grant());
-        let grant = self.0.iter().find(|grant| !keeps(replica, **grant))?;
+        let grant = self.0.iter().find(|grant| !keeps(replica, **grant) || promises_rival(out, **grant))?;
         violation(
             "P7",
             format!(
@@ -57,4 +58,9 @@ fn keeps<C: Command>(replica: &Replica<C>, grant: Ballot) -> bool {
     let mut candidates = replica.membership().nodes().chain(replica.leader_hint());
     replica.role_kind() == RoleKind::Follower
         && candidates.all(|node| node == grant.node || replica.is_sticky_against(node, None))
+}
+
+/// Whether a step sends a promise to another node than the holder of a grant.
+fn promises_rival<C>(out: &Output<C>, grant: Ballot) -> bool {
+    out.after_sync.iter().any(|sent| matches!(sent.message, Message::Promise { .. }) && sent.to != grant.node)
 }

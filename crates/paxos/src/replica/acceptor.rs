@@ -41,6 +41,7 @@ impl<C: Command> Replica<C> {
         if !is_free || !self.can_report(chosen_end) || !self.knows_members(chosen_end) {
             self.preempt(from, ballot, out);
             self.report_new_members(from, ballot, chosen_end, out);
+            self.end_released_grant(released);
             return;
         }
         if ballot > self.promised {
@@ -60,7 +61,18 @@ impl<C: Command> Replica<C> {
     /// Whether a node with this `chosen_end` knows the present members. A candidate that doesn't know them would
     /// ask the wrong voters, and might propose another entry where these have already chosen one (P4).
     pub(super) fn knows_members(&self, chosen_end: Slot) -> bool {
-        chosen_end > self.membership.since || mutants::is_on(Mutant::OldMembershipElected)
+        let knows = chosen_end > self.membership.since && !self.may_hide_change(chosen_end);
+        knows || mutants::is_on(Mutant::OldMembershipElected)
+    }
+
+    /// Whether the members may have changed at `start` or later, although `membership` doesn't show it. A replica
+    /// without its state can't tell which of the chosen changes took effect, so each one counts.
+    fn may_hide_change(&self, start: Slot) -> bool {
+        if !self.state_lost() || mutants::is_on(Mutant::GuessedMembersTrusted) {
+            return false;
+        }
+        let mut slots = self.log.range(start..self.chosen_end);
+        slots.any(|(_, held)| matches!(held.chosen, Some(Entry::Membership(_))))
     }
 
     /// Tells a candidate that there are other members by now, so that it asks for the entries that it lacks.
@@ -201,9 +213,8 @@ impl<C: Command> Replica<C> {
         // This acknowledgement needn't wait for the disk: it says that no higher ballot is promised now, and
         // the wait after a restart covers the lease that it grants.
         let (round, sent_at) = (beat.round, beat.sent_at);
-        // A replica that has joined and has no state yet can't use the entries that it holds.
-        let has_joined = self.membership.since > Slot::default() && self.state_lost();
-        let chosen_end = if has_joined { self.applied_end } else { self.chosen_end };
+        // A replica without its state can neither use its entries nor supply a snapshot, so it doesn't report them.
+        let chosen_end = if self.state_lost() { self.applied_end } else { self.chosen_end };
         out.send(self.node(), from, Message::HeartbeatAck { ballot, round, sent_at, chosen_end });
     }
 
@@ -242,6 +253,13 @@ impl<C: Command> Replica<C> {
             out.arm(Timer::GrantWait, Delay::Exactly(self.limits().lease_us));
         }
         seeded::forget_grant(self);
+    }
+
+    /// Ends a grant whose holder has released its ballot, so that following the successor causes no wait.
+    fn end_released_grant(&mut self, released: Option<Ballot>) {
+        if released.is_some() && released == self.grant() {
+            self.followed = None;
+        }
     }
 
     /// No leader has sent a message for one lease, so all grants of this process have expired.

@@ -120,7 +120,7 @@ impl<C: Command> Candidate<C> {
             .max_by_key(|(_, end)| *end)
             .expect("a quorum isn't empty");
         let reports = promises().flat_map(|(_, p)| p.known.range(chosen_end..));
-        let adopted = adopted(chosen_end, reports.map(|(slot, known)| (*slot, known)));
+        let adopted = adopted(chosen_end.max(self.asked_from), reports.map(|(slot, known)| (*slot, known)));
         Elected { chosen_end, ahead, adopted }
     }
 

@@ -44,7 +44,7 @@ pub(super) struct Leader<C> {
     /// on them.
     pub(super) barrier_end: Slot,
     /// A voter that knew all slots below this end to be chosen. The leader requests them from it. `None` once the voter
-    /// has reported a lower end, because a crash has cost it a snapshot or its last `ChosenEnd`.
+    /// has reported a lower end, because it has no state, or has forgotten these slots in a crash.
     ahead: (Option<NodeId>, Slot),
     /// Adopted entries that aren't proposed yet.
     adopted: BTreeMap<Slot, Entry<C>>,
@@ -420,8 +420,8 @@ impl<C: Command> Replica<C> {
 
     /// A voter promised a higher ballot although a quorum still answers this leader. The leader repeats phase
     /// 1 above that ballot, at most once per heartbeat interval. Otherwise the voter couldn't vote until the
-    /// next election. If the voter follows a leader with a higher ballot, a quorum has promised that ballot,
-    /// and this leader is deposed.
+    /// next election. If the voter follows a leader with a higher ballot, this leader has most likely
+    /// been replaced, and steps down.
     pub(super) fn on_preempted(
         &mut self,
         ballot: Ballot,

@@ -57,7 +57,7 @@ impl<C: Command> Replica<C> {
     /// Handles a change that is chosen. All slots below are chosen, too.
     pub(super) fn on_change_chosen(&mut self, slot: Slot, change: &MembershipChange) {
         // A replica that lost its state may not know all earlier changes. If this one was proposed for a later
-        // membership than the known one, it is the best that the replica can know.
+        // membership than the known one, it is the best guess. No promise depends on it, see `knows_members`.
         let is_newer =
             self.state_lost() && change.after > self.membership.since && change.members.are_valid();
         let next = if is_newer {

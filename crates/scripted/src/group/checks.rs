@@ -2,6 +2,8 @@
 //! leader can serve.
 
 use paxos::ids::NodeId;
+use paxos::io::{Input, Output};
+use paxos::message::{Envelope, Message};
 use paxos::{Replica, invariants};
 
 use super::Group;
@@ -29,6 +31,31 @@ impl Group {
             }
         }
         self.check_leases()
+    }
+
+    /// Checks that the promise of a replica without state hides no change of the members from its candidate (P4). Such a
+    /// replica only guesses the members, so no other check covers them.
+    pub(super) fn check_promise(
+        &self,
+        id: NodeId,
+        input: &Input<Text>,
+        out: &Output<Text>,
+    ) -> Result<(), Violation> {
+        let Input::Receive(Envelope { from, message: Message::Prepare { chosen_end, .. }, .. }) = input
+        else {
+            return Ok(());
+        };
+        let Some(replica) = self.replica(id).filter(|replica| replica.state_lost()) else { return Ok(()) };
+        let promises = out.after_sync.iter().any(|sent| matches!(sent.message, Message::Promise { .. }));
+        let change = self.checker.membership(replica.chosen_end()).since;
+        if promises && change >= *chosen_end {
+            let detail = format!(
+                "{id} helps to elect {from}, which lacks the change of the members in slot {}",
+                change.0
+            );
+            return Err(invariants::Violation { property: "P4", detail }.into());
+        }
+        Ok(())
     }
 
     /// Checks that each entry that recovery would call chosen is the chosen one (P4).
