@@ -6,6 +6,9 @@
 //! its request is refused as expired. A row may be dropped only when this holds for its newest stamp. No
 //! client is evicted to make room. A refused request leaves no trace.
 //!
+//! That stops only retries with the stamp of their first try. If nodes stamp each try, they must keep the outcome
+//! from expiring early (ADR 66).
+//!
 //! With each request to a shard, a sweep checks a few rows. Its position is replicated. It starts only when
 //! `oldest`, a lower bound on the newest stamps of all rows, has expired, so most of the time it costs one
 //! comparison.

@@ -2,6 +2,10 @@
 
 use bincode::{Decode, Encode};
 
+/// Maximum lead of a replica's clock over the log time that it has applied, in ms. It bounds the jump of log time when a
+/// node begins to lead, however long that node was cut off or suspended (P9).
+pub const CLOCK_LEAD_MS_MAX: u64 = 120_000;
+
 /// Maximum value of [`Limits::accept_ahead_slots`].
 pub const ACCEPT_AHEAD_SLOTS_MAX: u64 = 1 << 20;
 /// Maximum distance between a slot reported in a promise and the higher `chosen_end` of promiser and candidate. It is

@@ -302,6 +302,24 @@ seeded! {
         "Recovery takes a vote for chosen because earlier records say that a higher slot is." against "P4: only a later record confirms a vote";
     124 GuessedMembersTrusted "guessed-members-trusted" in "crates/paxos/src/replica/acceptor.rs":
         "A replica without its state judges a candidate by the members that it has guessed." against "P4: a promise hides no change of the members";
+    125 ClockLeadUnbounded "clock-lead-unbounded" in "crates/runtime/src/node/clock.rs":
+        "A replica's clock counts any time since the last batch." against "P9: log time doesn't jump at a change of leader";
+    126 IdleTimeNotLogged "idle-time-not-logged" in "crates/runtime/src/node/clock.rs":
+        "An idle leader proposes no batches." against "P9: an idle group keeps pace with the others";
+    127 StampUnconfirmed "stamp-unconfirmed" in "crates/kvserver/src/clients/unary.rs":
+        "A node stamps a request with the last log time that it has received." against "P9: a node's timestamp is recent";
+    128 OtherGroupsNotAsked "other-groups-not-asked" in "crates/kvserver/src/clients/cluster_time.rs":
+        "A node doesn't ask for the log time of other groups." against "P9: a timestamp is recent in every group that its shard may move to";
+    129 StampWithoutMargin "stamp-without-margin" in "crates/kvserver/src/clients/sessions.rs":
+        "Timestamps are always rounded down." against "P9: a reply is stored for 50 minutes in spite of the errors of clocks";
+    130 WrongStampRaisesTime "wrong-stamp-raises-time" in "crates/kvserver/src/clients/cluster_time.rs":
+        "A unary call that is refused as from the future advances log time." against "P9: one caller's mistake ends no other session";
+    131 UnsureWriteRestamped "unsure-write-restamped" in "crates/kvserver/src/clients/unary.rs":
+        "A node stamps an expired write again, although a try may have run." against "P9: only a write that never ran gets a new timestamp";
+    132 DateOlderThanStamp "date-older-than-stamp" in "crates/kvserver/src/clients/sessions.rs":
+        "A transaction keeps its first date under a new timestamp." against "P10: a transaction with a recent timestamp doesn't expire";
+    133 ResentWriteNotExecuted "resent-write-not-executed" in "crates/kvserver/src/clients/unary.rs":
+        "A busy or stopping node ignores that a gRPC library has sent a write before." against "P9: an outcome holds for all tries";
     0 Canary "canary" in "crates/paxos/src/replica.rs":
         "Every step of a replica fails." against "whoever runs the suite notices failures";
 }
@@ -384,7 +402,7 @@ mod tests {
         assert_eq!(numbers.pop(), Some(0));
         assert!(numbers.is_sorted());
         numbers.dedup();
-        assert_eq!(numbers, (1..=124).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=133).collect::<Vec<_>>());
         for mutant in Mutant::ALL {
             assert_eq!(Mutant::named(mutant.name()), Some(*mutant), "names are unique");
         }

@@ -1,11 +1,14 @@
 //! Executes unary calls on the replicas of this node. They come from its own clients, or another node has
 //! forwarded them.
 
+use std::sync::Arc;
+
 use kvstore::command::Reply;
 use kvstore::machine::{self, Machine};
 use paxos::ids::GroupId;
 use runtime::api::{Call, CallResult, Refused, RefusedReason};
 
+use crate::clients::cluster_time::ClusterTime;
 use crate::clients::sessions::Dates;
 use crate::clients::ticket::Gate;
 use crate::extensions;
@@ -15,11 +18,12 @@ use crate::stats::cost::Cost;
 pub(crate) struct Executor {
     gate: Gate,
     pub(super) dates: Dates,
+    pub(super) time: Arc<ClusterTime>,
 }
 
 impl Executor {
     pub(crate) fn new(gate: Gate) -> Executor {
-        Executor { gate, dates: Dates::default() }
+        Executor { time: ClusterTime::new(gate.groups.clone()), gate, dates: Dates::default() }
     }
 
     /// Executes a client's call on the local replica. Returns `None` if the node stops first.
@@ -35,6 +39,7 @@ impl Executor {
             let reason = RefusedReason::Unreachable(silent);
             return Some(CallResult::Refused(Refused { reason, leader: None, outcome_unknown: false }));
         }
+        self.time.prepare(&mut call).await;
         extensions::limit_stamp(&self.gate.stamps, &mut call);
         let ticket = match self.gate.issue(group, &mut call, cost) {
             Ok(ticket) => ticket,

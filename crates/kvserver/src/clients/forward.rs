@@ -170,6 +170,11 @@ impl CallBudget {
         Instant::now() + pause >= self.until
     }
 
+    /// Whether a try of this node may have been executed, or may still be.
+    pub(crate) fn is_unsure(&self) -> bool {
+        self.unsure
+    }
+
     /// Whether the request was certainly never sent before.
     pub(crate) fn is_only_try(&self) -> bool {
         !self.unsure && !self.sent_before
@@ -220,7 +225,7 @@ impl GroupAnswer {
 #[derive(Clone)]
 pub(crate) struct Forwarder {
     groups: Arc<GroupClient>,
-    executor: Arc<Executor>,
+    pub(super) executor: Arc<Executor>,
     context: Arc<NodeContext>,
     /// Writes have messages of their own, or their answers would wait behind large values.
     reads: Arc<ForwardQueue>,

@@ -14,6 +14,8 @@ use kvstore::machine::Machine;
 use parking_lot::Mutex;
 use paxos::codec;
 use paxos::ids::{ClientId, LogTime, Sequence};
+use paxos::limits::CLOCK_LEAD_MS_MAX;
+use paxos::mutants::{self, Mutant};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::RequestId;
 use rand::{Rng, RngExt};
@@ -28,9 +30,16 @@ const MARGIN: Duration = Duration::from_secs(5);
 const LENT_MAX: usize = 100_000;
 /// Number of sequence numbers that each borrower may use.
 const SEQUENCES: u64 = 1 << 32;
-/// Timestamps are rounded down to multiples of this, in ms. A request can be repeated for the lifetime of a
-/// session, less one step.
+/// Timestamps are rounded to multiples of this, in ms. All releases must agree on it. A request can be repeated for the
+/// lifetime of a session, less one step.
 const STEP_MS: u64 = 600_000;
+/// Maximum amount by which a timestamp is rounded up, in ms. A reply is stored this much longer than promised, which
+/// covers the errors of clocks. Groups accept a lead of five minutes.
+const ROUND_UP_MS: u64 = 180_000;
+/// Maximum age of the log time from which a node derives a timestamp or a date, in ms.
+pub(super) const FRESH_MS: u64 = 30_000;
+const _: () =
+    assert!(FRESH_MS + CLOCK_LEAD_MS_MAX < ROUND_UP_MS, "P9: a reply outlasts the retries of its request");
 /// How long the date of a transaction is kept. Clients retry within this time.
 const DATED_FOR: Duration = Duration::from_secs(60);
 /// Maximum number of dates. If it is reached, further transactions are as old as their last try.
@@ -109,11 +118,17 @@ impl Drop for PendingRequest {
 /// Returns the timestamp for a request that arrives now, in a session of its caller.
 ///
 /// A shard recognises a repeated request by a hash of all its bytes, including the timestamp. So the
-/// timestamp is the log time rounded down, and a repeated request usually gets the same one. If it doesn't,
+/// timestamp is the rounded log time, and a repeated request usually gets the same one. If it doesn't,
 /// the shard reports that the sequence number was used for another request, and the node tries the
 /// [`other_stamps`] that the request may have had.
 pub(crate) fn stamp(log_time: u64) -> u64 {
-    log_time / STEP_MS * STEP_MS
+    let round_up_ms = if mutants::is_on(Mutant::StampWithoutMargin) { 0 } else { ROUND_UP_MS };
+    (log_time + round_up_ms) / STEP_MS * STEP_MS
+}
+
+/// Whether a timestamp may come from [`stamp`].
+pub(super) fn is_rounded(sent_at: u64) -> bool {
+    sent_at.is_multiple_of(STEP_MS)
 }
 
 /// Returns the other timestamps that the request may have got before, if its shard still remembers it: from
@@ -203,6 +218,9 @@ pub(crate) fn random_client(mut rng: impl Rng) -> ClientId {
 /// timestamp, or always the same one. Then the client with the lower id would always count as the older one,
 /// and would block others as long as it sends transactions. So the leader's node dates such a transaction
 /// when it first arrives, and remembers the date for its retries.
+///
+/// The shard also expires a transaction by its date. So a date is never older than the log time from which the timestamp
+/// can have been rounded, and a transaction whose timestamp has expired gets none (P9).
 #[derive(Debug, Default)]
 pub(crate) struct Dates {
     known: Mutex<HashMap<RequestId, (LogTime, Instant)>>,
@@ -216,17 +234,20 @@ impl Dates {
         else {
             return None;
         };
-        // Only a timestamp that is 0, or that a node has rounded down, needs to be replaced by a date.
-        if !sent_at.is_multiple_of(STEP_MS) {
+        let has_expired = log_time.saturating_sub(sent_at) > Limits::default().session_ttl_ms;
+        if !is_rounded(sent_at) || has_expired {
             return None;
         }
         let mut dated = Request::read(request).ok()?;
         let Op::Txn(txn) = &mut dated.op else { return None };
-        let since = self.first_asked(*id, LogTime(log_time));
+        let mut since = self.first_asked(*id, LogTime(log_time));
+        if !mutants::is_on(Mutant::DateOlderThanStamp) {
+            since = since.max(LogTime(sent_at.saturating_sub(ROUND_UP_MS)));
+        }
         dated.op = Op::TxnSince(since, std::mem::take(txn));
         let flags = WriteFlags { formats: flags.formats.max(Formats::DATED_TXNS), ..*flags };
         let request = codec::encode(&dated).into();
-        Some(Call::Write { id: *id, request, sent_at: since.0, flags })
+        Some(Call::Write { id: *id, request, sent_at: log_time, flags })
     }
 
     /// Drops the date of a transaction that won't be retried.
@@ -299,8 +320,11 @@ mod tests {
     const MINUTE: u64 = 60_000;
 
     #[test]
-    fn a_stamp_holds_for_ten_minutes_and_is_never_ahead() {
-        assert_eq!([0, 9 * MINUTE, 10 * MINUTE, 125 * MINUTE].map(stamp), [0, 0, 10 * MINUTE, 120 * MINUTE]);
+    fn a_stamp_holds_for_ten_minutes_and_is_at_most_three_ahead() {
+        assert_eq!(
+            [0, 7 * MINUTE - 1, 7 * MINUTE, 125 * MINUTE].map(stamp),
+            [0, 0, 10 * MINUTE, 120 * MINUTE]
+        );
     }
 
     #[test]
@@ -438,9 +462,15 @@ mod tests {
         };
         assert_eq!(ask(1, 0, 5_000, vec![conflict()]).await, [Some(5_000)]);
         assert_eq!(ask(1, 0, 6_000, vec![ran()]).await, [Some(5_000)], "the same one, tried again");
-        assert_eq!(ask(2, STEP_MS, 7_000, vec![ran()]).await, [Some(7_000)]);
+        assert_eq!(ask(2, 0, 7_000, vec![ran()]).await, [Some(7_000)]);
         assert!(executor.dates.known.lock().is_empty());
         assert_eq!(ask(3, 6_999, 7_000, vec![ran()]).await, [None], "its client dates it");
         assert_eq!(ask(4, 0, 7_000, vec![ran(), too_old()]).await, [Some(7_000), None]);
+        assert_eq!(
+            ask(4, 70 * MINUTE, 71 * MINUTE, vec![ran()]).await,
+            [Some(67 * MINUTE)],
+            "a new timestamp"
+        );
+        assert_eq!(ask(5, 10 * MINUTE, 71 * MINUTE, vec![ran()]).await, [None], "a late copy stays expired");
     }
 }

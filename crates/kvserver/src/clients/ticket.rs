@@ -10,6 +10,7 @@ use runtime::api::{Call, CallResult};
 use security::caller::Caller;
 
 use crate::clients::admission::{Admitted, is_probe};
+use crate::clients::cluster_time::batch_time;
 use crate::extensions::{self, Payment, QuotaRefusal, StampLimit};
 use crate::groups::client::GroupClient;
 use crate::stats::Stats;
@@ -58,6 +59,9 @@ impl Gate {
             return Err(Denial::Rejected(Rejected::NotAllowed(denied.to_string())));
         }
         extensions::limit_stamp(&self.stamps, call);
+        if let Call::Write { sent_at, .. } = call {
+            *sent_at = batch_time(*sent_at, self.groups.context.log_time());
+        }
         if let Some(group) = self.groups.unreachable(call) {
             return Err(Denial::Rejected(Rejected::Unreachable(group)));
         }

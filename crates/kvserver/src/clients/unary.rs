@@ -23,8 +23,9 @@ use kvstore::routing::SHARDS_MAX;
 use kvstore::txn::{Conflict, Txn, TxnReply};
 use paxos::codec;
 use paxos::ids::{ClientId, LogTime, Sequence};
+use paxos::mutants::{self, Mutant};
 use rand::RngExt;
-use runtime::api::CallResult;
+use runtime::api::{CallResult, ReadConsistency};
 use security::policy::Right;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep};
@@ -61,6 +62,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 const ACK_TIMEOUT: Duration = Duration::from_millis(100);
 /// Timeout of a write that waits for a new allowance of its tenant.
 const GRANT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Prefix of the scan that confirms the log time. It is unlikely to match a key or a tenant.
+const PROBE_PREFIX: [u8; 16] = [0xff; 16];
 /// Maximum number of unary calls in progress. Further calls are refused as busy.
 const CALLS_MAX: usize = 4096;
 
@@ -94,6 +97,12 @@ impl Head {
 
     fn budget(&self) -> CallBudget {
         self.batch_budget.clone().unwrap_or_else(|| CallBudget::new(&self.headers))
+    }
+
+    /// Returns the final status of a write without a session. The caller's library may have sent it before, so even a
+    /// write that this node never tried may have been executed.
+    fn end_without_session(&self, status: Status) -> Status {
+        if mutants::is_on(Mutant::ResentWriteNotExecuted) { status } else { self.budget().end(status) }
     }
 
     fn connection(&self) -> Option<Arc<Connection>> {
@@ -205,7 +214,9 @@ impl Unary {
 
     /// Executes a write. Fails unless it took effect.
     async fn write(&self, head: &Head, op: Op, session: Option<v1::Session>) -> Result<Reply, Status> {
-        let (_place, mut budget) = self.enter(head)?;
+        let has_session = session.is_some();
+        let refuse = |status| if has_session { status } else { head.end_without_session(status) };
+        let (_place, mut budget) = self.enter(head).map_err(refuse)?;
         if let Some(caller) = restricted_caller(&head.extensions) {
             check_write(caller, &op).map_err(|denied| budget.end(status_denied(denied)))?;
         }
@@ -213,11 +224,10 @@ impl Unary {
             Op::Txn(txn) => {
                 // The later check couldn't decode a far too long list, and would call it invalid.
                 check_txn(txn).map_err(|rejected| self.rejected(&rejected))?;
-                self.shard_of(txn.first_key().unwrap_or_default())?
+                self.shard_of(txn.first_key().unwrap_or_default()).map_err(refuse)?
             }
-            op => self.shard_of(op.key().unwrap_or_default())?,
+            op => self.shard_of(op.key().unwrap_or_default()).map_err(refuse)?,
         };
-        let has_session = session.is_some();
         let reply_loss = head.extensions.get::<ClientFaults>().filter(|_| faults::is_op_counted(&op));
         let reply = match session {
             Some(session) => {
@@ -227,7 +237,7 @@ impl Unary {
             None => {
                 // The request counts as unanswered until this is dropped.
                 let ticket: PendingRequest =
-                    self.sessions.next(shard).ok_or_else(|| self.rejected(&Rejected::Busy))?;
+                    self.sessions.next(shard).ok_or_else(|| refuse(self.rejected(&Rejected::Busy)))?;
                 let is_stored = !matches!(&op, Op::Txn(txn) if txn.is_read_only());
                 let request = ticket.request(shard, self.context.log_time(), op);
                 let (reply, _) = self.execute_in_time(request, |log_time| log_time, &mut budget).await?;
@@ -265,6 +275,10 @@ impl Unary {
         if request.sent_at != LogTime(0) {
             return self.execute(&request, budget).await;
         }
+        if !self.forwarder.executor.time.is_confirmed() && !mutants::is_on(Mutant::StampUnconfirmed) {
+            // Otherwise every call would need the memory of this large future.
+            Box::pin(self.confirm_time(&request, budget)).await?;
+        }
         request.sent_at = LogTime(stamp(self.context.log_time()));
         let (mut reply, mut request) = self.execute_in_time(request, stamp, budget).await?;
         let mut others = other_stamps(self.context.log_time());
@@ -277,9 +291,35 @@ impl Unary {
         Ok(reply)
     }
 
-    /// Executes a request with a timestamp of this node, and retries with a new timestamp if the first was
-    /// too old. After a long time without writes, this node learns the current log time only from the
-    /// refusal. With the old timestamp, the request can't be executed any more.
+    /// Learns the log time of the request's group from a quorum read, and then that of the other groups. A retry gets a
+    /// new timestamp, so only the stored reply keeps it from running again. With an old timestamp, that reply would
+    /// expire early (P9).
+    async fn confirm_time(&self, request: &Write, budget: &mut CallBudget) -> Result<(), Status> {
+        let shards = self.context.directory.shards();
+        // An invalid request fails at once, even if its group is down.
+        admit_write(shards, codec::encode(request).into()).map_err(|rejected| self.rejected(&rejected))?;
+        let read_at = self.context.env.now();
+        let cursor = ShardCursor { shard: request.shard, after: None };
+        let probe =
+            Query::Scan { shards: vec![cursor], prefix: PROBE_PREFIX.to_vec(), limit: 1, keys_only: true };
+        let probe = admit_query(shards, probe, ReadConsistency::Quorum)
+            .map_err(|rejected| self.rejected(&rejected))?;
+        let refusal = match self.forwarder.ask(Destination::Shard(request.shard), &probe, budget).await? {
+            GroupAnswer::Reply(Reply::Refused(refusal)) => refusal,
+            GroupAnswer::Found(Answer::WrongGroup { .. }) => Refusal::WrongGroup { owner: None },
+            GroupAnswer::Found(Answer::Awaiting { .. }) => Refusal::Awaiting,
+            GroupAnswer::Found(_) => {
+                self.forwarder.executor.time.confirm(read_at).await;
+                return Ok(());
+            }
+            GroupAnswer::Reply(_) | GroupAnswer::Large { .. } => return Err(mismatched()),
+        };
+        Err(status_of_session(&refusal, true))
+    }
+
+    /// Executes a request with a timestamp of this node. If that has expired, the refusal brings the current log time,
+    /// and the request gets a new timestamp. It gets none if a try may have been executed, because the shard may have
+    /// forgotten that try (P9).
     async fn execute_in_time(
         &self,
         mut request: Write,
@@ -287,7 +327,8 @@ impl Unary {
         budget: &mut CallBudget,
     ) -> Result<(Reply, Write), Status> {
         let reply = self.execute(&request, budget).await?;
-        if reply != Reply::Refused(Refusal::SessionExpired) {
+        let may_have_run = budget.is_unsure() && !mutants::is_on(Mutant::UnsureWriteRestamped);
+        if reply != Reply::Refused(Refusal::SessionExpired) || may_have_run {
             return Ok((reply, request));
         }
         // The replica on this node may lag behind the leader.

@@ -167,6 +167,9 @@ async fn a_session_without_stamps_is_never_too_old_and_its_repetitions_are_recog
     let known: Arc<Mutex<Option<Write>>> = Arc::default();
     let table = known.clone();
     let kv = service(move |call| {
+        if matches!(call.1, Call::Read { .. }) {
+            return found(Answer::Page(Vec::new()));
+        }
         let request = sent(call);
         let known = table.lock().get_or_insert_with(|| request.clone()).clone();
         replied(if known == request {
@@ -288,6 +291,24 @@ fn a_stopping_process_takes_no_call() {
     let status = run(kv.put(put(None))).unwrap_err();
     assert_eq!(status.code(), Code::Unavailable);
     assert_eq!(status.metadata().get("synod-code").unwrap(), "STOPPING");
+}
+
+#[tokio::test]
+async fn a_stopping_process_doesnt_know_the_outcome_of_a_resent_write_without_a_session() {
+    fn resent<T>(message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        request.metadata_mut().insert("grpc-previous-rpc-attempts", "1".parse().unwrap());
+        request
+    }
+    let kv = service(|_| panic!("reached the node"));
+    kv.context.lifecycle.enter(Phase::Draining);
+    for (session, expected) in [(None, "unknown"), (Some(session(&[1; 16])), "not executed")] {
+        let put = put(session).into_inner();
+        assert_eq!(outcome(&kv.put(resent(put.clone())).await.unwrap_err()), expected);
+        let operations = vec![v1::BatchOperation { request: Some(v1::batch_operation::Request::Put(put)) }];
+        let batch = kv.batch(resent(v1::BatchRequest { operations, ..Default::default() })).await;
+        assert_eq!(outcome(&batch.err().unwrap()), expected);
+    }
 }
 
 /// A transaction that swaps two keys of two groups.

@@ -1,6 +1,7 @@
 //! The two times that a leader writes into its batches.
 //!
-//! - *Log time* is a timestamp that never goes back. It ends sessions.
+//! - *Log time* is a timestamp that never goes back. It ends sessions, so it must not jump (P9). A clock runs at most
+//!   [`CLOCK_LEAD_MS_MAX`] ahead of the log, and an idle leader logs the time well before that.
 //! - *Led time* is the sum of *ticks*, and ends keys and locks. A tick is the time since the same leader's previous batch.
 //!
 //! For example, a key has 5 s to live, and no client writes. The leader proposes an empty batch with a tick of 1,000 ms
@@ -10,13 +11,15 @@
 use std::collections::VecDeque;
 
 use paxos::ids::{Ballot, LogTime, MonotonicTime, Slot};
+use paxos::limits::CLOCK_LEAD_MS_MAX;
 use paxos::message::Payload;
+use paxos::mutants::{self, Mutant};
 use paxos::replica::Replica;
 use paxos::rsm::led_time::{LeaderClock, STEP_MS_MAX, Tick};
 
-/// Maximum amount by which a client's timestamp may raise the log time of a batch, in ms. A leader that is behind catches
-/// up within a few batches, while one wrong timestamp is too small to end the sessions of other clients.
-const AHEAD_MAX_MS: u64 = 60_000;
+/// Time without a batch after which a leader proposes an empty one, in ms. Well below [`CLOCK_LEAD_MS_MAX`], so that an
+/// idle group keeps pace with busy ones.
+const IDLE_MS_MAX: u64 = CLOCK_LEAD_MS_MAX / 2;
 /// Maximum time between two batches while something in the state ends by itself, in ms. Well below [`STEP_MS_MAX`], so
 /// that led time doesn't fall behind.
 const PAUSE_MS_MAX: u64 = 1_000;
@@ -30,6 +33,8 @@ pub(crate) struct Clock {
     base: LogTime,
     /// The time on this node's clock at which it did.
     base_at: MonotonicTime,
+    /// The log time of the state.
+    applied: LogTime,
     leader: LeaderClock,
     /// The slot and the step of each tick that may not have been applied yet, in the order of the slots.
     unapplied: VecDeque<(Slot, u16)>,
@@ -37,12 +42,28 @@ pub(crate) struct Clock {
 
 impl Clock {
     pub(crate) fn new(time: LogTime, now: MonotonicTime) -> Clock {
-        Clock { base: time, base_at: now, leader: LeaderClock::default(), unapplied: VecDeque::new() }
+        Clock {
+            base: time,
+            base_at: now,
+            applied: time,
+            leader: LeaderClock::default(),
+            unapplied: VecDeque::new(),
+        }
     }
 
-    /// The current log time. It advances with this node's monotonic clock, starting from the last batch.
+    /// The current log time. It advances with this node's monotonic clock, starting from the last batch. Only chosen
+    /// batches extend its limit, because the other nodes may never learn of a proposal.
     pub(crate) fn log_time(&self, now: MonotonicTime) -> LogTime {
-        LogTime(self.base.0 + self.idle_ms(now))
+        let running = self.base.0 + self.idle_ms(now);
+        if mutants::is_on(Mutant::ClockLeadUnbounded) {
+            return LogTime(running);
+        }
+        LogTime(running.min(self.applied.0 + CLOCK_LEAD_MS_MAX))
+    }
+
+    /// Whether a leader should log the time, even without requests.
+    pub(crate) fn is_batch_due(&self, now: MonotonicTime) -> bool {
+        self.idle_ms(now) >= IDLE_MS_MAX && !mutants::is_on(Mutant::IdleTimeNotLogged)
     }
 
     /// The time since the last batch that has raised the log time, in ms.
@@ -50,24 +71,32 @@ impl Clock {
         now.0.saturating_sub(self.base_at.0) / 1000
     }
 
-    /// The log time for a batch. It is at least that of the previous batch and `time`, and is raised to the
-    /// clients' timestamps within limits. The next one counts from here, not from the time at which the batch
+    /// The log time for a batch. It is at least that of the previous batch, `time`, and the `sent_at` of its calls,
+    /// which their submitter has checked. The next one counts from here, not from the time at which the batch
     /// is applied, so log time keeps pace however long that takes.
     pub(crate) fn stamp(&mut self, sent_at: u64, time: LogTime, now: MonotonicTime) -> LogTime {
-        let time = time.max(self.base).0;
-        let stamp = LogTime(time.max(sent_at.min(time + AHEAD_MAX_MS)));
+        let stamp = time.max(self.base).max(LogTime(sent_at));
         self.set(stamp, now);
         stamp
     }
 
     /// Follows the log time of the state, which other leaders may have raised.
     pub(crate) fn on_applied(&mut self, time: LogTime, now: MonotonicTime) {
-        if time > self.base {
-            self.set(time, now);
+        // The time that a stalled batch spent beyond the limit never counts.
+        let has_stalled = time > self.applied && self.log_time(now).0 < self.base.0 + self.idle_ms(now);
+        if time > self.base || has_stalled {
+            self.set(time.max(self.base), now);
         }
+        self.applied = time;
     }
 
-    pub(crate) fn set(&mut self, time: LogTime, now: MonotonicTime) {
+    /// Continues from the log time of a snapshot.
+    pub(crate) fn on_installed(&mut self, time: LogTime, now: MonotonicTime) {
+        self.applied = time;
+        self.set(time, now);
+    }
+
+    fn set(&mut self, time: LogTime, now: MonotonicTime) {
         self.base = time;
         self.base_at = now;
     }
@@ -114,5 +143,22 @@ impl Clock {
         let next_ms = (now().0.saturating_sub(last.0) / 1000).min(STEP_MS_MAX.into());
         let proposed = self.unapplied.iter().filter(|(slot, _)| *slot >= replica.applied_end());
         proposed.map(|(_, step_ms)| u64::from(*step_ms)).sum::<u64>() + next_ms
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hours_without_a_chosen_batch_count_once_and_only_up_to_the_limit() {
+        let hour = |hours: u64| MonotonicTime(hours * 3_600_000_000);
+        let limit = LogTime(CLOCK_LEAD_MS_MAX);
+        let mut clock = Clock::new(LogTime(0), hour(0));
+        for now in [hour(1), hour(2)] {
+            assert_eq!(clock.stamp(0, clock.log_time(now), now), limit);
+        }
+        clock.on_applied(limit, hour(3));
+        assert_eq!(clock.log_time(hour(3).plus(5_000)), LogTime(limit.0 + 5));
     }
 }

@@ -94,9 +94,12 @@ pub(super) fn begin(
     unary: &Unary,
     request: Request<v1::BatchRequest>,
 ) -> Result<Results<v1::BatchResponse>, Status> {
-    let (mut head, request) = Head::split(request);
+    let (mut head, mut request) = Head::split(request);
     if unary.context.lifecycle.phase() > Phase::Serving {
-        return Err(unary.rejected(&Rejected::Stopping));
+        let status = unary.rejected(&Rejected::Stopping);
+        let mut operations = request.operations.iter_mut().filter_map(|it| it.request.as_mut());
+        let lacks_session = request.session.is_none() && operations.any(|it| parts_of(it).lacks_session());
+        return Err(if lacks_session { head.end_without_session(status) } else { status });
     }
     if request.operations.len() > OPERATIONS_MAX {
         return Err(unary.rejected(&Rejected::TooLarge("the batch has more than 1,024 operations")));
@@ -145,14 +148,18 @@ impl Batch {
         let Batch { unary, head, .. } = self;
         let mut asked =
             asked.ok_or_else(|| status_invalid("the operation is empty, or newer than this node"))?;
-        let Parts { key, session, .. } = parts_of(&mut asked);
+        let parts = parts_of(&mut asked);
+        let lacks_session = self.session.is_none() && parts.lacks_session();
+        let refuse = |status| if lacks_session { head.end_without_session(status) } else { status };
+        let Parts { key, session, .. } = parts;
         if let (Some(own @ None), Some(shared)) = (session, &self.session) {
             *own = Some(v1::Session { sequence: shared.sequence + u64::from(index), ..shared.clone() });
         }
-        let shard = key.map(|key| unary.shard_of(key)).transpose()?;
+        let shard = key.map(|key| unary.shard_of(key)).transpose().map_err(refuse)?;
         let group = shard.and_then(|shard| unary.context.directory.group_of(shard));
         let connection = head.connection().map(|connection| connection.number());
-        let _place = unary.batched.take(group, connection).ok_or_else(|| unary.rejected(&Rejected::Busy))?;
+        let _place =
+            unary.batched.take(group, connection).ok_or_else(|| refuse(unary.rejected(&Rejected::Busy)))?;
         let answered = match asked {
             Asked::Get(request) => return self.get(request).await,
             // Otherwise each operation would need the memory of this large future.
@@ -221,6 +228,13 @@ struct Parts<'a> {
     key: Option<&'a [u8]>,
     /// `None` for a read.
     session: Option<&'a mut Option<v1::Session>>,
+}
+
+impl Parts<'_> {
+    /// Whether the operation is a write without a session of its own.
+    fn lacks_session(&self) -> bool {
+        matches!(self.session, Some(None))
+    }
 }
 
 fn parts_of(asked: &mut Asked) -> Parts<'_> {

@@ -14,6 +14,7 @@ mod growth;
 
 use paxos::ids::{LogTime, MonotonicTime};
 use paxos::io::Input;
+use paxos::limits::CLOCK_LEAD_MS_MAX;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 
@@ -120,8 +121,9 @@ impl<S: StateMachine> Node<S> {
         for index in 0..self.hosted.len() {
             let hosted = &self.hosted[index];
             let queue = &hosted.writes.queue;
-            let needs_tick = || self.may_wake() && hosted.wakes_at().is_some_and(|at| at <= now);
-            let needs_batch = !queue.is_empty() || needs_tick();
+            let is_due =
+                || hosted.wakes_at().is_some_and(|at| at <= now) || hosted.must_log_time(&self.hosted, now);
+            let needs_batch = !queue.is_empty() || (self.may_wake() && is_due());
             if !needs_batch || !self.may_propose(index) {
                 continue;
             }
@@ -171,10 +173,16 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// The timestamp of the next batch of any group. All groups use the highest log time, because clients
-    /// stamp their writes with the highest one they have received. After a restart it isn't known how long a
-    /// group was idle.
+    /// stamp their writes with the highest one they have received.
     fn log_time(&self) -> LogTime {
         let now = self.env().now();
-        self.hosted.iter().map(|hosted| hosted.clock.log_time(now)).max().unwrap_or_default()
+        let time = self.hosted.iter().map(|hosted| hosted.clock.log_time(now)).max().unwrap_or_default();
+        debug_assert!(
+            self.hosted
+                .iter()
+                .any(|it| !it.has_state() || time.0 <= it.machine.log_time().0 + CLOCK_LEAD_MS_MAX),
+            "P9: a node's clock stays close to a log time that was chosen"
+        );
+        time
     }
 }
