@@ -7,6 +7,7 @@ use scripted::golden::{self, Language};
 use scripted::shard::random::{moves, transactions};
 use scripted::{random, script, shard};
 use testkit::plan::{COMBINING, FILLED, Plan, Step, draw};
+use testkit::run::retries::SCENARIOS;
 
 use crate::catalog::{self, named};
 use crate::check::{Options, Outcome, Verdict};
@@ -144,6 +145,12 @@ pub const LAYERS: &[Layer] = &[
         run: waste,
     },
     Layer {
+        name: "retries",
+        unit: "scenarios",
+        about: "simulated clusters in which gRPC callers retry writes around quiet hours and outages",
+        run: retries,
+    },
+    Layer {
         name: "traces",
         unit: "scripts",
         about: "the golden scripts again: every line is as recorded",
@@ -199,6 +206,14 @@ fn waste(at: At<'_>) -> Result<u64, Found> {
     let mut plans = read().map_err(|error| Found { what: format!("scripts of sim: {error}"), after: 0 })?;
     plans.retain(|plan| plan.load.is_some());
     seeds(plans.len() as u64, at, |index| simulate(&plans[index as usize]))
+}
+
+fn retries(at: At<'_>) -> Result<u64, Found> {
+    for (before, scenario) in (0..).zip(SCENARIOS) {
+        at(scenario.name, before);
+        scenario.run().map_err(|what| Found { what: first_line(&what), after: before + 1 })?;
+    }
+    Ok(SCENARIOS.len() as u64)
 }
 
 fn cluster(seed: u64) -> Result<(), String> {

@@ -13,6 +13,7 @@ mod large;
 mod load;
 mod mirror;
 mod panics;
+pub mod retries;
 mod snapshots;
 mod tenants;
 mod upgrade;
