@@ -13,6 +13,7 @@ mod check;
 mod cli;
 mod compatibility;
 mod credentials;
+mod divergence;
 mod embedded;
 mod endurance;
 mod forwarded_port;

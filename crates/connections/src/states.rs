@@ -37,6 +37,11 @@ pub fn role_of(replica: &ReplicaStatus) -> Role {
     replica.role.as_str().into()
 }
 
+/// Whether a replica has stopped. The condition of its node gives the reason.
+pub fn is_stopped(replica: &ReplicaStatus) -> bool {
+    role_of(replica) == Role::Stopped
+}
+
 pub(crate) fn txn_state(txn: &Transaction) -> TxnState {
     txn.state.as_str().into()
 }

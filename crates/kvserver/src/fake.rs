@@ -122,6 +122,7 @@ impl FakeNode {
             reclaimable_bytes: 0,
             room_bytes: Some(800),
             catch_up: *self.catch_up.lock(),
+            divergence: None,
             not_gaining: false,
             slowdown: None,
             queue_wait_ms: 0,

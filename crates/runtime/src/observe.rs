@@ -27,6 +27,9 @@ pub trait Observer: Send + Sync {
     /// A node has stopped voting in all its groups, for this reason.
     fn stopped_voting(&self, _node: NodeId, _reason: &str) {}
 
+    /// A replica has found that its hash at `end` differs from that of a peer. Every report of a divergence begins so.
+    fn differed(&self, _node: NodeId, _instance: GroupInstance, _peer: NodeId, _end: Slot) {}
+
     /// A replica made a step. `replica` is its state after the step. The node hasn't carried out `output`
     /// yet.
     fn stepped(

@@ -59,6 +59,20 @@ groups:
           summary: "Node {{ $labels.node }} has stopped voting."
           runbook: docs/reference/alerts.md#synodnodestoppedvoting
 
+      - alert: SynodReplicaDiverged
+        expr: synod_replica_diverged == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The replica of group {{ $labels.group }} on node {{ $labels.node }} has diverged, and has stopped."
+          runbook: docs/reference/alerts.md#synodreplicadiverged
+
+      - alert: SynodReplicasDisagree
+        expr: synod_replica_disputed == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.node }} differs from a peer in group {{ $labels.group }}, with no majority."
+          runbook: docs/reference/alerts.md#synodreplicasdisagree
+
       - alert: SynodWritesRefused
         expr: synod_condition{kind=~"memory_full|disk_full"} == 1
         for: 1m

@@ -81,6 +81,38 @@ tests:
       - {series: 'synod_condition{node="3", kind="not_voting"}', values: 1+0x20}
     alert_rule_test: [{alertname: SynodNodeStoppedVoting, eval_time: 15m, exp_alerts: []}]
 
+  - name: SynodReplicaDiverged fires with the node and the group
+    interval: 1m
+    input_series:
+      - {series: 'synod_replica_diverged{node="2", group="1"}', values: 1+0x20}
+      - {series: 'synod_replica_diverged{node="2", group="2"}', values: 0+0x20}
+    promql_expr_test:
+      - expr: count by (node, group) (ALERTS{alertname="SynodReplicaDiverged", alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{node="2", group="1"}', value: 1}]
+
+  - name: SynodReplicaDiverged stays quiet after the repair
+    interval: 1m
+    input_series:
+      - {series: 'synod_replica_diverged{node="2", group="1"}', values: 1+0x9 0+0x10}
+    alert_rule_test: [{alertname: SynodReplicaDiverged, eval_time: 15m, exp_alerts: []}]
+
+  - name: SynodReplicasDisagree fires with the node and the group
+    interval: 1m
+    input_series:
+      - {series: 'synod_replica_disputed{node="2", group="1"}', values: 1+0x20}
+      - {series: 'synod_replica_disputed{node="2", group="2"}', values: 0+0x20}
+    promql_expr_test:
+      - expr: count by (node, group) (ALERTS{alertname="SynodReplicasDisagree", alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{node="2", group="1"}', value: 1}]
+
+  - name: SynodReplicasDisagree stays quiet after the repair
+    interval: 1m
+    input_series:
+      - {series: 'synod_replica_disputed{node="2", group="1"}', values: 1+0x9 0+0x10}
+    alert_rule_test: [{alertname: SynodReplicasDisagree, eval_time: 15m, exp_alerts: []}]
+
   - name: SynodWritesRefused fires for a full disk
     interval: 1m
     input_series:

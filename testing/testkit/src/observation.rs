@@ -67,6 +67,15 @@ pub enum Observation<'a> {
         /// The reason that its status shows.
         reason: &'a str,
     },
+    /// A replica found that a peer has another state hash.
+    Differed {
+        /// The replica.
+        at: At,
+        /// The peer.
+        peer: NodeId,
+        /// The end of the compared states.
+        end: Slot,
+    },
     /// A replica made a step.
     Stepped {
         /// The replica.

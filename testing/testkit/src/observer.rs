@@ -271,6 +271,10 @@ impl Observer for RunObserver {
         state.observe(&Observation::Checkpointed { at, end });
     }
 
+    fn differed(&self, node: NodeId, life: GroupInstance, peer: NodeId, end: Slot) {
+        self.state.lock().observe(&Observation::Differed { at: at(node, life), peer, end });
+    }
+
     fn stopped_voting(&self, node: NodeId, reason: &str) {
         let mut state = self.state.lock();
         state.trace_line(|| format!("{node} stops voting: {reason}"));

@@ -3,14 +3,15 @@
 use std::fmt;
 
 use monitoring::page::{Counter, Gauge, Page, label};
-use runtime::api::{Health, NodeStatus, ReplicaStatus};
+use runtime::api::{Divergence, Health, NodeStatus, ReplicaStatus};
 
-const CONDITIONS: [(&str, Health); 5] = [
+const CONDITIONS: [(&str, Health); 6] = [
     ("not_voting", Health::NotVoting),
     ("first_start", Health::FirstStart),
     ("state_lost", Health::StateLost),
     ("disk_full", Health::DiskFull),
     ("memory_full", Health::MemoryFull),
+    ("diverged", Health::Diverged),
 ];
 
 /// A gauge of each replica.
@@ -26,6 +27,12 @@ const REPLICA_GAUGES: &[(&str, &str, OfReplica)] = &[
     ("replica_durable_end", "First slot that the checkpoint on disk doesn't contain", |r| r.durable_end.0),
     ("replica_log_bytes", "Size of the log entries in memory", |r| r.log_bytes),
     ("replica_state_bytes", "Size of the data of this replica", |r| r.state_bytes),
+    ("replica_diverged", "Whether this replica has stopped, because a majority has another state", |r| {
+        u64::from(r.is_outvoted())
+    }),
+    ("replica_disputed", "Whether this replica differs from another one, and no majority decides", |r| {
+        u64::from(matches!(r.divergence, Some(Divergence::Disputed { .. })))
+    }),
     ("queued_requests", "Writes that wait to be proposed", |r| r.queued_requests as u64),
     ("writes_slowed", "Whether this leader delays writes for a catch-up, or because memory is scarce", |r| {
         u64::from(r.slowdown.is_some())

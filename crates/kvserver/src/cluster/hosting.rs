@@ -51,6 +51,8 @@ pub(crate) struct GroupHosting {
     members_version: u64,
     /// When this node last asked to leave each group.
     dismissed: BTreeMap<GroupId, Instant>,
+    /// Whether the local replica of the shardmaster was outvoted at the last check.
+    was_outvoted: bool,
 }
 
 impl GroupHosting {
@@ -64,6 +66,7 @@ impl GroupHosting {
             led: Instant::now(),
             members_version: 0,
             dismissed: BTreeMap::new(),
+            was_outvoted: false,
         }
     }
 
@@ -71,6 +74,7 @@ impl GroupHosting {
     pub(crate) async fn run(mut self) {
         let mut updates = self.context.node.updates();
         while self.context.lifecycle.phase() == Phase::Serving {
+            self.discard_outvoted_table();
             let here = self.follows_master();
             if !here {
                 tokio::time::sleep(ASK).await;
@@ -96,6 +100,16 @@ impl GroupHosting {
                 }
             }
         }
+    }
+
+    /// The table of an outvoted replica may be wrong, and its version may be ahead of the shardmaster's.
+    fn discard_outvoted_table(&mut self) {
+        let is_outvoted = self.handle.is_outvoted(SHARDMASTER);
+        if is_outvoted && !self.was_outvoted {
+            self.context.directory.reset_version();
+            self.members_version = 0;
+        }
+        self.was_outvoted = is_outvoted;
     }
 
     /// Whether this node has a replica of the shardmaster that follows a leader, or did so a moment ago.

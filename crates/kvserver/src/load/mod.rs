@@ -73,7 +73,10 @@ impl LoadReporter {
             group: replica.group.0,
             leader: replica.leader.map_or(0, |leader| leader.0),
             applied_end: replica.applied_end.0,
-            impaired: impaired || replica.waits_after_restart || replica.catch_up.is_some(),
+            impaired: impaired
+                || replica.waits_after_restart
+                || replica.catch_up.is_some()
+                || replica.divergence.is_some(),
             placed: self.placed_leaders.stays(replica.group, replica.leader, own, now),
             checkpoint_end: replica.checkpoint_end.0,
             state_bytes: replica.state_bytes.saturating_sub(replica.reclaimable_bytes),

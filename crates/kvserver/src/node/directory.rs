@@ -221,6 +221,11 @@ impl Directory {
         self.replaced.notify_waiters();
     }
 
+    /// Lets any table replace the present one.
+    pub(crate) fn reset_version(&self) {
+        Arc::make_mut(&mut self.table.write()).version = 0;
+    }
+
     /// Number of shards in the cluster; 0 while it is unknown.
     pub(crate) fn shards(&self) -> u16 {
         self.shards.load(Ordering::Relaxed)

@@ -57,10 +57,9 @@ pub(crate) trait Node: Send + Sync {
         self.handle().updates()
     }
 
-    /// Returns the generation of the group's replica on this node.
+    /// Returns the generation of the group's replica on this node, unless it is outvoted.
     fn generation(&self, group: GroupId) -> Option<Generation> {
-        let hosted = self.handle().hosted().into_iter().find(|(hosted, _)| *hosted == group);
-        hosted.map(|(_, generation)| generation)
+        self.handle().generation(group)
     }
 
     /// Returns the cluster's id, once it is known.

@@ -61,9 +61,7 @@ impl<S: StateMachine> Node<S> {
             if let Some(old) = self.member_below(index, &desired) {
                 return Err(MembersError::OldRelease(old));
             }
-            self.step(index, Input::ChangeMembers(desired));
-            let answer = self.hosted[index].members_progress.take();
-            progress = answer.unwrap_or(MembersProgress::NotLeader(None));
+            progress = self.step_members(index, desired);
         }
         if let MembersProgress::NotLeader(leader) = progress {
             return Err(MembersError::NotLeader(leader));
@@ -72,6 +70,14 @@ impl<S: StateMachine> Node<S> {
         let membership = replica.membership().clone();
         let dismisses_at = replica.dismisses_at();
         Ok(MembersReport { membership, progress, dismisses_at })
+    }
+
+    fn step_members(&mut self, index: usize, desired: DesiredMembers) -> MembersProgress {
+        if let Some(standby) = self.doubtful_standby(index, &desired) {
+            return MembersProgress::Waiting(vec![(standby, Slot::default())]);
+        }
+        self.step(index, Input::ChangeMembers(desired));
+        self.hosted[index].members_progress.take().unwrap_or(MembersProgress::NotLeader(None))
     }
 
     /// A present or desired member that isn't known to read changes of members. One that is to leave and isn't
@@ -126,6 +132,7 @@ impl<S: StateMachine> Node<S> {
     /// Shuts down: answers all waiting callers, ends the streams, and closes the log.
     pub(crate) fn end(mut self) {
         self.network.write_memory(&self.options.data_dir);
+        self.take_delayed_reads(self.env().now());
         let calls = self.inbox.calls.lock().take();
         for call in calls.into_iter().flatten() {
             self.take_call(call, self.env().now());

@@ -1,83 +1,395 @@
-//! Detects a replica whose state differs from its leader's (P5).
+//! Compares the state hashes of one replica with those of the other members (P5). `divergence` acts on the result.
 //!
-//! For example, the leader applies slot 1,023, records its state hash, and sends it to the followers. A follower that has
-//! applied this slot compares the hash with its own record. A slower one keeps the hash until it gets there.
+//! For example, n1, n2 and n3 each record their hash at slot 32, and report it to the others. If n2 and n3 have the same
+//! hash, they are *confirmed*. If n1 has another one, it is *outvoted*. While n3 is down, n1 and n2 have a *dispute*.
+//!
+//! Idle replicas compare their present states. Busy ones are never at the same slot, so they compare round slots.
 
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
 
-use paxos::ids::{NodeId, Slot};
+use paxos::ids::{MonotonicTime, NodeId, Slot};
+use paxos::quorum::{Membership, NodeSet};
 
-/// Number of slots between two comparisons. A divergence shows soon, and the messages are too few to matter.
-const DIGEST_SLOTS: u64 = 1024;
-/// Maximum number of recorded hashes. The leader's hash may arrive late, behind the entries of a catch-up.
+use crate::node::api::Divergence;
+use crate::node::verdicts::Evidence;
+use crate::peers::hashes::{Digest, ReportedState};
+
+/// Number of slots between two hashes that are compared under light load.
+const FINE_SLOTS: u64 = 16;
+/// The same under heavy load, and with releases before 0.6.0.
+const COARSE_SLOTS: u64 = 1024;
+/// Maximum number of own hashes of each kind. They must span the time between two reports.
 const RECORDED_MAX: usize = 8;
+/// Maximum number of hashes that are kept per peer. It leaves room for slots that a lagging replica has yet to apply.
+const RECEIVED_MAX: usize = 128;
+/// Time between two reports of a state that changes or isn't confirmed, in µs.
+const REPORT_US: u64 = 1_000_000;
+/// Time between two reports of an idle, confirmed state, in µs. They only replace lost reports.
+const REPEAT_US: u64 = 10_000_000;
+/// Time without a report after which a peer counts as down, or as an older release, in µs.
+const SILENCE_US: u64 = 3 * REPEAT_US;
+/// Maximum time for which a new state waits for its first comparison, in µs. Peers may be down, or run an older release.
+const FIRST_COMPARISON_US: u64 = 3_000_000;
+/// Time until a dispute is shown, in µs. The report that decides it may be on its way.
+const DISPUTE_US: u64 = 3 * REPORT_US;
 
-/// The hash of a state that contains the slots below `applied_end`.
-#[derive(Clone, Copy)]
-pub(crate) struct Digest {
-    pub(crate) applied_end: Slot,
-    pub(crate) hash: u128,
-}
-
-/// The result of a comparison with the leader's digest.
-#[derive(PartialEq, Eq)]
-pub(crate) enum Comparison {
-    Equal,
-    Different,
-    /// This replica hasn't applied the slots yet, or has no record of them.
-    Unknown,
-}
-
-/// The digests of one replica.
+/// The hashes that one replica knows.
 #[derive(Default)]
 pub(crate) struct Digests {
-    /// The replica's own digests, oldest first.
-    recorded: VecDeque<Digest>,
-    /// A digest from a leader, for slots that aren't applied here yet.
-    expected: Option<(NodeId, Digest)>,
+    own: OwnDigests,
+    peers: BTreeMap<NodeId, PeerDigests>,
+    /// When the state was first sampled, after a start or a snapshot.
+    began: Option<MonotonicTime>,
+    /// The last slot at which a majority of the voters had this replica's hash.
+    confirmed: Option<Slot>,
+    /// The last confirmed digest that older releases can compare.
+    confirmed_coarse: Option<Digest>,
+    /// Whether there are hashes that [`Digests::compare`] hasn't seen.
+    has_news: bool,
+    /// The time of the last report, and the slot of the last sample then.
+    reported: Option<(MonotonicTime, Option<Slot>)>,
+    is_reply_wanted: bool,
+}
+
+/// A replica's own digests, oldest first.
+#[derive(Default)]
+struct OwnDigests {
+    samples: VecDeque<Digest>,
+    fine: VecDeque<Digest>,
+    coarse: VecDeque<Digest>,
+}
+
+#[derive(Default)]
+struct PeerDigests {
+    hashes: BTreeMap<Slot, u128>,
+    reported_at: Option<MonotonicTime>,
+    relation: Relation,
+}
+
+/// The result of the last comparison with a peer. `since` is the slot of the first comparison with this result.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Relation {
+    #[default]
+    Unknown,
+    Stateless,
+    Stopped,
+    Equal {
+        since: Slot,
+    },
+    Different {
+        since: Slot,
+        found_at: MonotonicTime,
+    },
 }
 
 impl Digests {
-    /// Records the hash of the state after `slot`, if a comparison is due there.
+    /// Records the hash of the state after `slot`, if the next slot is a round one.
     pub(crate) fn on_applied(&mut self, slot: Slot, hash: impl FnOnce() -> u128) {
         let applied_end = slot.next();
-        if applied_end.0.is_multiple_of(DIGEST_SLOTS) {
-            self.recorded.push_back(Digest { applied_end, hash: hash() });
-            if self.recorded.len() > RECORDED_MAX {
-                self.recorded.pop_front();
+        if applied_end.0.is_multiple_of(COARSE_SLOTS) {
+            record(&mut self.own.coarse, Digest { applied_end, hash: hash() });
+        } else if applied_end.0.is_multiple_of(FINE_SLOTS) {
+            record(&mut self.own.fine, Digest { applied_end, hash: hash() });
+        }
+    }
+
+    /// Records the hash of the present state, unless it is known.
+    pub(crate) fn sample(&mut self, applied_end: Slot, now: MonotonicTime, hash: impl FnOnce() -> u128) {
+        self.began.get_or_insert(now);
+        if self.own.sampled_end() != Some(applied_end) {
+            record(&mut self.own.samples, Digest { applied_end, hash: hash() });
+            self.has_news = true;
+        }
+    }
+
+    /// Forgets everything about a state that a snapshot has replaced.
+    pub(crate) fn on_installed(&mut self) {
+        *self = Digests::default();
+    }
+
+    pub(crate) fn on_report(&mut self, from: NodeId, state: ReportedState, now: MonotonicTime) {
+        let peer = self.peers.entry(from).or_default();
+        peer.reported_at = Some(now);
+        match state {
+            ReportedState::Missing => peer.reset(Relation::Stateless),
+            ReportedState::Stopped => peer.reset(Relation::Stopped),
+            ReportedState::Present(digests) => self.on_digests(from, &digests),
+        }
+    }
+
+    pub(crate) fn on_digests(&mut self, from: NodeId, digests: &[Digest]) {
+        self.has_news = true;
+        let peer = self.peers.entry(from).or_default();
+        if matches!(peer.relation, Relation::Stateless | Relation::Stopped) {
+            peer.relation = Relation::Unknown;
+        }
+        peer.hashes.extend(digests.iter().take(RECEIVED_MAX).map(|digest| (digest.applied_end, digest.hash)));
+        // The roundest slots stay. They are the same for all peers, so a replica finds a majority however far it lags.
+        while peer.hashes.len() > RECEIVED_MAX
+            && let Some(slot) =
+                peer.hashes.keys().copied().min_by_key(|slot| (slot.0.trailing_zeros(), Reverse(*slot)))
+        {
+            peer.hashes.remove(&slot);
+        }
+    }
+
+    pub(crate) fn on_reply_wanted(&mut self) {
+        self.is_reply_wanted = true;
+    }
+
+    /// Compares all known hashes. Returns the evidence if this replica is outvoted.
+    ///
+    /// Only slots of the present membership count. A hash of an earlier slot may belong to a replica that was dropped.
+    pub(crate) fn compare(
+        &mut self,
+        me: NodeId,
+        members: &Membership,
+        now: MonotonicTime,
+    ) -> Option<Evidence> {
+        if !std::mem::take(&mut self.has_news) {
+            return None;
+        }
+        let own = self.own.iter().filter(|digest| digest.applied_end > members.since);
+        let own: BTreeMap<Slot, u128> = own.map(|digest| (digest.applied_end, digest.hash)).collect();
+        let applied_end = self.own.sampled_end()?;
+        self.peers.retain(|node, _| members.contains(*node));
+        for peer in self.peers.values_mut() {
+            peer.hashes.retain(|slot, _| *slot > applied_end || own.contains_key(slot));
+            peer.compare(&own, now);
+        }
+        // The last majority decides: later writes may have replaced the data that differed.
+        let mut outvoted = None;
+        for (applied_end, hash) in own {
+            let digest = Digest { applied_end, hash };
+            let Some((majority_hash, nodes)) = self.majority(me, digest, members) else { continue };
+            if majority_hash == hash {
+                outvoted = None;
+                self.confirm(digest);
+            } else if Some(applied_end) > self.confirmed {
+                outvoted = Some(Evidence { own: digest, majority_hash, majority: nodes.iter().collect() });
             }
         }
+        outvoted
     }
 
-    /// Whether a comparison was due within the last `count` slots below `applied_end`.
-    pub(crate) fn is_due(applied_end: Slot, count: u64) -> bool {
-        applied_end.0 / DIGEST_SLOTS != applied_end.0.saturating_sub(count) / DIGEST_SLOTS
-    }
-
-    pub(crate) fn newest(&self) -> Option<Digest> {
-        self.recorded.back().copied()
-    }
-
-    /// Compares a leader's digest with the replica's own. Keeps it for later if the replica is behind.
-    pub(crate) fn compare(&mut self, from: NodeId, digest: Digest, applied_end: Slot) -> Comparison {
-        if applied_end < digest.applied_end {
-            self.expected = Some((from, digest));
-            return Comparison::Unknown;
+    /// The hash that a majority of the voters has at the slot of `own`, and the members that have it.
+    fn majority(&self, me: NodeId, own: Digest, members: &Membership) -> Option<(u128, NodeSet)> {
+        let mut holders = BTreeMap::from([(own.hash, NodeSet::from_iter([me]))]);
+        for (node, peer) in &self.peers {
+            if let Some(hash) = peer.hashes.get(&own.applied_end) {
+                holders.entry(*hash).or_default().insert(*node);
+            }
         }
-        match self.recorded.iter().find(|own| own.applied_end == digest.applied_end) {
-            Some(own) if own.hash == digest.hash => Comparison::Equal,
-            Some(_) => Comparison::Different,
-            None => Comparison::Unknown,
+        holders.into_iter().find(|(_, nodes)| members.voters().is_quorum(nodes))
+    }
+
+    fn confirm(&mut self, digest: Digest) {
+        self.confirmed = self.confirmed.max(Some(digest.applied_end));
+        if digest.applied_end.0.is_multiple_of(COARSE_SLOTS) {
+            self.confirmed_coarse = Some(digest);
         }
     }
 
-    /// Removes the digest that [`Digests::compare`] has kept, and returns it with its sender.
-    pub(crate) fn take_expected(&mut self) -> Option<(NodeId, Digest)> {
-        self.expected.take()
+    /// Returns whether a report is due. If so, the caller must send it.
+    pub(crate) fn take_report_due(&mut self, members: &Membership, now: MonotonicTime) -> bool {
+        let end = self.own.sampled_end();
+        let is_due = self.reported.is_none_or(|(at, reported_end)| {
+            let has_changed = reported_end != end;
+            let has_standby = !members.members.standbys.is_empty();
+            let is_settled = !has_changed && !has_standby && self.confirmed == end;
+            let is_urgent = self.is_urgent(now) || has_changed && has_standby;
+            is_urgent || now >= at.plus(if is_settled { REPEAT_US } else { REPORT_US })
+        });
+        if is_due {
+            self.reported = Some((now, end));
+            self.is_reply_wanted = false;
+        }
+        is_due
     }
 
-    /// Forgets the hashes of a state that a snapshot has replaced.
-    pub(crate) fn on_installed(&mut self) {
-        self.recorded.clear();
+    pub(crate) fn own(&self) -> Vec<Digest> {
+        self.own.iter().collect()
+    }
+
+    pub(crate) fn confirmed_coarse(&self) -> Option<Digest> {
+        self.confirmed_coarse
+    }
+
+    pub(crate) fn is_confirmed(&self) -> bool {
+        self.confirmed.is_some()
+    }
+
+    pub(crate) fn awaits_first_comparison(&self, now: MonotonicTime) -> bool {
+        !self.is_confirmed() && self.began.is_some_and(|began| now < began.plus(FIRST_COMPARISON_US))
+    }
+
+    /// Whether this replica or a peer waits for its first comparison.
+    pub(crate) fn is_urgent(&self, now: MonotonicTime) -> bool {
+        self.is_reply_wanted || self.awaits_first_comparison(now)
+    }
+
+    /// Whether a peer sends reports.
+    pub(crate) fn is_reporting(&self, peer: NodeId, now: MonotonicTime) -> bool {
+        self.peers.get(&peer).and_then(|peer| peer.reported_at).is_some_and(|at| now < at.plus(SILENCE_US))
+    }
+
+    /// The peers with another hash, each with the slot and the time at which that was found.
+    pub(crate) fn differences(&self) -> impl Iterator<Item = (NodeId, Slot, MonotonicTime)> {
+        self.peers.iter().filter_map(|(node, peer)| {
+            let Relation::Different { since, found_at } = peer.relation else { return None };
+            Some((*node, since, found_at))
+        })
+    }
+
+    /// The differences after which no majority has confirmed this replica.
+    fn undecided(&self) -> impl Iterator<Item = (NodeId, Slot, MonotonicTime)> {
+        self.differences().filter(|(_, since, _)| self.confirmed < Some(*since))
+    }
+
+    /// The dispute that the status shows.
+    pub(crate) fn dispute(&self, now: MonotonicTime) -> Option<Divergence> {
+        let (_, applied_end, _) = self.undecided().find(|(_, _, at)| now >= at.plus(DISPUTE_US))?;
+        Some(Divergence::Disputed { applied_end, others: self.undecided().map(|(node, ..)| node).collect() })
+    }
+
+    /// Whether the state may be copied. `witnesses` are the other voters that could contradict it.
+    pub(crate) fn may_supply(&self, mut witnesses: impl Iterator<Item = NodeId>, now: MonotonicTime) -> bool {
+        let is_new = self.began.is_none() || self.awaits_first_comparison(now);
+        let waits = is_new && witnesses.any(|node| self.relation(node) == Relation::Unknown);
+        !waits && self.undecided().next().is_none()
+    }
+
+    /// Whether a standby has a state that must not get a vote yet. Older releases can't be compared.
+    pub(crate) fn doubts(
+        &self,
+        standby: NodeId,
+        me: NodeId,
+        members: &Membership,
+        now: MonotonicTime,
+    ) -> bool {
+        let reporting = members.voters().iter().filter(|node| *node == me || self.is_reporting(*node, now));
+        let can_confirm = members.voters().is_quorum(&reporting.collect());
+        match self.relation(standby) {
+            Relation::Stateless => false,
+            Relation::Unknown => self.is_reporting(standby, now),
+            Relation::Stopped | Relation::Different { .. } => true,
+            Relation::Equal { since } => can_confirm && self.confirmed < Some(since),
+        }
+    }
+
+    fn relation(&self, peer: NodeId) -> Relation {
+        self.peers.get(&peer).map_or(Relation::Unknown, |peer| peer.relation)
+    }
+}
+
+impl OwnDigests {
+    fn iter(&self) -> impl Iterator<Item = Digest> {
+        self.samples.iter().chain(&self.fine).chain(&self.coarse).copied()
+    }
+
+    fn sampled_end(&self) -> Option<Slot> {
+        self.samples.back().map(|digest| digest.applied_end)
+    }
+}
+
+impl PeerDigests {
+    fn reset(&mut self, relation: Relation) {
+        self.hashes.clear();
+        self.relation = relation;
+    }
+
+    /// Compares the hashes at the last slot that both replicas have recorded.
+    fn compare(&mut self, own: &BTreeMap<Slot, u128>, now: MonotonicTime) {
+        let last = own.iter().rev().find_map(|(slot, hash)| Some((*slot, self.hashes.get(slot)? == hash)));
+        let Some((slot, is_equal)) = last else { return };
+        let has_changed = match self.relation {
+            Relation::Equal { since } => !is_equal && slot >= since,
+            Relation::Different { since, .. } => is_equal && slot >= since,
+            Relation::Unknown | Relation::Stateless | Relation::Stopped => true,
+        };
+        if has_changed && is_equal {
+            self.relation = Relation::Equal { since: slot };
+        } else if has_changed {
+            self.relation = Relation::Different { since: slot, found_at: now };
+        }
+    }
+}
+
+fn record(digests: &mut VecDeque<Digest>, digest: Digest) {
+    digests.push_back(digest);
+    if digests.len() > RECORDED_MAX {
+        digests.pop_front();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use paxos::quorum::Voters;
+
+    use super::*;
+
+    const ME: NodeId = NodeId(1);
+    const NOW: MonotonicTime = MonotonicTime(0);
+    const RIGHT: u128 = 1;
+    const WRONG: u128 = 2;
+
+    fn members() -> Membership {
+        Membership::first(Voters::new([1, 2, 3].map(NodeId)))
+    }
+
+    fn reach(digests: &mut Digests, end: u64, hash: u128) {
+        digests.on_applied(Slot(end - 1), || hash);
+        digests.sample(Slot(end), NOW, || hash);
+    }
+
+    fn receive(digests: &mut Digests, nodes: &[u32], end: u64, hash: u128) {
+        for node in nodes {
+            digests.on_digests(NodeId(*node), &[Digest { applied_end: Slot(end), hash }]);
+        }
+    }
+
+    #[test]
+    fn a_replica_is_compared_however_far_it_lags() {
+        const LAG: u64 = 1000;
+        let mut digests = Digests::default();
+        for step in 1..3 * LAG {
+            receive(&mut digests, &[2, 3], (step + LAG) * COARSE_SLOTS, RIGHT);
+            reach(&mut digests, step * COARSE_SLOTS, if step < 2 * LAG { RIGHT } else { WRONG });
+            if digests.compare(ME, &members(), NOW).is_some() {
+                return assert!(step >= 2 * LAG);
+            }
+        }
+        panic!("the replica wasn't outvoted");
+    }
+
+    #[test]
+    fn hashes_from_an_earlier_membership_decide_nothing() {
+        let mut digests = Digests::default();
+        reach(&mut digests, 7, RIGHT);
+        receive(&mut digests, &[2, 3], 7, WRONG);
+        assert!(digests.compare(ME, &Membership { since: Slot(7), ..members() }, NOW).is_none());
+    }
+
+    #[test]
+    fn older_releases_get_only_confirmed_digests() {
+        let mut digests = Digests::default();
+        reach(&mut digests, COARSE_SLOTS, RIGHT);
+        receive(&mut digests, &[2], COARSE_SLOTS, WRONG);
+        digests.compare(ME, &members(), NOW);
+        assert_eq!(digests.confirmed_coarse(), None);
+        receive(&mut digests, &[3], COARSE_SLOTS, RIGHT);
+        digests.compare(ME, &members(), NOW);
+        assert!(digests.confirmed_coarse().is_some());
+    }
+
+    #[test]
+    fn a_snapshot_of_a_new_state_waits_for_a_witness_but_not_forever() {
+        let mut digests = Digests::default();
+        reach(&mut digests, 7, RIGHT);
+        let witness = || std::iter::once(NodeId(2));
+        assert!(!digests.may_supply(witness(), NOW));
+        assert!(digests.may_supply(witness(), NOW.plus(FIRST_COMPARISON_US)));
+        assert!(digests.may_supply(std::iter::empty(), NOW));
     }
 }

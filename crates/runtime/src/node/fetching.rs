@@ -186,12 +186,14 @@ impl<S: StateMachine> Node<S> {
         if std::mem::take(&mut self.fetches.is_spooling) {
             self.capacity.end_spool();
         }
-        match (self.index_of_instance(instance).filter(|_| self.stop_reason.is_none()), outcome) {
+        match (self.index_of_running(instance).filter(|_| self.stop_reason.is_none()), outcome) {
             (Some(index), Ok((end, machine))) => self.install(index, end, machine),
             (Some(index), Err(error)) => self.on_fetch_failed(index, &error),
             // A large state takes long to drop.
             (None, outcome) => self.env().drop_in_background(outcome),
         }
+        // The leader must know of the new state before it can promote this replica.
+        self.comparisons.hasten();
         self.resume_checkpoints();
         self.fetch_next();
     }

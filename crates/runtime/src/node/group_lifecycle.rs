@@ -82,7 +82,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Creates a replica. It hasn't made a step yet.
-    fn start_replica(
+    pub(super) fn start_replica(
         &self,
         instance: GroupInstance,
         voters: Voters,

@@ -16,6 +16,7 @@
 //! | `overload` | decides which writes wait or get `BUSY`, and lists all reasons |
 //! | `capacity` | measures memory and disk |
 //! | `catch_up`, `fetching`, `flow_control` | help a replica that lags |
+//! | `digests`, `divergence`, `verdicts` | find and stop a replica whose state differs |
 //! | `group_replica` | has one replica with its part of all this |
 
 mod admin;
@@ -26,6 +27,7 @@ mod catch_up;
 mod checkpointing;
 mod clock;
 mod digests;
+mod divergence;
 mod fetching;
 mod flow_control;
 mod group_lifecycle;
@@ -37,6 +39,7 @@ mod reporting;
 mod startup;
 mod timers;
 mod trace;
+mod verdicts;
 mod witness;
 mod write_path;
 
@@ -65,7 +68,8 @@ use crate::hosting::GroupInit;
 use crate::identity::Identity;
 use crate::log::{FrameNo, Log, RecordBuf};
 use crate::node::api::{
-    Call, Counters, Dues, Inbox, InboxGuard, ReadConsistency, Refused, RefusedReason, Shared, Submitted,
+    Call, Counters, Dues, Inbox, InboxGuard, PublishedReplica, ReadConsistency, Refused, RefusedReason,
+    Shared, Submitted,
 };
 use crate::node::calls::caller::Caller;
 use crate::node::calls::queue::Queued;
@@ -74,7 +78,7 @@ use crate::node::capacity::{Capacity, Remedy};
 use crate::node::catch_up::StepKind;
 use crate::node::catch_up::own::Wanted;
 use crate::node::checkpointing::Checkpoints;
-use crate::node::digests::{Comparison, Digest, Digests};
+use crate::node::divergence::Comparisons;
 use crate::node::fetching::Fetches;
 use crate::node::group_lifecycle::PendingLifecycleChange;
 use crate::node::group_replica::GroupReplica;
@@ -149,6 +153,7 @@ pub(crate) struct Node<S: StateMachine> {
     capacity: Capacity,
     checkpoints: Checkpoints,
     fetches: Fetches,
+    comparisons: Comparisons<S>,
     /// When catch-ups and memory were last reviewed.
     reviewed_at: MonotonicTime,
     events: SlotEvents,
@@ -209,12 +214,13 @@ impl<S: StateMachine> Node<S> {
         let soon = now.plus(WAKE_RETRY_US);
         let wakes = self.hosted.iter().filter_map(|h| h.wakes_at()).map(|at| at.max(soon));
         let pauses = self.hosted.iter().filter_map(|h| h.overload.next_due(h.writes.queue.len()));
-        let due = timers.chain(pauses).chain(wakes.filter(|_| self.may_wake())).min();
+        let wakes = wakes.filter(|_| self.may_wake());
+        let due = timers.chain(pauses).chain(wakes).chain(self.urgent_comparison(now)).min();
         let idle = if self.stopping.is_some() { STOPPING_IDLE_US } else { IDLE_US };
         self.env().until(due.map_or(idle, |due| due.0.saturating_sub(now.0).min(idle)))
     }
 
-    /// Runs one turn. It waits for the disk only to save Genesis or the state of an upgrade.
+    /// Runs one turn. It waits for the disk only to save Genesis, a verdict or the state of an upgrade.
     fn turn(&mut self) {
         Counters::add(&self.shared.counters.turns, 1);
         self.inbox.skips_sync.swap(false, Ordering::AcqRel);
@@ -224,6 +230,7 @@ impl<S: StateMachine> Node<S> {
             tracing::debug!(%error, "failed to save the state of the upgrade");
         }
         self.check_for_copy();
+        self.compare_states();
         self.take_arrivals();
         self.take_durable();
         self.check_room();
@@ -280,7 +287,7 @@ impl<S: StateMachine> Node<S> {
             Counters::add(&self.shared.counters.received, 1);
             match arrival {
                 Arrival::Envelope { instance, envelope } => {
-                    let Some(index) = self.index_of_instance(instance) else { continue };
+                    let Some(index) = self.index_of_running(instance) else { continue };
                     if let Some(claim) = vouched_for(&envelope.message) {
                         self.network.memory.lock().vouch(envelope.from, instance, claim);
                     }
@@ -290,10 +297,11 @@ impl<S: StateMachine> Node<S> {
                     }
                     self.step(index, Input::Receive(envelope));
                 }
-                Arrival::Digest { from, instance, applied_end, hash } => {
-                    let Some(index) = self.index_of_instance(instance) else { continue };
-                    self.compare_digest(index, from, Digest { applied_end: Slot(applied_end), hash });
+                Arrival::Digest { from, instance, digest } => {
+                    let Some(index) = self.index_of_running(instance) else { continue };
+                    self.hosted[index].digests.on_digests(from, &[digest]);
                 }
+                Arrival::Hashes { from, report } => self.on_hash_report(from, report),
                 Arrival::Supply { from, group } => {
                     let Some(index) = self.index_of(group) else { continue };
                     let now = self.env().now();
@@ -336,7 +344,9 @@ impl<S: StateMachine> Node<S> {
     /// Steps a replica and carries out its output.
     fn step(&mut self, index: usize, input: Input<Payload>) {
         let now = self.env().now();
-        if self.stop_reason.is_some() {
+        // An outvoted replica only applies its log after a restart, see `restore_verdicts`.
+        let is_stopped = self.is_outvoted(&self.hosted[index]) && !matches!(input, Input::Start);
+        if self.stop_reason.is_some() || is_stopped {
             return;
         }
         let is_unloaded = self.hosted[index].catch_up.own.unloaded.is_some();
@@ -426,37 +436,6 @@ impl<S: StateMachine> Node<S> {
         }
         self.hand_on_due(index);
         self.serve_confirmed(index);
-        if Digests::is_due(self.hosted[index].replica.applied_end(), chosen.len() as u64) {
-            match self.hosted[index].digests.take_expected() {
-                Some((from, digest)) => self.compare_digest(index, from, digest),
-                None => self.send_digest(index),
-            }
-        }
-    }
-
-    /// Sends the newest digest to the followers, if this replica leads.
-    fn send_digest(&self, index: usize) {
-        let GroupReplica { instance, replica, digests, .. } = &self.hosted[index];
-        let Some(Digest { applied_end, hash }) = digests.newest().filter(|_| replica.leading().is_some())
-        else {
-            return;
-        };
-        let digest = v1::StateDigest { applied_end: applied_end.0, hash: hash.to_be_bytes().to_vec().into() };
-        for peer in replica.membership().nodes().filter(|node| *node != self.options.node) {
-            let envelope = v1::PeerEnvelope { digest: Some(digest.clone()), ..empty_envelope(*instance) };
-            // On the other stream, the digest could overtake the entries that it covers.
-            self.push(peer, Stream::Bulk, envelope, None);
-        }
-    }
-
-    /// Stops voting if the state of a replica differs from that of its leader (P5).
-    fn compare_digest(&mut self, index: usize, from: NodeId, digest: Digest) {
-        let GroupReplica { instance: (group, _), replica, digests, .. } = &mut self.hosted[index];
-        if digests.compare(from, digest, replica.applied_end()) == Comparison::Different {
-            let end = digest.applied_end.0;
-            let reason = format!("P5: the state of {group} at s{end} differs from that of {from}");
-            self.stop_voting(reason);
-        }
     }
 
     /// Queues the tasks that the state machine has created, if this replica leads. A new leader derives its
@@ -629,9 +608,15 @@ impl<S: StateMachine> Node<S> {
         if self.stop_reason.is_some() || self.stopping.is_some() {
             return self.refuse(index, &caller, RefusedReason::Stopping);
         }
+        if self.is_outvoted(&self.hosted[index]) {
+            return self.refuse(index, &caller, RefusedReason::NotLeader);
+        }
         let leads =
             self.hosted[index].replica.leading().is_some() || self.hosted[index].was_leading.is_some();
         match call {
+            Call::Read { consistency: ReadConsistency::Stale, .. } if self.delays_stale_read(index, now) => {
+                self.delay_read(index, call, caller);
+            }
             Call::Read { query, consistency: ReadConsistency::Stale } => {
                 Counters::add(&self.shared.counters.stale_reads, 1);
                 self.hosted[index].serve_stale(PendingRead { query, caller });
@@ -711,7 +696,11 @@ impl<S: StateMachine> Node<S> {
     }
 
     fn publish_leaders(&mut self) {
-        let leaders = self.hosted.iter().map(|h| (h.instance, h.replica.leader_hint()));
+        let leaders = self.hosted.iter().map(|hosted| PublishedReplica {
+            instance: hosted.instance,
+            leader: hosted.replica.leader_hint(),
+            is_outvoted: self.is_outvoted(hosted),
+        });
         let mut published = self.shared.leaders.lock();
         if !leaders.clone().eq(published.iter().copied()) {
             *published = leaders.collect();

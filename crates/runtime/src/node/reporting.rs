@@ -42,7 +42,7 @@ impl<S: StateMachine> Node<S> {
 
     fn replica_status(&self, hosted: &GroupReplica<S>) -> ReplicaStatus {
         let now = self.env().now();
-        let stopped = self.stop_reason.is_some();
+        let stopped = self.stop_reason.is_some() || self.is_outvoted(hosted);
         let reachable = hosted.replica.reachable_members();
         let is_reachable = |voter: &NodeId| *voter == hosted.replica.node() || reachable.contains(*voter);
         ReplicaStatus {
@@ -74,6 +74,7 @@ impl<S: StateMachine> Node<S> {
             leader_changes: hosted.leader_changes,
             membership: hosted.replica.membership().clone(),
             state_hash: hosted.machine.state_hash(),
+            divergence: self.divergence(hosted),
             counts: hosted.machine.counts(),
             catch_up: hosted
                 .catch_up
@@ -92,12 +93,25 @@ impl<S: StateMachine> Node<S> {
         let is_loading = |h: &GroupReplica<S>| {
             h.catch_up.report(h.instance).is_some_and(|it| it.phase() == CatchUpPhase::Loading)
         };
-        let is_lost = |h: &GroupReplica<S>| !h.has_state() && !is_loading(h);
+        let is_lost = |h: &GroupReplica<S>| !h.has_state() && !is_loading(h) && !self.is_outvoted(h);
         self.hosted.iter().find(|h| is_lost(h) && h.replica.voters().contains(self.options.node))
     }
 
-    /// Returns the most serious problem, and its description.
+    /// Returns the most serious problem, and a description that also names every diverged replica.
     fn health(&self) -> (Health, String) {
+        let (health, condition) = self.node_health();
+        let describe = |hosted| Some(self.divergence(hosted)?.describe(hosted.instance.0));
+        let diverged = self.hosted.iter().filter_map(describe).collect::<Vec<_>>().join("; ");
+        if diverged.is_empty() {
+            (health, condition)
+        } else if health == Health::Ok {
+            (Health::Diverged, diverged)
+        } else {
+            (health, format!("{condition}; {diverged}"))
+        }
+    }
+
+    fn node_health(&self) -> (Health, String) {
         if let Some(reason) = &self.stop_reason {
             return (Health::NotVoting, reason.clone());
         }

@@ -30,11 +30,13 @@ use crate::log::{self, Committed, FatalError, Hooks, Log, LogError, LogOptions, 
 use crate::node::api::{Counters, Handle, Inbox, InboxGuard, Shared, Trace};
 use crate::node::capacity::{Capacity, Volume};
 use crate::node::checkpointing::Checkpoints;
+use crate::node::divergence::Comparisons;
 use crate::node::fetching::Fetches;
 use crate::node::links::Links;
 use crate::node::timers::pauses::Pauses;
 use crate::node::trace::slot_events::SlotEvents;
 use crate::node::trace::steps::StepTracer;
+use crate::node::verdicts::Verdicts;
 use crate::node::witness::Witness;
 use crate::node::{Factory, Node};
 use crate::options::NodeOptions;
@@ -70,6 +72,9 @@ pub enum StartError {
     /// The file with the hold of the upgrade can't be read.
     #[error("{0}; remove the file, and the node takes the hold of the upgrade from its peers")]
     Hold(SealError),
+    /// The file that lists the diverged replicas can't be read.
+    #[error("{0}; remove the file while all other nodes are up, and the node compares its replicas again")]
+    Verdicts(SealError),
     /// The log can't be used, so this node must not vote.
     #[error(transparent)]
     Log(#[from] LogError),
@@ -136,6 +141,7 @@ pub async fn start_with<S: StateMachine>(
     let volume = Volume::new(checkpoint::disk_bytes(&*env.fs(), &options.data_dir), oldest_segment);
     let memory = Memory::open(&*env.fs(), &options.data_dir, granted_us(&options.limits));
     let saved_hold = Hold::load(&*env.fs(), &options.data_dir).map_err(StartError::Hold)?;
+    let verdicts = Verdicts::load(&*env.fs(), &options.data_dir).map_err(StartError::Verdicts)?;
     let hold =
         if options.holds_upgrade { saved_hold.max(Hold::at_start(options.formats)) } else { saved_hold };
     let upgrade = Upgrade { readable: options.formats, in_use: identity.formats(), hold };
@@ -195,6 +201,7 @@ pub async fn start_with<S: StateMachine>(
         rng: env.rng(),
         checkpoints: Checkpoints::new(replayed.bytes, oldest_segment),
         fetches: Fetches::default(),
+        comparisons: Comparisons::new(verdicts),
         reviewed_at: started,
         events: SlotEvents::default(),
         pauses: Pauses::default(),
@@ -280,13 +287,18 @@ fn open_log(
 impl<S: StateMachine> SnapshotSource for Handle<S> {
     async fn stream(
         &self,
+        to: NodeId,
         instance: GroupInstance,
         at_least: u64,
     ) -> Result<mpsc::Receiver<Result<v1::SnapshotChunk, Status>>, Status> {
-        let state = self.inbox.ask(move |node| node.snapshot_of(instance, Slot(at_least))).await;
-        let state = state.ok_or_else(|| Status::unavailable("the node has stopped"))?;
-        let (end, state) = state
-            .ok_or_else(|| Status::unavailable(format!("no state of {} at s{at_least} here", instance.0)))?;
+        let group = instance.0;
+        let take = move |node: &mut Node<S>| match node.snapshot_of(instance, Slot(at_least)) {
+            None => Err(format!("no state of {group} at s{at_least} here")),
+            Some(state) if node.may_supply(instance, to) => Ok(state),
+            Some(_) => Err(format!("the state of {group} here differs from a peer's, or isn't compared yet")),
+        };
+        let state = self.inbox.ask(take).await.ok_or_else(|| Status::unavailable("the node has stopped"))?;
+        let (end, state) = state.map_err(Status::unavailable)?;
         Ok(send_state(&self.shared.network.env, state, end))
     }
 }
@@ -322,6 +334,9 @@ impl<S: StateMachine> Node<S> {
                 let now = self.env().now();
                 self.hosted[index].wait_out(lease_us, now, &mut self.rng);
             }
+        }
+        if restarted {
+            self.restore_verdicts();
         }
         self.commit();
         self.checkpoints.loaded_at = self.env().now();

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use paxos::codec;
-use paxos::ids::{Generation, GroupId, NodeId};
+use paxos::ids::{Generation, GroupId, NodeId, Slot};
 use paxos::message::{Envelope, Message, Payload};
 use rand::RngExt;
 use tokio_stream::Stream;
@@ -17,10 +17,11 @@ use tonic::{Request, Response, Status, Streaming};
 use wire::v1;
 use wire::v1::peer_server::Peer;
 
+use crate::peers::hashes::{Digest, HashReport};
 use crate::peers::memory::{Start, Vouched};
 use crate::peers::snapshot::SnapshotSource;
 use crate::peers::{Network, Refused, decode_promise};
-use crate::record::GroupInstance;
+use crate::record::{GroupInstance, NODE};
 use crate::transport::Sender;
 
 /// Readers of links pause while more than this waits to be handled by the node, in bytes.
@@ -48,11 +49,15 @@ pub(crate) enum Arrival {
         instance: GroupInstance,
         envelope: Envelope<Payload>,
     },
+    /// A digest from a release before 0.6.0, or one that is meant for such a release.
     Digest {
         from: NodeId,
         instance: GroupInstance,
-        applied_end: u64,
-        hash: u128,
+        digest: Digest,
+    },
+    Hashes {
+        from: NodeId,
+        report: HashReport,
     },
     /// The entries that this node has asked a peer for are on their way.
     Supply {
@@ -184,7 +189,7 @@ impl Peer for PeerService {
             .admit(&hello, &metadata)
             .map_err(|refused| Status::failed_precondition(refused.to_string()))?;
         let instance = (GroupId(request.group), Generation(request.generation));
-        let chunks = self.snapshots.stream(instance, request.at_least).await?;
+        let chunks = self.snapshots.stream(NodeId(hello.node), instance, request.at_least).await?;
         // The receiver must mark its directory for the formats of this state.
         Ok(self.with_upgrade(Box::pin(tokio_stream::wrappers::ReceiverStream::new(chunks))))
     }
@@ -268,10 +273,16 @@ pub(crate) fn take(network: &Arc<Network>, peer: NodeId, frame: v1::PeerFrame) -
         }
         let instance = (GroupId(envelope.group), Generation(envelope.generation));
         bytes += envelope.message.len();
+        if instance == NODE && envelope.digest.is_some() {
+            // A later release may send other reports.
+            let report = codec::decode(&envelope.message).ok();
+            arrivals.extend(report.map(|report| Arrival::Hashes { from: peer, report }));
+            continue;
+        }
         if let Some(digest) = envelope.digest {
             let hash = <[u8; 16]>::try_from(digest.hash.as_ref()).map_err(|_| "digest of wrong length")?;
-            let (applied_end, hash) = (digest.applied_end, u128::from_be_bytes(hash));
-            arrivals.push(Arrival::Digest { from: peer, instance, applied_end, hash });
+            let digest = Digest { applied_end: Slot(digest.applied_end), hash: u128::from_be_bytes(hash) };
+            arrivals.push(Arrival::Digest { from: peer, instance, digest });
             continue;
         }
         // A message that shares memory with its frame keeps the whole frame alive.

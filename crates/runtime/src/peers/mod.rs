@@ -6,6 +6,7 @@
 //! the peer remembers. A node uses what a peer remembers about it only if the hello is addressed to this
 //! node. A hello for another node may arrive at an address that this node has taken over.
 
+pub(crate) mod hashes;
 pub(crate) mod inbound;
 pub(crate) mod joined;
 pub(crate) mod memory;

@@ -34,6 +34,7 @@ pub(crate) trait SnapshotSource: Send + Sync {
     /// `at_least`.
     async fn stream(
         &self,
+        to: NodeId,
         instance: GroupInstance,
         at_least: u64,
     ) -> Result<mpsc::Receiver<Result<v1::SnapshotChunk, Status>>, Status>;

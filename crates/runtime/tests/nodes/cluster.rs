@@ -110,7 +110,7 @@ impl Cluster {
         let formats = self.formats;
         let machine = move |birth: &GroupInit<'_>| {
             assert_eq!((birth.config, birth.founders.len()), (&b"config"[..], FOUNDERS as usize));
-            Journal::reading(formats)
+            Journal::reading(formats).on_node(id)
         };
         // A stopped node's port may stay in use for a moment. A checkpoint that is being written has low
         // priority, and keeps the directory locked until it is complete.

@@ -23,12 +23,18 @@ pub(crate) struct Journal {
     /// Whether it skips the requests marked [`NEW`], and whether it has skipped one.
     is_old: bool,
     has_skipped: bool,
+    node: u32,
 }
 
 impl Journal {
     /// An empty journal of a release that reads these formats.
     pub(crate) fn reading(formats: Formats) -> Journal {
         Journal { is_old: formats < Formats::NEWEST, ..Journal::default() }
+    }
+
+    /// Sets the node, for requests marked [`DAMAGE`].
+    pub(crate) fn on_node(self, node: u32) -> Journal {
+        Journal { node, ..self }
     }
 }
 
@@ -40,6 +46,8 @@ pub(crate) const RELEASE: u8 = 2;
 pub(crate) const NEW: u8 = 3;
 /// Marks a request whose next byte sets the number of pages of ballast.
 pub(crate) const BALLAST: u8 = 4;
+/// Marks a request with pairs of bytes: a node, and a number that only this node stores.
+pub(crate) const DAMAGE: u8 = 5;
 const BALLAST_BYTES: usize = 64 << 10;
 
 /// A request to store a number. `rest` may begin with a mark.
@@ -68,6 +76,10 @@ impl StateMachine for Journal {
                 self.has_skipped = true;
             } else if !self.entries.contains(&number) {
                 self.entries.push(number);
+            }
+            if let [DAMAGE, pairs @ ..] = rest {
+                let own = pairs.chunks(2).filter(|pair| u32::from(pair[0]) == self.node);
+                self.entries.extend(own.map(|pair| u64::from(pair[1])));
             }
             if let [BALLAST, pages] = rest {
                 self.ballast = *pages;

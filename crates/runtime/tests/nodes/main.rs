@@ -6,6 +6,7 @@
 mod catch_up;
 mod cluster;
 mod copies;
+mod divergence;
 mod guests;
 mod hosting;
 mod journal;

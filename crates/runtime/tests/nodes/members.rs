@@ -21,7 +21,7 @@ fn small() -> Bounds {
 
 impl Cluster {
     /// Adds a node, and introduces it to all others.
-    async fn add_guest(&mut self) -> u32 {
+    pub(crate) async fn add_guest(&mut self) -> u32 {
         let guest = self.add_node();
         self.start_node(guest).await;
         self.handle(guest).known_genesis().await;
@@ -29,7 +29,7 @@ impl Cluster {
         guest
     }
 
-    fn greet(&self, guest: u32) {
+    pub(crate) fn greet(&self, guest: u32) {
         let (node, incarnation) = self.handle(guest).identity();
         let address = self.nodes[guest as usize - 1].peer.clone();
         for handle in self.handles.iter().flatten() {
@@ -49,7 +49,7 @@ impl Cluster {
     }
 
     /// Gives the group these members, and lets all others leave it.
-    async fn change_members(&self, number: u64, nodes: &[u32]) {
+    pub(crate) async fn change_members(&self, number: u64, nodes: &[u32]) {
         let desired = self.desired(number, nodes);
         let began = tokio::time::Instant::now();
         while began.elapsed() < TIMEOUT {
@@ -184,7 +184,7 @@ async fn a_group_of_one_grows_while_it_is_written_to() {
 
 #[tokio::test]
 async fn a_node_that_is_too_old_is_named() {
-    let mut cluster = Cluster::start(Bounds::default()).await;
+    let mut cluster = Cluster::simulated(Bounds::default()).await;
     cluster.write(1, 10).await;
     let old = cluster.leader().await % 3 + 1;
     cluster.formats = Formats::EXPIRY;

@@ -1,5 +1,5 @@
 //! P5: applied prefixes agree. Each replica applies all slots in order and once between two restarts, and the
-//! state hash after a slot is the same on all replicas and for the chosen entries.
+//! state hash after a slot is the same on all replicas and for the chosen entries. So no node may report a difference.
 
 use std::collections::BTreeMap;
 
@@ -52,6 +52,9 @@ impl Checker for P5 {
                 self.reached(&at.to_string(), at.group, end, hash)
             }
             Observation::Reached { group, end, hash } => self.reached("what is chosen", group, end, hash),
+            Observation::Differed { at, peer, end } => {
+                violation("P5", format!("{at} reports that its state at {end} differs from that of {peer}"))
+            }
             _ => Ok(()),
         }
     }
@@ -69,6 +72,12 @@ mod tests {
         let mut p5 = P5::default();
         Three::run(200, &mut |seen| p5.observe(seen)).unwrap();
         assert!(p5.hashes.len() > 50);
+    }
+
+    #[test]
+    fn a_reported_difference_is_a_violation() {
+        let report = Observation::Differed { at: at(1), peer: at(2).node, end: Slot(7) };
+        assert_eq!(property(&P5::default().observe(&report)), Some("P5"));
     }
 
     fn applied(p5: &mut P5, node: u32, slots: &[u64], hash: u128) -> Option<&'static str> {

@@ -1,6 +1,7 @@
 //! `status`: calls all nodes in parallel and shows the answers that arrive in time. It needs no quorum.
 
 mod flow;
+mod hashes;
 pub(crate) mod health;
 mod problems;
 mod security;

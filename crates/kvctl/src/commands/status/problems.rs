@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use connections::nodes::leader_of;
-use connections::states::is_healthy;
+use connections::states::{is_healthy, is_stopped};
 use wire::v1::{CatchUpPhase, Faults, ReplicaStatus};
 
-use super::ClusterStatus;
+use super::{ClusterStatus, hashes};
 use crate::admin::names::group_name;
 use crate::output::plural;
 
@@ -62,13 +62,19 @@ impl ClusterStatus {
         };
         let unhealthy = self.answers.iter().flatten().filter(|status| !is_healthy(status));
         let conditions = unhealthy.map(|status| format!("n{}: {}", status.node, status.condition));
-        self.groups().into_iter().filter_map(risk).chain(conditions).collect()
+        self.groups().into_iter().filter_map(risk).chain(conditions).chain(self.differences()).collect()
+    }
+
+    /// Returns the differences between the states of replicas.
+    fn differences(&self) -> Vec<String> {
+        self.groups().iter().flat_map(|(group, replicas)| hashes::differences(*group, replicas)).collect()
     }
 
     /// Says why a voter doesn't help its leader to form a majority, if it doesn't.
     fn impairment(&self, node: u32, replica: Option<&&ReplicaStatus>, leader: u32) -> Option<String> {
         let is_up = self.answers.iter().flatten().any(|status| status.node == node);
         match replica {
+            Some(replica) if is_stopped(replica) => Some(format!("the replica on n{node} has stopped")),
             Some(replica) if node != leader && replica.catch_up.is_some() => {
                 Some(format!("n{node} is catching up"))
             }
@@ -91,7 +97,7 @@ impl ClusterStatus {
         for (group, replicas) in self.groups() {
             let Some(leader) = leader_of(group, &self.answers) else { continue };
             for (node, replica) in voters(&replicas, leader) {
-                if node != leader && replica.leader != leader {
+                if node != leader && replica.leader != leader && !is_stopped(replica) {
                     strays.entry(node).or_default().push(group);
                 }
             }
@@ -111,6 +117,7 @@ impl ClusterStatus {
                 Ok(_) => {}
             }
         }
+        warnings.extend(self.differences());
         warnings.extend(self.releases().warning());
         for (node, details) in self.nodes.iter().zip(&self.details) {
             let overloads = details.iter().flat_map(|details| &details.overloads);

@@ -59,13 +59,21 @@ pub struct Handle<S: StateMachine> {
 pub(crate) struct Shared {
     pub(crate) counters: Counters,
     pub(crate) trace: Trace,
-    pub(crate) leaders: Mutex<Vec<(GroupInstance, Option<NodeId>)>>,
+    pub(crate) leaders: Mutex<Vec<PublishedReplica>>,
     /// Notified when a state or `leaders` changed.
     pub(crate) updates: ordered_watch::Sender<()>,
     pub(crate) identity: (NodeId, Incarnation),
     pub(crate) genesis: ordered_watch::Sender<Option<Arc<Genesis>>>,
     pub(crate) faults: Mutex<LinkFaults>,
     pub(crate) network: Arc<Network>,
+}
+
+/// The facts about a replica that handles read without a call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PublishedReplica {
+    pub(crate) instance: GroupInstance,
+    pub(crate) leader: Option<NodeId>,
+    pub(crate) is_outvoted: bool,
 }
 
 impl<S: StateMachine> Clone for Handle<S> {
@@ -128,9 +136,21 @@ impl<S: StateMachine> Handle<S> {
         started.unwrap_or(Err(TransferError::Stopped))
     }
 
-    /// The leader of each group on this node, if known.
+    /// The leader of each group on this node, if known. Omits outvoted replicas, which never learn of a leader.
     pub fn leaders(&self) -> Vec<(GroupId, Option<NodeId>)> {
-        self.shared.leaders.lock().iter().map(|((group, _), leader)| (*group, *leader)).collect()
+        let replicas = self.shared.leaders.lock();
+        replicas.iter().filter(|it| !it.is_outvoted).map(|it| (it.instance.0, it.leader)).collect()
+    }
+
+    /// The generation of the group's replica on this node. `None` if there is no replica, or if it is outvoted.
+    pub fn generation(&self, group: GroupId) -> Option<Generation> {
+        let replicas = self.shared.leaders.lock();
+        replicas.iter().find(|it| it.instance.0 == group && !it.is_outvoted).map(|it| it.instance.1)
+    }
+
+    /// Whether the group's replica on this node has stopped, because a majority has another state.
+    pub fn is_outvoted(&self, group: GroupId) -> bool {
+        self.shared.leaders.lock().iter().any(|it| it.instance.0 == group && it.is_outvoted)
     }
 
     /// Notifies when a state on this node changed, or when a group's known leader changed.
@@ -140,7 +160,7 @@ impl<S: StateMachine> Handle<S> {
 
     /// The groups that have a replica on this node, with their generations.
     pub fn hosted(&self) -> Vec<(GroupId, Generation)> {
-        self.shared.leaders.lock().iter().map(|(instance, _)| *instance).collect()
+        self.shared.leaders.lock().iter().map(|replica| replica.instance).collect()
     }
 
     /// Reads the trace from now on: all lines, or the sample.

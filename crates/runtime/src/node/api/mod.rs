@@ -21,11 +21,11 @@ use paxos::rsm::state_machine::{RequestId, StateMachine};
 use tokio::time::Instant;
 
 pub use self::handle::Handle;
-pub(crate) use self::handle::{Dues, Shared};
+pub(crate) use self::handle::{Dues, PublishedReplica, Shared};
 pub(crate) use self::inbox::{Inbox, InboxGuard, Submitted};
 pub use self::leader_changes::LeaderChanges;
 pub use self::status::{
-    Counters, FIRST_START, Health, LogView, NodeStatus, Refusals, ReplicaStatus, SlotView,
+    Counters, Divergence, FIRST_START, Health, LogView, NodeStatus, Refusals, ReplicaStatus, SlotView,
 };
 pub use self::trace::{Trace, TraceLine, TraceReader};
 pub use crate::peers::LinkFaults;

@@ -64,6 +64,8 @@ pub enum Health {
     DiskFull,
     /// The states have nearly reached their memory limit.
     MemoryFull,
+    /// The state of a replica differs from that of another node. The node's other replicas work.
+    Diverged,
     /// The node has no problem.
     Ok,
 }
@@ -73,7 +75,7 @@ impl Health {
     pub fn serves(self) -> bool {
         match self {
             Health::NotVoting | Health::FirstStart | Health::StateLost => false,
-            Health::DiskFull | Health::MemoryFull | Health::Ok => true,
+            Health::DiskFull | Health::MemoryFull | Health::Diverged | Health::Ok => true,
         }
     }
 }
@@ -134,6 +136,8 @@ pub struct ReplicaStatus {
     pub membership: Arc<Membership>,
     /// Hash of the state at `applied_end`.
     pub state_hash: u128,
+    /// The difference from the states of other members, if one is known.
+    pub divergence: Option<Divergence>,
     /// Statistics of the state.
     pub counts: Counts,
     /// The progress, if the replica is catching up with a snapshot.
@@ -146,6 +150,50 @@ pub struct ReplicaStatus {
     pub queue_wait_ms: u64,
     /// The writes that this replica has refused as busy.
     pub refusals: Refusals,
+}
+
+/// A difference between the state of a replica and those of other members (P5).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Divergence {
+    /// A majority of the voters has another state. The replica has stopped.
+    Outvoted {
+        /// The end of the compared states.
+        applied_end: Slot,
+        /// The hash of this replica.
+        hash: u128,
+        /// The majority, with its hash.
+        others: Vec<(NodeId, u128)>,
+    },
+    /// No state is known to have a majority. The replica goes on.
+    Disputed {
+        /// The end of the compared states.
+        applied_end: Slot,
+        /// The members with another state.
+        others: NodeSet,
+    },
+}
+
+impl Divergence {
+    pub(crate) fn describe(&self, group: GroupId) -> String {
+        match self {
+            Divergence::Outvoted { applied_end, .. } => format!(
+                "P5: the state of {group} at {applied_end} differs from that of the majority, so this replica has \
+                 stopped: remove it from the group, and add it again"
+            ),
+            Divergence::Disputed { applied_end, others } => format!(
+                "P5: the state of {group} at {applied_end} differs from that of {others}, and there is no majority: \
+                 start all voters, and delete nothing"
+            ),
+        }
+    }
+}
+
+impl ReplicaStatus {
+    /// Whether the replica has stopped, because a majority has another state.
+    pub fn is_outvoted(&self) -> bool {
+        matches!(self.divergence, Some(Divergence::Outvoted { .. }))
+    }
 }
 
 /// The writes that a leader has refused as busy.

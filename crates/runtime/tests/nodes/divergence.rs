@@ -1,0 +1,255 @@
+//! Tests of replicas whose states differ, on simulated machines.
+
+use std::time::Duration;
+
+use paxos::ids::{GroupId, NodeId};
+use runtime::api::{CallResult, Divergence, Health, LinkFaults, ReadConsistency};
+use runtime::options::Bounds;
+use tokio::time::sleep;
+
+use crate::cluster::{Cluster, GROUP, ask};
+use crate::journal::{DAMAGE, read, write};
+
+/// Long enough for a comparison, and for a dispute to be shown.
+const COMPARED: Duration = Duration::from_secs(6);
+const OTHER_GROUP: GroupId = GroupId(0);
+
+/// Starts three nodes whose states are confirmed.
+async fn start() -> Cluster {
+    let cluster = Cluster::simulated(Bounds { checkpoint_log_bytes: 256 << 10, ..Bounds::default() }).await;
+    cluster.write(1, 10).await;
+    sleep(Duration::from_secs(2)).await;
+    cluster
+}
+
+impl Cluster {
+    /// Writes the number 2. Each of these nodes also stores its wrong number.
+    async fn damage(&self, wrong: &[(u32, u8)]) {
+        let pairs = wrong.iter().flat_map(|(node, number)| [*node as u8, *number]);
+        let request: Vec<u8> = [DAMAGE].into_iter().chain(pairs).collect();
+        let result = ask(self.handle(self.leader().await), GROUP, write(2, &request)).await;
+        assert!(matches!(result, CallResult::Reply(_)));
+    }
+
+    /// The leader and the two followers.
+    async fn roles(&self) -> [u32; 3] {
+        let leader = self.leader().await;
+        [leader, leader % 3 + 1, (leader + 1) % 3 + 1]
+    }
+
+    async fn is_outvoted(&self, node: u32) -> bool {
+        self.replica(node, GROUP).await.is_some_and(|replica| replica.is_outvoted())
+    }
+
+    /// Checks that exactly these nodes are outvoted, and that all others are healthy.
+    async fn expect_outvoted(&self, nodes: &[u32]) {
+        sleep(COMPARED).await;
+        for status in self.statuses().await {
+            let is_named = nodes.contains(&status.node.0);
+            assert_eq!(self.is_outvoted(status.node.0).await, is_named, "{status:#?}");
+            assert_eq!(status.health, if is_named { Health::Diverged } else { Health::Ok });
+        }
+    }
+
+    async fn expect_dispute(&self, nodes: &[u32]) {
+        sleep(COMPARED).await;
+        for node in nodes {
+            let divergence = self.replica(*node, GROUP).await.unwrap().divergence;
+            assert!(matches!(divergence, Some(Divergence::Disputed { .. })), "n{node}: {divergence:?}");
+        }
+    }
+
+    async fn refuses_stale_read(&self, node: u32) -> bool {
+        matches!(ask(self.handle(node), GROUP, read(ReadConsistency::Stale)).await, CallResult::Refused(_))
+    }
+
+    /// Cuts the power of all nodes, and starts only this one.
+    async fn restart_alone(&mut self, node: u32) {
+        for id in 1..=3 {
+            self.crash_node(id);
+        }
+        self.start_node(node).await;
+    }
+
+    /// Tries to change the members, which must not succeed.
+    async fn fail_to_change_members(&self, number: u64, nodes: &[u32]) {
+        assert!(tokio::time::timeout(COMPARED, self.change_members(number, nodes)).await.is_err());
+    }
+}
+
+#[tokio::test]
+async fn an_outvoted_leader_stops_only_in_its_group() {
+    let mut cluster = start().await;
+    let [leader, follower, _] = cluster.roles().await;
+    cluster.damage(&[(leader, 99)]).await;
+    cluster.expect_outvoted(&[leader]).await;
+    assert!(cluster.refuses_stale_read(leader).await);
+    assert_eq!(cluster.read(ReadConsistency::Lease).await, [1, 2]);
+
+    cluster.stop_node(follower).await;
+    cluster.write_to(OTHER_GROUP, 3, 10).await;
+    assert!(tokio::time::timeout(COMPARED, cluster.write(3, 10)).await.is_err(), "it doesn't vote");
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_verdict_survives_a_crash_and_the_log_is_still_trimmed() {
+    let mut cluster = start().await;
+    cluster.damage(&[(1, 99)]).await;
+    cluster.expect_outvoted(&[1]).await;
+    cluster.restart_alone(1).await;
+    assert!(cluster.is_outvoted(1).await);
+    assert!(cluster.refuses_stale_read(1).await);
+
+    cluster.start_node(2).await;
+    cluster.start_node(3).await;
+    for number in 0..200 {
+        cluster.write_to(OTHER_GROUP, number, 20_000).await;
+    }
+    assert!(cluster.handle(1).status().await.unwrap().log_disk_bytes < 2 << 20);
+    cluster.restart_all().await;
+    cluster.expect_outvoted(&[1]).await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_verdict_on_a_full_disk_is_saved_later() {
+    let mut cluster = start().await;
+    let [_, follower, absent] = cluster.roles().await;
+    cluster.stop_node(absent).await;
+    cluster.damage(&[(follower, 99)]).await;
+    cluster.expect_dispute(&[follower]).await;
+    cluster.machine(follower).unwrap().limit_disk(Some(0));
+    cluster.start_node(absent).await;
+    sleep(COMPARED).await;
+    assert!(cluster.is_outvoted(follower).await);
+    assert!(cluster.handle(follower).status().await.unwrap().condition.contains("P5"));
+
+    cluster.machine(follower).unwrap().limit_disk(None);
+    sleep(COMPARED).await;
+    cluster.restart_alone(follower).await;
+    assert!(cluster.is_outvoted(follower).await);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn an_old_verdict_doesnt_stop_a_replica_that_was_added_again() {
+    let mut cluster = start().await;
+    cluster.damage(&[(1, 99)]).await;
+    cluster.expect_outvoted(&[1]).await;
+    let path = cluster.dir(1).join("diverged");
+    let verdict = cluster.machine(1).unwrap().disk().contents(&path);
+    cluster.change_members(1, &[2, 3]).await;
+    cluster.change_members(2, &[1, 2, 3]).await;
+    cluster.expect_outvoted(&[]).await;
+
+    cluster.crash_node(1);
+    cluster.machine(1).unwrap().disk().put(&path, Some(verdict));
+    cluster.start_node(1).await;
+    cluster.expect_outvoted(&[]).await;
+    cluster.settle().await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_restarted_replica_is_compared_before_a_stale_read() {
+    let mut cluster = start().await;
+    let [_, follower, absent] = cluster.roles().await;
+    cluster.stop_node(absent).await;
+    cluster.damage(&[(follower, 99)]).await;
+    cluster.write(3, 10).await;
+    cluster.stop_node(follower).await;
+    cluster.start_node(absent).await;
+    sleep(COMPARED).await;
+    cluster.start_node(follower).await;
+    assert!(cluster.refuses_stale_read(follower).await);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn stale_reads_work_after_a_restart_without_peers() {
+    let mut cluster = start().await;
+    cluster.restart_alone(1).await;
+    assert!(!cluster.refuses_stale_read(1).await);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn three_of_five_voters_outvote_two_that_agree() {
+    let mut cluster = start().await;
+    cluster.add_guest().await;
+    cluster.add_guest().await;
+    cluster.greet(4);
+    cluster.change_members(1, &[1, 2, 3, 4, 5]).await;
+    let leader = cluster.leader().await;
+    cluster.damage(&[(leader, 99), (5, 99)]).await;
+    cluster.expect_outvoted(&[leader, 5]).await;
+    assert_eq!(cluster.read(ReadConsistency::Quorum).await, [1, 2]);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_dispute_stops_nothing_until_the_third_voter_returns() {
+    let mut cluster = start().await;
+    let [leader, follower, absent] = cluster.roles().await;
+    cluster.stop_node(absent).await;
+    cluster.damage(&[(leader, 99)]).await;
+    cluster.expect_dispute(&[leader, follower]).await;
+    cluster.write(3, 10).await;
+    cluster.start_node(absent).await;
+    cluster.expect_outvoted(&[leader]).await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn three_different_states_are_repaired_from_one() {
+    let cluster = start().await;
+    cluster.damage(&[(1, 98), (2, 99)]).await;
+    cluster.expect_dispute(&[1, 2, 3]).await;
+    cluster.change_members(1, &[3]).await;
+    cluster.change_members(2, &[1, 2, 3]).await;
+    cluster.expect_outvoted(&[]).await;
+    assert_eq!(cluster.read(ReadConsistency::Quorum).await, [1, 2]);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_disputed_state_isnt_copied() {
+    let cluster = start().await;
+    cluster.change_members(1, &[1, 2]).await;
+    cluster.damage(&[(1, 99)]).await;
+    cluster.expect_dispute(&[1, 2]).await;
+    cluster.fail_to_change_members(2, &[1, 2, 3]).await;
+    assert_eq!(cluster.replica(3, GROUP).await.unwrap().state_bytes, 0);
+    cluster.expect_dispute(&[1, 2]).await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_copy_from_before_the_comparison_gets_no_vote() {
+    let cluster = start().await;
+    cluster.change_members(1, &[1, 2]).await;
+    cluster.damage(&[(1, 99)]).await;
+    cluster.fail_to_change_members(2, &[1, 2, 3]).await;
+    assert!(cluster.replica(3, GROUP).await.unwrap().state_bytes > 0, "the test missed its moment");
+    assert_eq!(cluster.replica(1, GROUP).await.unwrap().voters.len(), 2);
+    cluster.expect_dispute(&[1, 2]).await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_follower_that_always_lags_is_outvoted() {
+    let cluster = start().await;
+    let [leader, follower, _] = cluster.roles().await;
+    let slow = vec![(NodeId(follower), 100)];
+    cluster.handle(leader).set_faults(LinkFaults { slow, ..LinkFaults::default() });
+    cluster.damage(&[(follower, 99)]).await;
+    let mut writes = 0;
+    while !cluster.is_outvoted(follower).await {
+        cluster.write(3, 10).await;
+        writes += 1;
+        assert!(writes < 4000);
+    }
+    cluster.expect_outvoted(&[follower]).await;
+    cluster.finish().await;
+}

@@ -1,0 +1,114 @@
+//! Damages a replica of a real node, and repairs it with the commands of the manual.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use tests::kvctl_alone;
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
+
+const MANUAL: &str = include_str!("../../docs/how-to/recover.md");
+const ALL: [u32; 3] = [1, 2, 3];
+
+/// Runs `kvctl` against the damaged node, until it succeeds.
+fn kvctl(nodes: &Nodes, arguments: &[&str]) -> String {
+    until(&format!("kvctl {}", arguments[0]), TIMEOUT, || {
+        let output = kvctl_alone(&[&["-e", &nodes.endpoint(1)], arguments].concat());
+        output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+    })
+}
+
+/// Runs the commands of a section of the manual.
+fn follow(nodes: &Nodes, heading: &str) {
+    let section = MANUAL.lines().skip_while(|line| *line != heading).skip(1);
+    let section = section.take_while(|line| !line.starts_with('#'));
+    for command in section.filter_map(|line| line.trim().strip_prefix("kvctl ")) {
+        kvctl(nodes, &command.split(' ').collect::<Vec<_>>());
+        until("no difference", TIMEOUT, || (!kvctl(nodes, &["status"]).contains("differs")).then_some(()));
+    }
+}
+
+fn copy(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-R").args([from, to]).status().unwrap().success());
+}
+
+/// Returns a stopped cluster in which `color` is green. Only n1 has a checkpoint of another history, in which it is red.
+fn damaged_cluster(prepare: impl FnOnce(&Nodes)) -> Nodes {
+    let mut nodes = Nodes::start(Plan { groups: 1, ..Plan::new(3) }.with("--limits.checkpoint-log=1MiB"));
+    let root = nodes.dir().to_owned();
+    let place = |name: &str, id: u32| root.join(format!("{name}-{id}"));
+    let replica = |nodes: &Nodes| until("n1 answers", TIMEOUT, || nodes.replica(1, 1));
+    prepare(&nodes);
+    // Both histories must have the same shardmaster.
+    kvctl(&nodes, &["member", "remove", "--group", "g0", "n1", "--wait"]);
+    until("n1 leaves g0", TIMEOUT, || (nodes.status(1)?.replicas.len() == 1).then_some(()));
+    kvctl(&nodes, &["put", "color", "white"]);
+    nodes.kill(&ALL);
+    for id in ALL {
+        copy(&nodes.node(id).data(), &place("common", id));
+    }
+
+    nodes.start_all();
+    kvctl(&nodes, &["put", "color", "red"]);
+    let red_end = ALL.iter().filter_map(|id| Some(nodes.replica(*id, 1)?.applied_end)).max().unwrap();
+    while replica(&nodes).durable_end < red_end {
+        kvctl(&nodes, &["put", "padding", &"x".repeat(100_000)]);
+    }
+    let other_end = ALL.iter().filter_map(|id| Some(nodes.replica(*id, 1)?.applied_end)).max().unwrap();
+    nodes.kill(&ALL);
+    for id in ALL {
+        fs::rename(nodes.node(id).data(), place("red", id)).unwrap();
+        fs::rename(place("common", id), nodes.node(id).data()).unwrap();
+    }
+
+    nodes.start_all();
+    kvctl(&nodes, &["put", "color", "green"]);
+    while replica(&nodes).applied_end <= other_end {
+        kvctl(&nodes, &["put", "padding", "x"]);
+    }
+    nodes.kill(&ALL);
+    replace_checkpoint(&place("red", 1), &nodes.node(1).data());
+    nodes
+}
+
+fn replace_checkpoint(from: &Path, to: &Path) {
+    let names = fs::read_dir(from).unwrap().map(|entry| entry.unwrap().file_name());
+    for name in names.filter(|name| name == "CURRENT" || name.to_string_lossy().starts_with("checkpoint-")) {
+        let _may_be_absent = fs::remove_dir_all(to.join(&name));
+        fs::rename(from.join(&name), to.join(&name)).unwrap();
+    }
+}
+
+fn expect_repaired(nodes: &Nodes) {
+    until("equal replicas", TIMEOUT, || {
+        let is_equal = nodes.replica(1, 1)?.state_hash == nodes.replica(2, 1)?.state_hash;
+        (is_equal && nodes.status(1)?.condition == "ok" && nodes.status(2)?.condition == "ok").then_some(())
+    });
+    assert_eq!(kvctl(nodes, &["get", "color"]).trim(), "green");
+}
+
+#[test]
+#[ignore = "slow: starts a cluster four times"]
+fn the_manual_repairs_an_outvoted_replica() {
+    let mut nodes = damaged_cluster(|_| {});
+    nodes.start_all();
+    nodes.await_condition(1, "differs from that of the majority");
+    for command in ["status", "health"] {
+        until(command, TIMEOUT, || kvctl(&nodes, &[command]).find("n1: P5: the state of g1"));
+    }
+    assert_eq!(kvctl(&nodes, &["--consistency", "stale", "get", "color"]).trim(), "green");
+    follow(&nodes, "### Repairing a replica");
+    expect_repaired(&nodes);
+}
+
+#[test]
+#[ignore = "slow: starts a cluster four times"]
+fn the_manual_repairs_a_group_without_a_majority() {
+    let mut nodes = damaged_cluster(|nodes| {
+        kvctl(nodes, &["member", "remove", "--group", "g1", "n3", "--wait"]);
+    });
+    nodes.start_all();
+    nodes.await_condition(2, "there is no majority");
+    follow(&nodes, "### If there is no majority");
+    expect_repaired(&nodes);
+}
