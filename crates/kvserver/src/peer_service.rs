@@ -197,7 +197,10 @@ impl Groups for InterGroupService {
         request: Request<v1::LogTimeRequest>,
     ) -> Result<Response<v1::LogTimeResponse>, Status> {
         let v1::LogTimeRequest { from, cluster } = request.get_ref();
-        let log_time = self.linked(Sender::of(&request), *from, cluster)?.context.log_time();
+        let context = self.linked(Sender::of(&request), *from, cluster)?.context.clone();
+        // This raises the log time to that of the replicas, which no call may have asked for a long time.
+        context.status_or_unavailable().await?;
+        let log_time = context.log_time();
         Ok(Response::new(v1::LogTimeResponse { log_time }))
     }
 

@@ -4,18 +4,19 @@
 //! timestamp is then forgotten early. So a node that stamps requests must know the cluster time, even after a restart or
 //! without replicas. ADR 66 has the whole argument.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::select_all;
+use kvstore::command::ShardId;
 use kvstore::limits::Limits;
 use kvstore::machine::Machine;
-use paxos::ids::{MonotonicTime, NodeId};
+use paxos::ids::{GroupId, MonotonicTime, NodeId};
 use paxos::mutants::{self, Mutant};
 use runtime::api::Call;
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 use tokio::time::timeout;
 use wire::v1;
 
@@ -25,6 +26,8 @@ use crate::node::context::cluster_bytes;
 
 /// Maximum duration of a poll. Only a poll that can't reach a majority of some group takes this long.
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum age of a poll that a later call may share, in µs. Above the timeout, so that such a call waits only once.
+const SHARED_US: u64 = 1_000_000;
 /// Maximum amount by which a client's timestamp may raise log time, in ms. One wrong timestamp is too small to end the
 /// sessions of other clients.
 const RAISE_MS_MAX: u64 = 60_000;
@@ -34,26 +37,69 @@ pub(crate) struct ClusterTime {
     groups: Arc<GroupClient>,
     /// When the last poll began. Locked during a poll, so that concurrent calls share the next one.
     polled_at: Mutex<Option<MonotonicTime>>,
-    /// When the last poll becomes stale, in µs on the clock that counts suspends.
-    polled_until: AtomicU64,
-    /// The same for the last poll that followed a quorum read.
-    confirmed_until: AtomicU64,
+    polled: Freshness,
+    /// Counts only the polls that followed a quorum read.
+    confirmed: Freshness,
+    /// One lock per group, held during a confirmation there. A group that is down must not hold up the others.
+    turns: parking_lot::Mutex<BTreeMap<Option<GroupId>, Arc<Mutex<()>>>>,
+}
+
+/// The time for which the result of a poll may be used.
+#[derive(Default)]
+struct Freshness {
+    /// In µs, on the clock that counts suspends.
+    until: AtomicU64,
+    /// The value of `until` when the last renewal began.
+    renewed: AtomicU64,
+}
+
+impl Freshness {
+    fn holds(&self, now: MonotonicTime) -> bool {
+        now.0 < self.until.load(Ordering::Relaxed)
+    }
+
+    fn extend(&self, began: MonotonicTime) {
+        self.until.fetch_max(began.plus(FRESH_MS * 1000).0, Ordering::Relaxed);
+    }
+
+    /// Returns true to the first caller after half of the time. It renews in the background, so that no write waits.
+    fn take_renewal(&self, now: MonotonicTime) -> bool {
+        let until = self.until.load(Ordering::Relaxed);
+        now.plus(FRESH_MS * 1000 / 2).0 >= until && self.renewed.swap(until, Ordering::Relaxed) != until
+    }
 }
 
 impl ClusterTime {
     pub(crate) fn new(groups: Arc<GroupClient>) -> Arc<ClusterTime> {
-        let (polled_at, polled_until, confirmed_until) = Default::default();
-        Arc::new(ClusterTime { groups, polled_at, polled_until, confirmed_until })
+        Arc::new(ClusterTime {
+            groups,
+            polled_at: Mutex::default(),
+            polled: Freshness::default(),
+            confirmed: Freshness::default(),
+            turns: parking_lot::Mutex::default(),
+        })
     }
 
     /// Whether this node's log time is recent enough to stamp a request in a caller's session.
     pub(crate) fn is_confirmed(&self) -> bool {
-        self.now().0 < self.confirmed_until.load(Ordering::Relaxed)
+        self.confirmed.holds(self.now())
+    }
+
+    /// Returns whether the caller must renew the confirmation in the background.
+    pub(crate) fn take_renewal(&self) -> bool {
+        self.confirmed.take_renewal(self.now())
+    }
+
+    /// Waits until no other call confirms the log time in the group of this shard.
+    pub(crate) async fn take_turn(&self, shard: ShardId) -> OwnedMutexGuard<()> {
+        let group = self.groups.context.directory.group_of(shard);
+        let turn = self.turns.lock().entry(group).or_default().clone();
+        turn.lock_owned().await
     }
 
     /// Confirms this node's log time, after a successful quorum read that began at `read_at`.
     pub(crate) async fn confirm(self: &Arc<Self>, read_at: MonotonicTime) {
-        self.poll(0, Some(read_at)).await;
+        let _stopping = self.begin_poll(0, Some(read_at)).await;
     }
 
     /// Sets the log time that a unary call asks of its batch. Polls first if this node may lag.
@@ -62,9 +108,11 @@ impl ClusterTime {
         let context = &self.groups.context;
         // Below this log time, the group refuses the request.
         let time_min = sent_at.saturating_sub(Limits::default().ahead_max_ms);
-        let is_stale = || self.now().0 >= self.polled_until.load(Ordering::Relaxed);
-        if context.log_time() < time_min || (is_rounded(*sent_at) && is_stale()) {
-            self.poll(time_min, None).await;
+        let stamped_at = is_rounded(*sent_at).then(|| self.now());
+        if context.log_time() < time_min || stamped_at.is_some_and(|now| !self.polled.holds(now)) {
+            let _stopping = self.begin_poll(time_min, None).await;
+        } else if stamped_at.is_some_and(|now| self.polled.take_renewal(now)) {
+            drop(self.begin_poll(time_min, None));
         }
         let known = context.log_time();
         let is_wrong = known < time_min && !mutants::is_on(Mutant::WrongStampRaisesTime);
@@ -72,25 +120,28 @@ impl ClusterTime {
         *sent_at = if is_wrong || is_rounded(*sent_at) { known } else { batch_time(*sent_at, known) };
     }
 
-    /// Waits for a poll that begins now or later. It has a task of its own, so it also ends if all callers time out.
-    async fn poll(self: &Arc<Self>, time_min: u64, read_at: Option<MonotonicTime>) {
+    /// Starts a poll, or joins one. It has a task of its own, so it also ends if all callers time out.
+    fn begin_poll(self: &Arc<Self>, time_min: u64, read_at: Option<MonotonicTime>) -> oneshot::Receiver<()> {
         let this = self.clone();
         let asked_at = self.now();
         let (done, is_done) = oneshot::channel();
         self.groups.context.env.spawn(async move {
             let mut polled_at = this.polled_at.lock().await;
-            if *polled_at < Some(asked_at) {
-                *polled_at = Some(this.now());
+            // A confirmation needs a poll after its read, because this node may have been cut off before.
+            let needs_new = read_at.is_some() || this.groups.context.log_time() < time_min;
+            let slack_us = if needs_new { 0 } else { SHARED_US };
+            if polled_at.is_none_or(|began| began.plus(slack_us) < asked_at) {
+                let began = *polled_at.insert(this.now());
                 // A group without a majority must not stop the writes of other groups.
                 let _incomplete = timeout(POLL_TIMEOUT, this.ask_nodes(time_min)).await;
+                this.polled.extend(began);
             }
-            this.polled_until.fetch_max(asked_at.plus(FRESH_MS * 1000).0, Ordering::Relaxed);
             if let Some(read_at) = read_at {
-                this.confirmed_until.fetch_max(read_at.plus(FRESH_MS * 1000).0, Ordering::Relaxed);
+                this.confirmed.extend(read_at);
             }
             let _gone = done.send(());
         });
-        let _stopping = is_done.await;
+        is_done
     }
 
     /// Asks all nodes for their log time. Ends early when a majority of each group has answered, and the log time has
@@ -99,7 +150,8 @@ impl ClusterTime {
         let context = &self.groups.context;
         let table = context.directory.table();
         let mut pending: Vec<_> = table.nodes.keys().map(|node| Box::pin(self.ask(*node))).collect();
-        let mut answered = BTreeSet::new();
+        let mut answered: BTreeSet<NodeId> = BTreeSet::new();
+        let masters = context.directory.masters();
         while !pending.is_empty() {
             let (node, _, others) = select_all(pending).await;
             pending = others;
@@ -108,7 +160,10 @@ impl ClusterTime {
                 let members = &group.members;
                 2 * members.iter().filter(|(node, _)| answered.contains(node)).count() > members.len()
             });
-            if has_majorities && context.log_time() >= time_min {
+            // The shardmaster logs the time too, and the table doesn't list it.
+            let has_masters =
+                2 * masters.iter().filter(|node| answered.contains(node)).count() > masters.len();
+            if has_majorities && has_masters && context.log_time() >= time_min {
                 return;
             }
         }

@@ -165,6 +165,10 @@ impl CallBudget {
         self.sent_before = false;
     }
 
+    pub(crate) fn time_left(&self) -> Duration {
+        self.until.saturating_duration_since(Instant::now())
+    }
+
     /// Whether there is no time left for another try after a pause.
     pub(crate) fn is_over_after(&self, pause: Duration) -> bool {
         Instant::now() + pause >= self.until

@@ -28,7 +28,7 @@ use rand::RngExt;
 use runtime::api::{CallResult, ReadConsistency};
 use security::policy::Right;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 use wire::v1;
@@ -51,6 +51,7 @@ use crate::extensions::{
 };
 use crate::node::context::NodeContext;
 use crate::stats::Stats;
+use crate::stats::cost::Cost;
 use crate::stats::counters::count;
 
 /// First and longest pause of a transaction after a conflict. The pause about doubles each time.
@@ -275,9 +276,12 @@ impl Unary {
         if request.sent_at != LogTime(0) {
             return self.execute(&request, budget).await;
         }
-        if !self.forwarder.executor.time.is_confirmed() && !mutants::is_on(Mutant::StampUnconfirmed) {
+        let time = &self.forwarder.executor.time;
+        if !time.is_confirmed() && !mutants::is_on(Mutant::StampUnconfirmed) {
             // Otherwise every call would need the memory of this large future.
-            Box::pin(self.confirm_time(&request, budget)).await?;
+            Box::pin(self.await_confirmation(&request, budget)).await?;
+        } else if time.take_renewal() {
+            self.renew_confirmation(request.shard);
         }
         request.sent_at = LogTime(stamp(self.context.log_time()));
         let (mut reply, mut request) = self.execute_in_time(request, stamp, budget).await?;
@@ -291,20 +295,41 @@ impl Unary {
         Ok(reply)
     }
 
-    /// Learns the log time of the request's group from a quorum read, and then that of the other groups. A retry gets a
+    /// Waits until the log time is confirmed. Concurrent writes to a group share one confirmation.
+    async fn await_confirmation(&self, request: &Write, budget: &mut CallBudget) -> Result<(), Status> {
+        // An invalid request fails at once, even if its group is down.
+        let shards = self.context.directory.shards();
+        admit_write(shards, codec::encode(request).into()).map_err(|rejected| self.rejected(&rejected))?;
+        let time = &self.forwarder.executor.time;
+        // If the group is down, the other half of the time gets this call an error of its own.
+        let _turn = timeout(budget.time_left() / 2, time.take_turn(request.shard)).await;
+        if time.is_confirmed() {
+            return Ok(());
+        }
+        self.confirm_time(request.shard, budget).await
+    }
+
+    fn renew_confirmation(&self, shard: ShardId) {
+        let unary = self.clone();
+        self.context.env.spawn(async move {
+            // After a failure, the confirmation expires, and the next write waits for a new one.
+            let _failed = unary.confirm_time(shard, &mut CallBudget::new(&MetadataMap::new())).await;
+        });
+    }
+
+    /// Learns the log time of the shard's group from a quorum read, and then that of the other groups. A retry gets a
     /// new timestamp, so only the stored reply keeps it from running again. With an old timestamp, that reply would
     /// expire early (P9).
-    async fn confirm_time(&self, request: &Write, budget: &mut CallBudget) -> Result<(), Status> {
+    async fn confirm_time(&self, shard: ShardId, budget: &mut CallBudget) -> Result<(), Status> {
         let shards = self.context.directory.shards();
-        // An invalid request fails at once, even if its group is down.
-        admit_write(shards, codec::encode(request).into()).map_err(|rejected| self.rejected(&rejected))?;
         let read_at = self.context.env.now();
-        let cursor = ShardCursor { shard: request.shard, after: None };
+        let cursor = ShardCursor { shard, after: None };
         let probe =
             Query::Scan { shards: vec![cursor], prefix: PROBE_PREFIX.to_vec(), limit: 1, keys_only: true };
-        let probe = admit_query(shards, probe, ReadConsistency::Quorum)
+        let mut probe = admit_query(shards, probe, ReadConsistency::Quorum)
             .map_err(|rejected| self.rejected(&rejected))?;
-        let refusal = match self.forwarder.ask(Destination::Shard(request.shard), &probe, budget).await? {
+        probe.cost = Cost::FREE;
+        let refusal = match self.forwarder.ask(Destination::Shard(shard), &probe, budget).await? {
             GroupAnswer::Reply(Reply::Refused(refusal)) => refusal,
             GroupAnswer::Found(Answer::WrongGroup { .. }) => Refusal::WrongGroup { owner: None },
             GroupAnswer::Found(Answer::Awaiting { .. }) => Refusal::Awaiting,

@@ -185,14 +185,9 @@ impl<S: StateMachine> GroupReplica<S> {
         is_idle.then(|| self.clock.next_tick_at(ballot, ends_in_ms))
     }
 
-    /// Whether this leader must propose a batch so that log time goes on. `hosted` are all replicas of its node, which
-    /// share their log time. The secondary of a mirror takes its time from the primary: if it ran ahead during an outage
-    /// of the primary, the next round would make the primary jump (P9).
-    pub(crate) fn must_log_time(&self, hosted: &[GroupReplica<S>], now: MonotonicTime) -> bool {
-        self.clock.is_batch_due(now)
-            && self.replica.can_propose()
-            && self.replica.in_flight() == 0
-            && !hosted.iter().any(|other| other.machine.is_standby())
+    /// Whether this leader must propose a batch so that log time goes on.
+    pub(crate) fn must_log_time(&self, now: MonotonicTime) -> bool {
+        self.clock.is_batch_due(now) && self.replica.can_propose() && self.replica.in_flight() == 0
     }
 
     /// Applies chosen entries and answers the callers that wait for the replies. Also answers blocked reads
@@ -421,7 +416,6 @@ mod tests {
     struct Times {
         log_time: LogTime,
         led: LedTime,
-        is_standby: bool,
     }
 
     impl StateMachine for Times {
@@ -437,10 +431,6 @@ mod tests {
         }
 
         fn query(&self, (): &()) {}
-
-        fn is_standby(&self) -> bool {
-            self.is_standby
-        }
 
         fn wakes_in_ms(&self) -> Option<u64> {
             self.led.runs.then_some(5_000)
@@ -482,19 +472,17 @@ mod tests {
             // The disk takes nearly all the time.
             hosted.apply(&chosen, now.plus(99_000));
         }
-        let Times { log_time, led, .. } = hosted.machine.machine();
+        let Times { log_time, led } = hosted.machine.machine();
         assert_eq!((log_time.0, led.ms), (2_000, 2_000));
         assert_eq!(hosted.wakes_at(), Some(at(3_000)), "an idle group has a batch each second");
     }
 
     #[test]
-    fn an_idle_leader_logs_the_time_unless_its_node_belongs_to_a_secondary() {
-        let mut hosted = [leader::<Times>(), leader::<Times>()];
-        hosted[0].clock = Clock::new(LogTime(0), MonotonicTime(0));
-        assert!(!hosted[0].must_log_time(&hosted, MonotonicTime(59_000_000)));
-        assert!(hosted[0].must_log_time(&hosted, MonotonicTime(60_000_000)));
-        hosted[1].machine.machine_mut().is_standby = true;
-        assert!(!hosted[0].must_log_time(&hosted, MonotonicTime(60_000_000)));
+    fn an_idle_leader_logs_the_time_each_minute() {
+        let mut hosted = leader::<Times>();
+        hosted.clock = Clock::new(LogTime(0), MonotonicTime(0));
+        assert!(!hosted.must_log_time(MonotonicTime(59_000_000)));
+        assert!(hosted.must_log_time(MonotonicTime(60_000_000)));
     }
 
     #[test]

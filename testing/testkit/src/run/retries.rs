@@ -9,7 +9,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use client::Channel;
 use kvstore::key::shard_of;
 use testcluster::{Mode, TestCluster};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tonic::{Request, Status};
 use wire::v1;
 use wire::v1::admin_client::AdminClient;
@@ -52,7 +52,9 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     restart_after_a_suspend,
     leader_that_was_cut_off,
     transaction_after_a_quiet_hour,
-    reply_lost_for_an_hour
+    reply_lost_for_an_hour,
+    shardmaster_ahead_of_all_groups,
+    steady_writes_beside_a_silent_group
 ];
 
 impl Scenario {
@@ -130,6 +132,35 @@ async fn move_after_an_outage() -> Result<()> {
     cluster.write(2).await?;
     cluster.move_counter(1).await?;
     cluster.retry(1).await
+}
+
+/// The only data group returns an hour behind the shardmaster, which has a node of its own.
+async fn shardmaster_ahead_of_all_groups() -> Result<()> {
+    let cluster = Cluster::with_separate_groups().await?;
+    cluster.0.move_shards(&[0, 1], 2).await?;
+    cluster.0.client().await?.shardmaster().leave(1, false).await?;
+    sleep(SETTLE).await;
+    let crash = cluster.0.crash(2).await?;
+    cluster.pass(70, MINUTE).await?;
+    crash.heal().await?;
+    sleep(SETTLE).await;
+    cluster.write(2).await?;
+    cluster.incr(1, NEIGHBOUR, Some(session(9))).await?;
+    cluster.retry(2).await
+}
+
+/// Each poll times out. Only the first write may wait for that.
+async fn steady_writes_beside_a_silent_group() -> Result<()> {
+    let cluster = Cluster::with_separate_groups().await?;
+    let _cut = cluster.0.isolate(1).await?;
+    cluster.write(2).await?;
+    for caller in 2..10 {
+        cluster.pass(1, MINUTE / 6).await?;
+        let write = cluster.incr(2, NEIGHBOUR, Some(session(caller)));
+        timeout(TURN, write).await.context("P18: a write waits for another group")??;
+        sleep(SETTLE / 2).await;
+    }
+    Ok(())
 }
 
 /// An idle group can't reach a busy one for an hour.

@@ -16,7 +16,7 @@ use wire::v1;
 use crate::groups::client::GroupClient;
 use crate::node::context::cluster_bytes;
 
-/// Lead of a timestamp at which the other nodes are asked, in ms. Groups accept a lead of a minute.
+/// Lead of a timestamp at which the other nodes are asked, in ms. Groups accept a lead of five minutes.
 const LEAD_MS: u64 = 30_000;
 /// Maximum wait for another node, and pause between two rounds.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -43,8 +43,8 @@ pub enum Call<S: StateMachine> {
         id: RequestId,
         /// The request as encoded in the log.
         request: Bytes,
-        /// The highest log time that the client has received. The group's log time is raised to it, within
-        /// limits.
+        /// The highest log time that the client has received. The group's log time is raised to it, so the
+        /// caller must limit a value that it can't trust.
         sent_at: u64,
         /// Properties of the request that the leader must know.
         flags: WriteFlags,

@@ -121,8 +121,7 @@ impl<S: StateMachine> Node<S> {
         for index in 0..self.hosted.len() {
             let hosted = &self.hosted[index];
             let queue = &hosted.writes.queue;
-            let is_due =
-                || hosted.wakes_at().is_some_and(|at| at <= now) || hosted.must_log_time(&self.hosted, now);
+            let is_due = || hosted.wakes_at().is_some_and(|at| at <= now) || hosted.must_log_time(now);
             let needs_batch = !queue.is_empty() || (self.may_wake() && is_due());
             if !needs_batch || !self.may_propose(index) {
                 continue;
