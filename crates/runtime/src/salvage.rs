@@ -30,6 +30,7 @@ use crate::hosting::GroupInit;
 use crate::identity::{self, IdentityError};
 use crate::log::{self, LogError};
 use crate::node::StartError;
+use crate::node::verdicts::Verdicts;
 use crate::peers::memory;
 use crate::record::{GroupInstance, Replayed, ReplayedGroup};
 
@@ -97,6 +98,7 @@ struct Survivor {
     node: NodeId,
     checkpoint: Option<StoredCheckpoint>,
     replayed: Replayed,
+    verdicts: Verdicts,
     /// The ends of the slots that other nodes reported to this one as accepted.
     reported_ends: BTreeMap<GroupInstance, Slot>,
     /// `None` if the directory has no file to lock, as a copy may have none.
@@ -139,9 +141,10 @@ impl Survivors {
             }
             nodes.push((survivor, identity));
         }
-        // Entries that a checkpoint covers aren't needed from any log.
+        // Entries that a checkpoint covers aren't needed from any log. The checkpoint of an outvoted replica may go unused.
         let mut ends: BTreeMap<GroupInstance, Slot> = BTreeMap::new();
-        let checkpoints = nodes.iter().filter_map(|(survivor, _)| survivor.checkpoint.as_ref());
+        let trusted = nodes.iter().filter(|(survivor, _)| survivor.verdicts.is_empty());
+        let checkpoints = trusted.filter_map(|(survivor, _)| survivor.checkpoint.as_ref());
         for (instance, end) in checkpoints.flat_map(StoredCheckpoint::ends) {
             let newest = ends.entry(instance).or_default();
             *newest = end.max(*newest);
@@ -194,9 +197,15 @@ impl Survivors {
         let init =
             GroupInit { group, generation, config: &self.genesis.config, founders: &self.genesis.voters };
         let fresh = BatchedStateMachine::new(machine(&init));
-        let (state_end, mut state) = newest_state(&mut self.nodes, instance, fresh)?;
+        // An outvoted replica counts only if there is no other one.
+        let is_sound =
+            |node: &Survivor| node.replayed.instances.is_hosted(instance) && !node.is_outvoted(instance);
+        let has_sound = self.nodes.iter().any(is_sound);
+        let sources = self.nodes.iter_mut().filter(|node| !has_sound || !node.is_outvoted(instance));
+        let mut sources: Vec<&mut Survivor> = sources.collect();
+        let (state_end, mut state) = newest_state(&mut sources, instance, fresh)?;
         let membership = state.membership();
-        let replicas = self.nodes.iter_mut();
+        let replicas = sources.into_iter();
         let replicas =
             replicas.filter_map(|node| node.take_replica(instance, state_end, membership.cloned()));
         let replicas: Vec<Replica<Payload>> = replicas.collect();
@@ -243,10 +252,17 @@ impl Survivor {
             node: identity.node,
             checkpoint,
             replayed: Replayed::default(),
+            verdicts: Verdicts::load(&ReadOnlyFs, dir)
+                .map_err(StartError::Verdicts)
+                .map_err(unreadable(dir))?,
             reported_ends: memory::reported_ends(&ReadOnlyFs, dir),
             _lock: lock,
         };
         Ok((survivor, identity))
+    }
+
+    fn is_outvoted(&self, instance: GroupInstance) -> bool {
+        self.verdicts.of(instance.0, &self.replayed.instances).is_some()
     }
 
     /// Reads the log, except for the entries below these ends.
@@ -305,7 +321,7 @@ fn held_end(replica: &Replica<Payload>) -> Slot {
 
 /// Loads the newest checkpoint of a group. Without one, this is the initial state.
 fn newest_state<S: StateMachine>(
-    nodes: &mut [Survivor],
+    nodes: &mut [&mut Survivor],
     instance: GroupInstance,
     fresh: BatchedStateMachine<S>,
 ) -> Result<(Slot, BatchedStateMachine<S>), SalvageError> {

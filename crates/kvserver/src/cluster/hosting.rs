@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use daemon::lifecycle::Phase;
 use kvstore::machine::{self, Machine};
-use paxos::ids::{GroupId, Incarnation, Slot};
+use paxos::ids::{Generation, GroupId, Incarnation, Slot};
 use paxos::mutants::{self, Mutant};
 use runtime::api::Handle;
 use runtime::hosting::{Dismissal, HostError, HostSpec, JoinSpec, Peer};
@@ -220,8 +220,12 @@ impl GroupHosting {
         let me = self.context.directory.node;
         let hosted = self.handle.hosted();
         for (group, generation) in &hosted {
-            let wanted = table.groups.get(group).is_some_and(|entry| entry.generation == *generation);
-            if *group != SHARDMASTER && !wanted && generation.0 <= table.config {
+            if is_gone(&table, *group, *generation) {
+                // The local table may come from a replica of the shardmaster that has diverged.
+                if !self.confirmed_table().await.is_some_and(|table| is_gone(&table, *group, *generation)) {
+                    all = false;
+                    continue;
+                }
                 match self.handle.unhost(*group, *generation).await {
                     Ok(()) => tracing::info!(%group, generation = generation.0, "the group is gone"),
                     Err(error) => {
@@ -253,6 +257,14 @@ impl GroupHosting {
         all
     }
 
+    /// The routing table of the shardmaster's leader.
+    async fn confirmed_table(&self) -> Option<Table> {
+        match self.groups.query(Query::Routing { newer_than: 0 }, Duration::ZERO).await {
+            Ok(Answer::Routing(routing)) => Some(table_of(routing)),
+            _ => None,
+        }
+    }
+
     /// Registers the addresses of this node, unless the table already contains them. Returns whether it does.
     async fn register(&mut self) -> bool {
         let table = self.context.directory.table();
@@ -275,6 +287,12 @@ impl GroupHosting {
         }
         false
     }
+}
+
+/// Whether a table says that this generation of a group has left the cluster.
+fn is_gone(table: &Table, group: GroupId, generation: Generation) -> bool {
+    let is_listed = table.groups.get(&group).is_some_and(|entry| entry.generation == generation);
+    group != SHARDMASTER && !is_listed && generation.0 <= table.config
 }
 
 fn table_of(routing: RoutingTable) -> Table {

@@ -84,12 +84,18 @@ enum Relation {
 }
 
 impl Digests {
-    /// Records the hash of the state after `slot`, if the next slot is a round one.
-    pub(crate) fn on_applied(&mut self, slot: Slot, hash: impl FnOnce() -> u128) {
+    /// Records the hash of the state after `slot`, if the next slot is a round one. The hash reads all `pending_bytes`
+    /// of a request that arrives in pieces, so such a state is recorded less often.
+    pub(crate) fn on_applied(
+        &mut self,
+        slot: Slot,
+        pending_bytes: impl FnOnce() -> u64,
+        hash: impl FnOnce() -> u128,
+    ) {
         let applied_end = slot.next();
         if applied_end.0.is_multiple_of(COARSE_SLOTS) {
             record(&mut self.own.coarse, Digest { applied_end, hash: hash() });
-        } else if applied_end.0.is_multiple_of(FINE_SLOTS) {
+        } else if applied_end.0.is_multiple_of(FINE_SLOTS) && pending_bytes() == 0 {
             record(&mut self.own.fine, Digest { applied_end, hash: hash() });
         }
     }
@@ -141,9 +147,11 @@ impl Digests {
     /// Compares all known hashes. Returns the evidence if this replica is outvoted.
     ///
     /// Only slots of the present membership count. A hash of an earlier slot may belong to a replica that was dropped.
+    /// The leader counts even if it isn't a member here, because the damage may be a missed change of the members.
     pub(crate) fn compare(
         &mut self,
         me: NodeId,
+        leader: Option<NodeId>,
         members: &Membership,
         now: MonotonicTime,
     ) -> Option<Evidence> {
@@ -153,7 +161,7 @@ impl Digests {
         let own = self.own.iter().filter(|digest| digest.applied_end > members.since);
         let own: BTreeMap<Slot, u128> = own.map(|digest| (digest.applied_end, digest.hash)).collect();
         let applied_end = self.own.sampled_end()?;
-        self.peers.retain(|node, _| members.contains(*node));
+        self.peers.retain(|node, _| members.contains(*node) || leader == Some(*node));
         for peer in self.peers.values_mut() {
             peer.hashes.retain(|slot, _| *slot > applied_end || own.contains_key(slot));
             peer.compare(&own, now);
@@ -220,13 +228,18 @@ impl Digests {
         self.confirmed.is_some()
     }
 
-    pub(crate) fn awaits_first_comparison(&self, now: MonotonicTime) -> bool {
+    fn awaits_first_comparison(&self, now: MonotonicTime) -> bool {
         !self.is_confirmed() && self.began.is_some_and(|began| now < began.plus(FIRST_COMPARISON_US))
     }
 
     /// Whether this replica or a peer waits for its first comparison.
     pub(crate) fn is_urgent(&self, now: MonotonicTime) -> bool {
         self.is_reply_wanted || self.awaits_first_comparison(now)
+    }
+
+    /// Whether all peers should report at once. In a busy group, only such reports have a slot in common.
+    pub(crate) fn wants_reply(&self, now: MonotonicTime) -> bool {
+        self.awaits_first_comparison(now) || self.undecided().next().is_some()
     }
 
     /// Whether a peer sends reports.
@@ -268,7 +281,11 @@ impl Digests {
         members: &Membership,
         now: MonotonicTime,
     ) -> bool {
-        let reporting = members.voters().iter().filter(|node| *node == me || self.is_reporting(*node, now));
+        let has_hashes = |node| {
+            self.is_reporting(node, now)
+                && !matches!(self.relation(node), Relation::Stateless | Relation::Stopped)
+        };
+        let reporting = members.voters().iter().filter(|node| *node == me || has_hashes(*node));
         let can_confirm = members.voters().is_quorum(&reporting.collect());
         match self.relation(standby) {
             Relation::Stateless => false,
@@ -339,7 +356,7 @@ mod tests {
     }
 
     fn reach(digests: &mut Digests, end: u64, hash: u128) {
-        digests.on_applied(Slot(end - 1), || hash);
+        digests.on_applied(Slot(end - 1), || 0, || hash);
         digests.sample(Slot(end), NOW, || hash);
     }
 
@@ -350,13 +367,23 @@ mod tests {
     }
 
     #[test]
+    fn a_replica_that_has_missed_a_change_of_members_disputes_with_its_leader() {
+        let mut digests = Digests::default();
+        reach(&mut digests, 32, WRONG);
+        receive(&mut digests, &[4, 5], 32, RIGHT);
+        assert!(digests.compare(ME, Some(NodeId(4)), &members(), NOW).is_none());
+        assert!(digests.dispute(NOW.plus(DISPUTE_US)).is_some());
+        assert!(digests.wants_reply(NOW.plus(SILENCE_US)));
+    }
+
+    #[test]
     fn a_replica_is_compared_however_far_it_lags() {
         const LAG: u64 = 1000;
         let mut digests = Digests::default();
         for step in 1..3 * LAG {
             receive(&mut digests, &[2, 3], (step + LAG) * COARSE_SLOTS, RIGHT);
             reach(&mut digests, step * COARSE_SLOTS, if step < 2 * LAG { RIGHT } else { WRONG });
-            if digests.compare(ME, &members(), NOW).is_some() {
+            if digests.compare(ME, None, &members(), NOW).is_some() {
                 return assert!(step >= 2 * LAG);
             }
         }
@@ -368,7 +395,7 @@ mod tests {
         let mut digests = Digests::default();
         reach(&mut digests, 7, RIGHT);
         receive(&mut digests, &[2, 3], 7, WRONG);
-        assert!(digests.compare(ME, &Membership { since: Slot(7), ..members() }, NOW).is_none());
+        assert!(digests.compare(ME, None, &Membership { since: Slot(7), ..members() }, NOW).is_none());
     }
 
     #[test]
@@ -376,10 +403,10 @@ mod tests {
         let mut digests = Digests::default();
         reach(&mut digests, COARSE_SLOTS, RIGHT);
         receive(&mut digests, &[2], COARSE_SLOTS, WRONG);
-        digests.compare(ME, &members(), NOW);
+        digests.compare(ME, None, &members(), NOW);
         assert_eq!(digests.confirmed_coarse(), None);
         receive(&mut digests, &[3], COARSE_SLOTS, RIGHT);
-        digests.compare(ME, &members(), NOW);
+        digests.compare(ME, None, &members(), NOW);
         assert!(digests.confirmed_coarse().is_some());
     }
 

@@ -120,7 +120,7 @@ impl<S: StateMachine> Node<S> {
         let GroupReplica { instance, replica, machine, digests, .. } = &mut self.hosted[index];
         let instance = *instance;
         digests.sample(replica.applied_end(), now, || machine.state_hash());
-        let evidence = digests.compare(replica.node(), replica.membership(), now);
+        let evidence = digests.compare(replica.node(), replica.leader_hint(), replica.membership(), now);
         for (peer, slot, _) in self.hosted[index].digests.differences().filter(|(.., at)| *at == now) {
             tracing::warn!(group = %instance.0, %peer, %slot, "a peer has another state hash");
             self.observe(|observer, me| observer.differed(me, instance, peer, slot));
@@ -160,7 +160,7 @@ impl<S: StateMachine> Node<S> {
         } else {
             ReportedState::Missing
         };
-        let wants_reply = digests.awaits_first_comparison(now);
+        let wants_reply = digests.wants_reply(now);
         let report = HashReport { instance: *instance, state, wants_reply }.envelope();
         for peer in replica.membership().nodes().filter(|node| self.is_connected(*node)) {
             self.push(peer, Stream::Control, report.clone(), None);

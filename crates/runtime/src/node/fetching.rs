@@ -241,6 +241,10 @@ impl<S: StateMachine> Node<S> {
             hosted.catch_up.own.stage = Stage::Waiting(Wanted { from, ..wanted });
             hosted.catch_up.own.since = now.plus(RETRY_US);
         }
+        // This leader can't serve, and a disputed peer refuses snapshots for as long as the dispute lasts (P10).
+        if hosted.replica.leading().is_some() && hosted.replica.applied_end() < wanted.at_least {
+            self.step(index, Input::Transfer(Some(wanted.from)));
+        }
     }
 
     /// Ends the stages that a replica has overtaken, and reports the progress.

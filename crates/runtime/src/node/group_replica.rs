@@ -216,7 +216,8 @@ impl<S: StateMachine> GroupReplica<S> {
                     answered_reads += self.read_handler().serve_unblocked();
                 }
             }
-            self.digests.on_applied(*slot, || self.machine.state_hash());
+            let pending_bytes = || self.machine.state_bytes() - self.machine.machine().state_bytes();
+            self.digests.on_applied(*slot, pending_bytes, || self.machine.state_hash());
         }
         self.clock.on_applied(self.machine.log_time(), now);
         answered_reads

@@ -39,7 +39,7 @@ mod reporting;
 mod startup;
 mod timers;
 mod trace;
-mod verdicts;
+pub(crate) mod verdicts;
 mod witness;
 mod write_path;
 

@@ -50,6 +50,10 @@ impl Verdicts {
         Ok(Verdicts { all: SEAL.load(fs, dir)?.unwrap_or_default(), is_saved: true })
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
     /// Adds a verdict on the present replica of a group.
     pub(crate) fn add(&mut self, group: GroupId, instances: &GroupInstances, evidence: Evidence) {
         let replica = ReplicaId::of(group, instances).expect("only a hosted replica is compared");

@@ -227,7 +227,7 @@ impl Cluster {
     }
 
     /// Sends a call to the current leader until `take` accepts the result.
-    async fn ask_leader<T>(
+    pub(crate) async fn ask_leader<T>(
         &self,
         group: GroupId,
         call: impl Fn() -> Call<Journal>,

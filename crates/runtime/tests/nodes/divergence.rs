@@ -1,14 +1,16 @@
-//! Tests of replicas whose states differ, on simulated machines.
+//! Tests of replicas whose states differ, mostly on simulated machines.
 
 use std::time::Duration;
 
-use paxos::ids::{GroupId, NodeId};
+use paxos::ids::{Generation, GroupId, NodeId};
+use paxos::rsm::formats::Formats;
 use runtime::api::{CallResult, Divergence, Health, LinkFaults, ReadConsistency};
 use runtime::options::Bounds;
+use runtime::salvage::Survivors;
 use tokio::time::sleep;
 
 use crate::cluster::{Cluster, GROUP, ask};
-use crate::journal::{DAMAGE, read, write};
+use crate::journal::{DAMAGE, Journal, read, write};
 
 /// Long enough for a comparison, and for a dispute to be shown.
 const COMPARED: Duration = Duration::from_secs(6);
@@ -251,5 +253,49 @@ async fn a_follower_that_always_lags_is_outvoted() {
         assert!(writes < 4000);
     }
     cluster.expect_outvoted(&[follower]).await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_leader_that_gets_no_snapshot_in_a_dispute_hands_over() {
+    let mut cluster = start().await;
+    let [leader, follower, laggard] = cluster.roles().await;
+    cluster.stop_node(laggard).await;
+    cluster.damage(&[(follower, 99)]).await;
+    sleep(Duration::from_secs(60)).await;
+    for number in 3..=12 {
+        cluster.write(number, 20_000).await;
+    }
+    cluster.expect_dispute(&[leader, follower]).await;
+    cluster.crash_node(leader);
+    sleep(Duration::from_secs(1)).await;
+    // The follower's clock nearly stops, so only the laggard runs for leader.
+    cluster.machine(follower).unwrap().drift_clock(-999_000);
+    cluster.start_node(laggard).await;
+    cluster.until("no handover", async || cluster.replica(follower, GROUP).await.unwrap().leads).await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn salvage_uses_an_outvoted_replica_only_if_it_has_no_other() {
+    let mut cluster = Cluster::start(Bounds::default()).await;
+    cluster.write(1, 10).await;
+    let is_outvoted = async || cluster.is_outvoted(1).await;
+    // With real timers, the leader may change during the write.
+    let request = || write(2, &[DAMAGE, 1, 99]);
+    cluster.ask_leader(GROUP, request, |result| matches!(result, CallResult::Reply(_)).then_some(())).await;
+    cluster.until("no verdict", is_outvoted).await;
+    for node in 1..=3 {
+        cluster.stop_node(node).await;
+    }
+    for (nodes, source) in [(&[1, 2][..], 2), (&[1], 1)] {
+        let dirs: Vec<_> = nodes.iter().map(|node| cluster.dir(*node)).collect();
+        cluster.until("a directory is in use", async || Survivors::open(&dirs, |_| {}).is_ok()).await;
+        let mut survivors = Survivors::open(&dirs, |_| {}).unwrap();
+        let group =
+            survivors.take_group((GROUP, Generation(1)), |_| Journal::reading(Formats::NEWEST)).unwrap();
+        assert_eq!(group.nodes, [NodeId(source)]);
+        assert!(!group.is_complete);
+    }
     cluster.finish().await;
 }
