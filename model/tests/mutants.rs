@@ -74,7 +74,7 @@ fn every_bug_is_caught() {
         .filter(|row| row["name"].is_null() != row["caught"].as_array().is_none_or(Vec::is_empty))
         .collect();
     assert!(missed.is_empty(), "false alarms, or not caught: {missed:#?}");
-    assert_eq!((output["caught"].as_u64(), output["of"].as_u64(), code), (Some(118), Some(118), Some(0)));
+    assert_eq!((output["caught"].as_u64(), output["of"].as_u64(), code), (Some(133), Some(133), Some(0)));
 
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../model/mutants.md");
     let recorded = std::fs::read_to_string(&path).expect("model/mutants.md");

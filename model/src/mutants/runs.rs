@@ -19,6 +19,8 @@ const LIMIT: Duration = Duration::from_secs(1200);
 const OF_BUNDLES: RangeInclusive<u8> = 93..=110;
 /// The numbers of the bugs that need the bounds of a deep model.
 const OF_DEEP_MODELS: RangeInclusive<u8> = 114..=118;
+/// The numbers of the bugs that need an hour of log time.
+const OF_RETRIES: RangeInclusive<u8> = 125..=133;
 
 /// A layer that noticed a bug.
 #[derive(Clone, Debug)]
@@ -132,6 +134,7 @@ fn row(mutant: Option<Mutant>, every_layer: bool) -> Result<Row> {
         (name, Some(mutant)) if mutant.rule().starts_with("P18") => name == "waste",
         (name, Some(mutant)) if OF_BUNDLES.contains(&mutant.number()) => name == "bundles",
         (name, Some(mutant)) if OF_DEEP_MODELS.contains(&mutant.number()) => name == "deep",
+        (name, Some(mutant)) if OF_RETRIES.contains(&mutant.number()) => name == "retries",
         (name, Some(Mutant::OverwriteGrows | Mutant::VoteWithoutRoom | Mutant::RequestCharged)) => {
             name == "full"
         }
