@@ -70,7 +70,7 @@ impl Upgrade {
     }
 
     /// Whether the formats in use need no mark, so that even a release that knows no marks can open the directories.
-    pub fn can_go_back(&self) -> bool {
+    pub fn is_unmarked(&self) -> bool {
         self.in_use <= UNMARKED
     }
 

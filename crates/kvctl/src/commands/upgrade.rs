@@ -27,7 +27,7 @@ pub(crate) enum UpgradeCommand {
     /// End a hold, so that the cluster may use the formats of the new release
     #[command(
         after_help = "Example:\n  kvctl upgrade finish\n\nThe new formats begin once all nodes are upgraded and a write \
-        needs them. From then on, the previous release refuses the data directories."
+        needs them. From then on, a release with older formats refuses the data directories."
     )]
     Finish,
 }

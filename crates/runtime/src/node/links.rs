@@ -104,7 +104,7 @@ impl Links {
             return Some(self.network.myself.node);
         }
         // Peers that can't read the formats in use are refused.
-        if formats <= upgrade.in_use && !upgrade.can_go_back() {
+        if formats <= upgrade.in_use && !upgrade.is_unmarked() {
             return None;
         }
         let is_replaced = |peer| replaces == Some(peer) || self.network.replaced.lock().contains(&peer);

@@ -199,7 +199,7 @@ impl Network {
         }
         let readable = upgrade.map_or(hello.formats, |upgrade| upgrade.readable.0.into());
         let own = self.upgrade();
-        if own.can_go_back() || readable >= own.in_use.0.into() {
+        if own.is_unmarked() || readable >= own.in_use.0.into() {
             return Ok(());
         }
         Err(format!(

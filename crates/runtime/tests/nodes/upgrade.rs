@@ -170,7 +170,7 @@ async fn a_hold_at_one_node_spreads_and_survives_power_failures_until_any_node_e
     cluster.write(2, 10).await;
     assert!(matches!(write_with(&cluster, 3, Formats::NEWEST).await, Err(RefusedReason::OldRelease(_))));
     assert_eq!(write_with(&cluster, 4, Formats::BUNDLES).await, Ok(()));
-    until_all(&cluster, "a node is marked", |upgrade| upgrade.can_go_back()).await;
+    until_all(&cluster, "a node is marked", |upgrade| upgrade.is_unmarked()).await;
 
     cluster.handle(3).set_hold(Hold { number: 2, is_held: false }).await.unwrap();
     cluster.until("the hold stays", async || write_with(&cluster, 3, Formats::NEWEST).await == Ok(())).await;
@@ -180,7 +180,7 @@ async fn a_hold_at_one_node_spreads_and_survives_power_failures_until_any_node_e
     }
     for id in 1..=3 {
         cluster.start_node(id).await;
-        assert!(!cluster.handle(id).upgrade().can_go_back(), "n{id} isn't marked");
+        assert!(!cluster.handle(id).upgrade().is_unmarked(), "n{id} isn't marked");
     }
     cluster.finish().await;
 }
@@ -200,7 +200,7 @@ async fn a_node_that_goes_back_after_it_has_missed_new_formats_gets_no_entries()
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(write_with(&cluster, 3, Formats::NEWEST).await, Ok(()));
     assert!(cluster.replica(old, GROUP).await.unwrap().applied_end <= applied_end);
-    assert!(cluster.handle(old).upgrade().can_go_back());
+    assert!(cluster.handle(old).upgrade().is_unmarked());
 
     cluster.formats = Formats::NEWEST;
     cluster.stop_node(old).await;
