@@ -17,7 +17,7 @@ pub struct Upgrade {
     /// the newest formats that a node of the cluster may have stored
     #[prost(uint32, tag = "2")]
     pub formats_in_use: u32,
-    /// the release before the node's
+    /// the oldest release from 0.4.0 on that reads the formats in use, or else the one before the node's
     #[prost(string, tag = "3")]
     pub previous_release: ::prost::alloc::string::String,
     /// whether that release can read the formats in use
