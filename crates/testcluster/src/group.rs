@@ -15,7 +15,8 @@ use paxos::limits::Limits;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use runtime::api::{
-    Call, CallResult, Handle, NodeStatus, ReadConsistency, Refused, ReplicaStatus, Sink, WriteFlags,
+    Call, CallResult, Divergence, Handle, NodeStatus, ReadConsistency, Refused, ReplicaStatus, Sink,
+    WriteFlags,
 };
 use runtime::env::Env;
 use runtime::node::{self, StartError};
@@ -299,7 +300,12 @@ impl<S: StateMachine> TestGroup<S> {
     }
 
     fn compare(&self, replicas: &[(u32, ReplicaStatus)]) -> Result<(), GroupError> {
-        for (_, replica) in replicas {
+        for (node, replica) in replicas {
+            // Such a replica has stopped, so it may never reach the slot of the others.
+            if let Some(Divergence::Outvoted { applied_end, hash, others }) = &replica.divergence {
+                let hashes = others.iter().map(|(id, hash)| (id.0, *hash)).chain([(*node, *hash)]).collect();
+                return Err(GroupError::Diverged { end: applied_end.0, hashes, replay: self.replay.clone() });
+            }
             let same_end = replicas.iter().filter(|(_, other)| other.applied_end == replica.applied_end);
             let hashes: Vec<(u32, u128)> = same_end.map(|(node, it)| (*node, it.state_hash)).collect();
             if hashes.iter().any(|(_, hash)| *hash != replica.state_hash) {

@@ -122,7 +122,7 @@ pub struct ReplicaStatus {
     pub room_bytes: Option<u64>,
     /// Log time, in ms.
     pub log_time: u64,
-    /// Time since the log time last changed, in ms. The log time of an idle group doesn't advance.
+    /// Time since the log time last changed, in ms. An idle group logs its time once a minute.
     pub idle_ms: u64,
     /// The voters.
     pub voters: Vec<NodeId>,
