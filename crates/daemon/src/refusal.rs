@@ -184,6 +184,9 @@ pub fn retry_after(status: &Status) -> Option<Duration> {
     status.metadata().get(PUSHBACK_KEY)?.to_str().ok()?.parse().ok().map(Duration::from_millis)
 }
 
+/// The header in which a gRPC library counts its earlier tries of a call.
+pub const ATTEMPTS_KEY: &str = "grpc-previous-rpc-attempts";
+
 /// Changes a status whose call may have been executed by another try. `by_this_node` means that this node
 /// made that try. Then UNAVAILABLE is replaced, since clients retry it automatically. If the client made the
 /// other try, the status code stays, and the client decides whether to retry.

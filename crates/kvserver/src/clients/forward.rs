@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use daemon::lifecycle::Phase;
 use daemon::refusal::{
-    Rejected, insert_text, leader_in, may_be_executed, old_release, refusal_of, status_of, status_of_timeout,
-    unsure,
+    ATTEMPTS_KEY, Rejected, insert_text, leader_in, may_be_executed, old_release, refusal_of, status_of,
+    status_of_timeout, unsure,
 };
 use kvstore::command::{Refusal, Reply, ShardId};
 use kvstore::machine::{self, Machine};
@@ -50,8 +50,6 @@ const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Maximum size of a unary call that shares a message, in bytes. A larger one gains little, and delays the others.
 const SHARED_BYTES_MAX: usize = 4 << 10;
-/// Header with the number of times that the caller's gRPC library has sent the call before.
-const ATTEMPTS_KEY: &str = "grpc-previous-rpc-attempts";
 /// Header with the caller's timeout.
 const TIMEOUT_KEY: &str = "grpc-timeout";
 

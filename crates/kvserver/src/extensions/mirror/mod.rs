@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::ports::middleware::{GrpcService, Middleware, ResponseFuture};
-use daemon::refusal::status;
+use daemon::refusal::{ATTEMPTS_KEY, status, unsure};
 use kvstore::mirror::{MirrorAnswer, MirrorQuery};
 use kvstore::query::{Answer, Query};
 use shardmaster::ids::{GroupRef, ShardId};
@@ -75,7 +75,7 @@ impl Middleware for PrimaryCheck {
             request.headers().get(TIMELINE_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
         // A borrowed session is valid in both clusters.
         if let Some(status) = refusal(role, timeline).filter(|_| !request.uri().path().ends_with("Session")) {
-            return Box::pin(std::future::ready(Ok(status.into_http())));
+            return Box::pin(std::future::ready(Ok(for_all_tries(status, &request).into_http())));
         }
         let response = service.call(request);
         Box::pin(async move {
@@ -95,5 +95,26 @@ fn refusal(role: MirrorRole, timeline: Option<u64>) -> Option<Status> {
         }
         Some(timeline) if timeline > role.era.timeline && role.pair.is_some() => Some(not_primary()),
         _ => role.is_passive.then(not_primary),
+    }
+}
+
+/// Makes the outcome unknown if the caller's gRPC library has sent the call before, perhaps ahead of a switchover.
+fn for_all_tries(status: Status, request: &Request<Body>) -> Status {
+    let is_resent = request.headers().get(ATTEMPTS_KEY).is_some_and(|attempts| attempts != "0");
+    if is_resent { unsure(status, false) } else { status }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secondary_doesnt_know_the_outcome_of_a_resent_call() {
+        for (attempts, is_unknown) in [("0", false), ("1", true)] {
+            let request = Request::builder().header(ATTEMPTS_KEY, attempts).body(Body::empty()).unwrap();
+            let status = for_all_tries(not_primary(), &request);
+            assert_eq!(status.code(), not_primary().code());
+            assert_eq!(status.metadata().get("synod-outcome").unwrap() == "unknown", is_unknown);
+        }
     }
 }
