@@ -108,6 +108,12 @@ impl<C: Command> Replica<C> {
         leader.flat_map(|leader| leader.responded.iter().chain(leader.responded_before.iter())).collect()
     }
 
+    /// The members that answer this leader and have caught up. Only these can become voters.
+    pub fn able_members(&self) -> NodeSet {
+        let Some(leader) = self.leader() else { return NodeSet::default() };
+        leader.able(&self.config, &self.membership, self.chosen_end)
+    }
+
     /// Whether the node may drop this replica, because a leader has dismissed it at `ballot`. The statement
     /// may be old, and the node may have become a member again since. In this case the next leaders rely on
     /// its votes and the leases that it granted, but they have higher ballots, which it has promised.

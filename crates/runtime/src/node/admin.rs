@@ -73,7 +73,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     fn step_members(&mut self, index: usize, desired: DesiredMembers) -> MembersProgress {
-        if let Some(standby) = self.doubtful_standby(index, &desired) {
+        if let Some(standby) = self.check_standbys(index, &desired) {
             return MembersProgress::Waiting(vec![(standby, Slot::default())]);
         }
         self.step(index, Input::ChangeMembers(desired));

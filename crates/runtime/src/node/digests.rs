@@ -64,6 +64,8 @@ struct OwnDigests {
 struct PeerDigests {
     hashes: BTreeMap<Slot, u128>,
     reported_at: Option<MonotonicTime>,
+    /// When this leader first found the standby ready for a vote.
+    ready_at: Option<MonotonicTime>,
     relation: Relation,
 }
 
@@ -273,7 +275,13 @@ impl Digests {
         !waits && self.undecided().next().is_none()
     }
 
-    /// Whether a standby has a state that must not get a vote yet. Older releases can't be compared.
+    /// Notes that a standby has caught up, so that its report is due.
+    pub(crate) fn on_standby_ready(&mut self, standby: NodeId, now: MonotonicTime) {
+        self.peers.entry(standby).or_default().ready_at.get_or_insert(now);
+    }
+
+    /// Whether a standby that has caught up must not get a vote yet. One that stays silent runs an older release, and
+    /// can't be compared.
     pub(crate) fn doubts(
         &self,
         standby: NodeId,
@@ -288,8 +296,10 @@ impl Digests {
         let reporting = members.voters().iter().filter(|node| *node == me || has_hashes(*node));
         let can_confirm = members.voters().is_quorum(&reporting.collect());
         match self.relation(standby) {
-            Relation::Stateless => false,
-            Relation::Unknown => self.is_reporting(standby, now),
+            Relation::Stateless | Relation::Unknown => {
+                let ready_at = self.peers.get(&standby).and_then(|peer| peer.ready_at).unwrap_or(now);
+                self.is_reporting(standby, now) || now < ready_at.plus(FIRST_COMPARISON_US)
+            }
             Relation::Stopped | Relation::Different { .. } => true,
             Relation::Equal { since } => can_confirm && self.confirmed < Some(since),
         }
@@ -396,6 +406,24 @@ mod tests {
         reach(&mut digests, 7, RIGHT);
         receive(&mut digests, &[2, 3], 7, WRONG);
         assert!(digests.compare(ME, None, &Membership { since: Slot(7), ..members() }, NOW).is_none());
+    }
+
+    #[test]
+    fn a_standby_whose_hashes_were_lost_gets_no_vote() {
+        let mut digests = Digests::default();
+        let standby = NodeId(4);
+        digests.on_report(standby, ReportedState::Missing, NOW);
+        digests.on_standby_ready(standby, NOW);
+        assert!(digests.doubts(standby, ME, &members(), NOW.plus(FIRST_COMPARISON_US)));
+    }
+
+    #[test]
+    fn a_standby_of_an_older_release_gets_its_vote_after_a_wait() {
+        let mut digests = Digests::default();
+        let standby = NodeId(4);
+        digests.on_standby_ready(standby, NOW);
+        assert!(digests.doubts(standby, ME, &members(), NOW));
+        assert!(!digests.doubts(standby, ME, &members(), NOW.plus(FIRST_COMPARISON_US)));
     }
 
     #[test]

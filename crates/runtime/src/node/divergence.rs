@@ -212,17 +212,23 @@ impl<S: StateMachine> Node<S> {
         digests.may_supply(witnesses, self.env().now())
     }
 
-    /// A standby that the next step towards `desired` could promote, although its state isn't confirmed.
-    pub(super) fn doubtful_standby(&self, index: usize, desired: &DesiredMembers) -> Option<NodeId> {
-        let GroupReplica { replica, digests, .. } = &self.hosted[index];
+    /// Notes the standbys that the next step towards `desired` could promote. Returns one whose state isn't confirmed.
+    pub(super) fn check_standbys(&mut self, index: usize, desired: &DesiredMembers) -> Option<NodeId> {
+        let now = self.env().now();
+        let GroupReplica { replica, digests, .. } = &mut self.hosted[index];
         let membership = replica.membership();
         if desired.number() != membership.members.desired {
             // The first step of a request changes no voter.
             return None;
         }
-        let reachable = replica.reachable_members();
-        let mut standbys = membership.members.standbys.iter().filter(|node| reachable.contains(*node));
-        standbys.find(|node| digests.doubts(*node, replica.node(), membership, self.env().now()))
+        let able = replica.able_members();
+        for standby in membership.members.standbys.iter().filter(|node| able.contains(*node)) {
+            digests.on_standby_ready(standby, now);
+            if digests.doubts(standby, replica.node(), membership, now) {
+                return Some(standby);
+            }
+        }
+        None
     }
 
     fn is_connected(&self, peer: NodeId) -> bool {
