@@ -197,10 +197,8 @@ impl Survivors {
         let init =
             GroupInit { group, generation, config: &self.genesis.config, founders: &self.genesis.voters };
         let fresh = BatchedStateMachine::new(machine(&init));
-        // An outvoted replica counts only if there is no other one.
-        let is_sound =
-            |node: &Survivor| node.replayed.instances.is_hosted(instance) && !node.is_outvoted(instance);
-        let has_sound = self.nodes.iter().any(is_sound);
+        // An outvoted replica counts only if no other one has a state.
+        let has_sound = self.nodes.iter().any(|node| node.has_state(instance) && !node.is_outvoted(instance));
         let sources = self.nodes.iter_mut().filter(|node| !has_sound || !node.is_outvoted(instance));
         let mut sources: Vec<&mut Survivor> = sources.collect();
         let (state_end, mut state) = newest_state(&mut sources, instance, fresh)?;
@@ -259,6 +257,13 @@ impl Survivor {
             _lock: lock,
         };
         Ok((survivor, identity))
+    }
+
+    /// Whether the node has a replica of the group with a checkpoint, or with a log from the first slot on.
+    fn has_state(&self, instance: GroupInstance) -> bool {
+        let is_saved = self.checkpoint.iter().flat_map(StoredCheckpoint::ends).any(|(of, _)| of == instance);
+        let has_whole_log = self.replayed.groups.get(&instance).is_none_or(|it| it.trimmed_end <= FIRST_SLOT);
+        self.replayed.instances.is_hosted(instance) && (is_saved || has_whole_log)
     }
 
     fn is_outvoted(&self, instance: GroupInstance) -> bool {

@@ -1,12 +1,14 @@
 //! Tests of replicas whose states differ, mostly on simulated machines.
 
+use std::cell::OnceCell;
 use std::time::Duration;
 
 use paxos::ids::{Generation, GroupId, NodeId};
+use paxos::replica::FIRST_SLOT;
 use paxos::rsm::formats::Formats;
 use runtime::api::{CallResult, Divergence, Health, LinkFaults, ReadConsistency};
 use runtime::options::Bounds;
-use runtime::salvage::Survivors;
+use runtime::salvage::{SalvagedGroup, Survivors};
 use tokio::time::sleep;
 
 use crate::cluster::{Cluster, GROUP, ask};
@@ -276,26 +278,52 @@ async fn a_leader_that_gets_no_snapshot_in_a_dispute_hands_over() {
     cluster.finish().await;
 }
 
-#[tokio::test]
-async fn salvage_uses_an_outvoted_replica_only_if_it_has_no_other() {
-    let mut cluster = Cluster::start(Bounds::default()).await;
-    cluster.write(1, 10).await;
-    let is_outvoted = async || cluster.is_outvoted(1).await;
+/// Starts three nodes with real directories. Node 1 has a checkpoint, and is outvoted.
+async fn start_with_outvoted_replica() -> Cluster {
+    let cluster = Cluster::start(Bounds { checkpoint_log_bytes: 256 << 10, ..Bounds::default() }).await;
+    let has_checkpoint = async || {
+        cluster.write(1, 20_000).await;
+        cluster.replica(1, GROUP).await.is_some_and(|replica| replica.checkpoint_end > FIRST_SLOT)
+    };
+    cluster.until("no checkpoint", has_checkpoint).await;
     // With real timers, the leader may change during the write.
     let request = || write(2, &[DAMAGE, 1, 99]);
     cluster.ask_leader(GROUP, request, |result| matches!(result, CallResult::Reply(_)).then_some(())).await;
-    cluster.until("no verdict", is_outvoted).await;
+    cluster.until("no verdict", async || cluster.is_outvoted(1).await).await;
+    cluster
+}
+
+async fn salvage(cluster: &Cluster, nodes: &[u32]) -> SalvagedGroup<Journal> {
+    let dirs: Vec<_> = nodes.iter().map(|node| cluster.dir(*node)).collect();
+    cluster.until("a directory is in use", async || Survivors::open(&dirs, |_| {}).is_ok()).await;
+    let mut survivors = Survivors::open(&dirs, |_| {}).unwrap();
+    survivors.take_group((GROUP, Generation(1)), |_| Journal::reading(Formats::NEWEST)).unwrap()
+}
+
+#[tokio::test]
+async fn salvage_uses_an_outvoted_replica_only_if_no_other_has_a_state() {
+    let mut cluster = start_with_outvoted_replica().await;
+    let empty = cluster.add_guest().await;
+    let desired = cluster.desired(1, &[2, 3, empty]);
+    let report = OnceCell::new();
+    let is_member = async || match cluster.step_members(Some(desired.clone())).await {
+        Ok(step) if step.membership.contains(NodeId(empty)) => report.set(step).is_ok(),
+        _ => false,
+    };
+    cluster.until("no new member", is_member).await;
     for node in 1..=3 {
         cluster.stop_node(node).await;
     }
+    cluster.join(NodeId(empty), report.get().unwrap()).await;
+    cluster.stop_node(empty).await;
+
     for (nodes, source) in [(&[1, 2][..], 2), (&[1], 1)] {
-        let dirs: Vec<_> = nodes.iter().map(|node| cluster.dir(*node)).collect();
-        cluster.until("a directory is in use", async || Survivors::open(&dirs, |_| {}).is_ok()).await;
-        let mut survivors = Survivors::open(&dirs, |_| {}).unwrap();
-        let group =
-            survivors.take_group((GROUP, Generation(1)), |_| Journal::reading(Formats::NEWEST)).unwrap();
+        let group = salvage(&cluster, nodes).await;
         assert_eq!(group.nodes, [NodeId(source)]);
         assert!(!group.is_complete);
     }
+    let group = salvage(&cluster, &[1, empty]).await;
+    assert_eq!(group.nodes, [NodeId(1), NodeId(empty)]);
+    assert!(group.state.is_some());
     cluster.finish().await;
 }

@@ -38,12 +38,15 @@ impl Cluster {
     }
 
     /// The members that the group should have. All of them are running.
-    fn desired(&self, number: u64, nodes: &[u32]) -> DesiredMembers {
+    pub(crate) fn desired(&self, number: u64, nodes: &[u32]) -> DesiredMembers {
         DesiredMembers::new(number, nodes.iter().map(|node| self.handle(*node).identity())).unwrap()
     }
 
     /// Asks the leader for the next step.
-    async fn step_members(&self, desired: Option<DesiredMembers>) -> Result<MembersReport, MembersError> {
+    pub(crate) async fn step_members(
+        &self,
+        desired: Option<DesiredMembers>,
+    ) -> Result<MembersReport, MembersError> {
         let leader = self.leader().await;
         self.handle(leader).change_members(GROUP, desired).await
     }
@@ -68,7 +71,7 @@ impl Cluster {
         panic!("the members don't change: {:#?}", self.statuses().await);
     }
 
-    async fn join(&self, node: NodeId, report: &MembersReport) {
+    pub(crate) async fn join(&self, node: NodeId, report: &MembersReport) {
         let handle = self.handles[node.0 as usize - 1].as_ref();
         let Some(handle) = handle.filter(|handle| !handle.hosted().contains(&(GROUP, LIFE))) else { return };
         let membership = report.membership.clone();
