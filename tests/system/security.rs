@@ -195,6 +195,11 @@ fn grpc(address: &str) {
         };
         let mut kv = wire::v1::kv_client::KvClient::new(channel.clone());
         is_refused(kv.get(wire::v1::GetRequest::default()).await.unwrap_err());
+        let mut resent = tonic::Request::new(wire::v1::IncrRequest::default());
+        resent.metadata_mut().insert("grpc-previous-rpc-attempts", 1.into());
+        let refusal = kv.incr(resent).await.unwrap_err();
+        assert_eq!(refusal.code(), tonic::Code::Unauthenticated);
+        assert_eq!(refusal.metadata().get("synod-outcome").unwrap(), "unknown", "the first try may have run");
         let mut snapshots = wire::v1::snapshots_client::SnapshotsClient::new(channel.clone());
         is_refused(snapshots.take(wire::v1::TakeSnapshotRequest::default()).await.unwrap_err());
         is_refused(snapshots.submit(wire::v1::SnapshotCallRequest::default()).await.unwrap_err());

@@ -6,6 +6,7 @@ use std::time::Duration;
 use paxos::ids::{GroupId, NodeId};
 use runtime::hosting::TransferError;
 use security::caller::Denied;
+use tonic::codegen::http::HeaderMap;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 use wire::v1;
@@ -186,6 +187,11 @@ pub fn retry_after(status: &Status) -> Option<Duration> {
 
 /// The header in which a gRPC library counts its earlier tries of a call.
 pub const ATTEMPTS_KEY: &str = "grpc-previous-rpc-attempts";
+
+/// Whether the caller's gRPC library has sent the call with these headers before.
+pub fn is_resent(headers: &HeaderMap) -> bool {
+    headers.get(ATTEMPTS_KEY).is_some_and(|attempts| attempts != "0")
+}
 
 /// Changes a status whose call may have been executed by another try. `by_this_node` means that this node
 /// made that try. Then UNAVAILABLE is replaced, since clients retry it automatically. If the client made the

@@ -22,7 +22,7 @@ use crate::ports::call_queue::Turn;
 use crate::ports::connections::{Connection, UnderWay};
 use crate::ports::middleware::{GrpcService, ResponseFuture};
 use crate::ports::threads::answer_on;
-use crate::refusal::{CODE_KEY, status, status_denied, status_invalid};
+use crate::refusal::{CODE_KEY, is_resent, status, status_denied, status_invalid, unsure};
 
 /// Maximum number of characters in the message of an error. Each may take 12 bytes in a header, and gRPC libraries
 /// accept 8 KiB of headers.
@@ -65,6 +65,8 @@ pub(crate) struct Answering {
     is_stream: bool,
     /// Whether the call is one of the unary service, which gives a code to each of its own errors.
     is_unary: bool,
+    /// Whether the caller's gRPC library has sent the call before.
+    is_resent: bool,
 }
 
 impl Future for Answering {
@@ -73,6 +75,9 @@ impl Future for Answering {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let mut response = ready!(self.answer.as_mut().poll(cx))?;
         name_library_error(&mut response, self.is_unary);
+        if self.is_resent {
+            leave_outcome_open(&mut response);
+        }
         shorten_error(&mut response);
         let response = keep_room(response, self.connection.take(), self.is_stream);
         Poll::Ready(Ok(keep_until_finished(response, (self.under_way.take(), self.turn.take()))))
@@ -131,6 +136,17 @@ fn name_library_error(response: &mut Response<Body>, is_unary: bool) {
     *response = named.into_http();
 }
 
+/// Makes the outcome unknown if the port has refused a call for its user or for a limit. The port doesn't read the
+/// request, so it can't tell whether an earlier try may have changed data.
+fn leave_outcome_open(response: &mut Response<Body>) {
+    let code = response.headers().get(CODE_KEY).and_then(|code| code.to_str().ok());
+    if matches!(code, Some("BUSY" | "NOT_AUTHENTICATED" | "NOT_ALLOWED" | "ROLES_CHANGED"))
+        && let Some(refusal) = Status::from_header_map(response.headers())
+    {
+        *response = unsure(refusal, false).into_http();
+    }
+}
+
 /// Cuts off the message of an error if it is too long. It may quote a part of the request.
 fn shorten_error(response: &mut Response<Body>) {
     let headers = response.headers();
@@ -164,6 +180,7 @@ impl<U: GrpcService> Service<Request<Body>> for ClientPortService<U> {
         let over = connection.as_ref().and_then(|connection| connection.over());
         let is_stream = (self.services.is_stream)(request.uri().path());
         let is_unary = service_of(request.uri().path()) == U::NAME;
+        let is_resent = is_resent(request.headers());
         let needs_node = self.node.is_some() && !(self.services.is_parallel)(request.uri().path());
         let (mut answer, turn) = match over {
             Some(max) => {
@@ -178,7 +195,7 @@ impl<U: GrpcService> Service<Request<Body>> for ClientPortService<U> {
             answer = answer_on(node, answer);
         }
         let under_way = connection.clone().map(UnderWay::new);
-        Answering { answer, under_way, turn, connection, is_stream, is_unary }
+        Answering { answer, under_way, turn, connection, is_stream, is_unary, is_resent }
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::ports::middleware::{GrpcService, Middleware, ResponseFuture};
-use daemon::refusal::{ATTEMPTS_KEY, status, unsure};
+use daemon::refusal::{is_resent, status, unsure};
 use kvstore::mirror::{MirrorAnswer, MirrorQuery};
 use kvstore::query::{Answer, Query};
 use shardmaster::ids::{GroupRef, ShardId};
@@ -100,12 +100,13 @@ fn refusal(role: MirrorRole, timeline: Option<u64>) -> Option<Status> {
 
 /// Makes the outcome unknown if the caller's gRPC library has sent the call before, perhaps ahead of a switchover.
 fn for_all_tries(status: Status, request: &Request<Body>) -> Status {
-    let is_resent = request.headers().get(ATTEMPTS_KEY).is_some_and(|attempts| attempts != "0");
-    if is_resent { unsure(status, false) } else { status }
+    if is_resent(request.headers()) { unsure(status, false) } else { status }
 }
 
 #[cfg(test)]
 mod tests {
+    use daemon::refusal::ATTEMPTS_KEY;
+
     use super::*;
 
     #[test]
