@@ -157,26 +157,37 @@ impl World {
     }
 }
 
-/// Pauses the runtime's clock, so that time jumps to the next timer when all tasks are idle. Timers fire at
-/// whole milliseconds since the start of the runtime, so a world must start at a whole millisecond. Otherwise
-/// two runs would round differently.
+/// The resolution of tokio's timers. They fire at whole ticks since the start of the runtime.
+const TICK: Duration = Duration::from_millis(1);
+
+/// Pauses the runtime's clock, so that time jumps to the next timer when all tasks are idle. A world must start exactly
+/// at a tick. Otherwise the real time before the pause would decide which timers fire together.
 async fn pause_time() {
-    let (before, spin) = (Instant::now(), std::time::Instant::now());
+    let before = Instant::now();
+    let spin = std::time::Instant::now();
     while spin.elapsed() < Duration::from_micros(50) {}
     if Instant::now() != before {
         tokio::time::pause();
     }
-    // Binary search for the time until the next whole millisecond. A timer that is due after it takes one
-    // millisecond longer.
-    let whole = Duration::from_millis(1);
-    let (mut least, mut most) = (Duration::ZERO, whole + Duration::from_nanos(1));
-    while most - least > Duration::from_nanos(1) {
+    // Binary search for the time until the next tick: the most by which a sleep can grow without ending later.
+    let shortest = measure_sleep(TICK).await;
+    let mut least = Duration::ZERO;
+    let mut most = TICK;
+    while shortest != TICK && most - least > Duration::from_nanos(1) {
         let tried = (least + most) / 2;
-        let began = Instant::now();
-        tokio::time::sleep(tried).await;
-        if began.elapsed() > whole { most = tried } else { least = tried }
+        if measure_sleep(TICK + tried).await == shortest { least = tried } else { most = tried }
     }
     tokio::time::advance(least).await;
+    assert_eq!(measure_sleep(TICK).await, TICK, "the clock isn't at a tick, so runs wouldn't be repeatable");
+}
+
+/// Returns how long a sleep really takes. The clock moves by whole ticks in all, wherever tokio ends the sleep.
+async fn measure_sleep(duration: Duration) -> Duration {
+    let began = Instant::now();
+    tokio::time::sleep(duration).await;
+    let slept = began.elapsed();
+    tokio::time::advance(TICK * slept.div_duration_f64(TICK).ceil() as u32 - slept).await;
+    slept
 }
 
 #[cfg(test)]
@@ -196,6 +207,16 @@ mod tests {
             tokio::time::sleep(Duration::from_micros(1_001)).await;
             assert_eq!(world.elapsed(), Duration::from_millis(5));
             tokio::time::resume();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_world_begins_at_a_tick_whatever_the_clock_shows() {
+        let start = Instant::now();
+        for nanos in [0, 1, 2, 499_999, 500_000, 999_999] {
+            tokio::time::advance(Duration::from_nanos(nanos)).await;
+            World::new(WorldOptions::new(1)).await.unwrap();
+            assert_eq!(start.elapsed().as_nanos() % TICK.as_nanos(), 0, "{nanos} ns");
         }
     }
 
