@@ -105,6 +105,7 @@ pub(crate) fn is_ed25519(chain: &Certificates) -> bool {
     chain.0.first().and_then(|der| Fields::of(der)).is_some_and(|it| *it.key_algorithm == *alg_id::ED25519)
 }
 
+#[allow(deprecated, reason = "these must be the algorithms of `tls::provider`")]
 fn algorithms() -> impl Iterator<Item = &'static dyn SignatureVerificationAlgorithm> {
     ring::default_provider().signature_verification_algorithms.all.iter().copied()
 }

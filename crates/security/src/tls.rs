@@ -190,6 +190,10 @@ impl Dialer {
 }
 
 /// The provider is named, because a program that embeds a node may have been built with a second one.
+#[allow(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but the alternative needs a long build of C code"
+)]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
