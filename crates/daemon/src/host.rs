@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use runtime::env::Env;
+use runtime::env::{Env, Task};
 use security::Security;
 use security::loaded::Loaded;
 use tokio::task::JoinSet;
@@ -177,7 +177,7 @@ impl Host {
         if self.env.platform().is_some() {
             self.env.spawn(task);
         } else {
-            self.tasks.spawn(task);
+            self.tasks.spawn(Box::pin(task) as Task);
         }
     }
 

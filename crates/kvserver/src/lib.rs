@@ -51,6 +51,7 @@ use daemon::ports::hosts::AllowedHosts;
 use daemon::ports::middleware::Middleware as _;
 use daemon::reload::Triggers;
 pub use daemon::{config, exit};
+use futures_util::future::BoxFuture;
 use kvstore::genesis::{Genesis, GenesisError};
 use kvstore::limits::Limits;
 use kvstore::machine::Machine;
@@ -163,7 +164,18 @@ pub async fn serve_with_faults(
     start(env, config, Triggers::default(), Some(faults)).await
 }
 
-async fn start(
+/// Boxes the start of a node. A package that awaits an `async fn` compiles it again, with all generic code that it calls.
+#[inline(never)]
+fn start(
+    env: Env,
+    config: Config,
+    triggers: Triggers,
+    faults: Option<ClientFaults>,
+) -> BoxFuture<'static, Result<Running, ServeError>> {
+    Box::pin(start_node(env, config, triggers, faults))
+}
+
+async fn start_node(
     env: Env,
     config: Config,
     triggers: Triggers,

@@ -178,11 +178,13 @@ impl Env {
 
     /// Runs a task concurrently, in the current tokio runtime.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        // Without the box, tokio's machinery would be compiled again for each caller.
+        let task: Task = Box::pin(task);
         match &self.platform {
             None => {
                 tokio::spawn(task);
             }
-            Some(machine) => machine.spawn(Box::pin(task)),
+            Some(machine) => machine.spawn(task),
         }
     }
 
@@ -191,11 +193,12 @@ impl Env {
     /// # Errors
     /// If the thread can't be created.
     pub(crate) fn spawn_thread(&self, name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+        let work: Box<dyn FnOnce() + Send> = Box::new(work);
         match &self.platform {
             None => {
                 std::thread::Builder::new().name(name.to_string()).spawn(work)?;
             }
-            Some(machine) => machine.work(Box::new(work)),
+            Some(machine) => machine.work(work),
         }
         Ok(())
     }
