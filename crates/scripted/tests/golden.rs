@@ -1,15 +1,18 @@
-//! Runs the golden scripts. `UPDATE_GOLDEN=1` records their output again. Review the differences.
+//! Runs the golden scripts in `tests/golden`. `cargo x record scripts` records their output again.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use scripted::golden::{Language, check, replay, scripts};
 use scripted::{replication, script, shard};
 
-fn scripts_print_what_they_record<L: Language>(folder: &str) {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(folder);
-    let update = std::env::var_os("UPDATE_GOLDEN").is_some();
-    let differences = check::<L>(&folder, update).expect("the scripts can be read");
+fn folder(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden").join(name)
+}
+
+fn scripts_print_what_they_record<L: Language>(name: &str) {
+    let update = std::env::var_os("UPDATE_EXPECTED").is_some();
+    let differences = check::<L>(&folder(name), update).expect("the scripts can be read");
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
@@ -29,7 +32,7 @@ fn consensus_with_leases() {
         line.starts_with("> cluster") && !line.contains("leases=") && !line.contains("pre_vote=")
     };
     let mut different = Vec::new();
-    for path in scripts(&Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/consensus")).unwrap() {
+    for path in scripts(&folder("consensus")).unwrap() {
         let recorded = fs::read_to_string(&path).unwrap();
         let lines = recorded
             .lines()
