@@ -50,23 +50,7 @@ pub fn binaries() -> &'static Path {
         let target = dir.parent().expect("a profile has a target directory");
         let mut build = cargo();
         // Selects the same features as `cargo test`, which has built these programs already.
-        let all = [
-            "--workspace",
-            "--exclude",
-            "kvmon",
-            "--exclude",
-            "kvredis",
-            "--bin",
-            "kvctl",
-            "--bin",
-            "kvserver",
-            "--bin",
-            "kvmirror",
-            "--bin",
-            "job-queue",
-            "--test",
-            "tidy",
-        ];
+        let all = ["--bin=kvctl", "--bin=kvserver", "--bin=kvmirror", "--bin=job-queue", "--test=tidy"];
         build.args(["build", "--quiet"]).args(all).arg("--target-dir").arg(target);
         if dir.ends_with("release") {
             build.arg("--release");

@@ -1,5 +1,5 @@
 //! The network protocol of Synod: messages and services generated from `proto/synod.proto`.
-//! `tests/wire/generated.rs` generates them.
+//! `codegen/tests/generated.rs` generates them.
 //!
 //! Clients use the `Client` stream (fast) or the unary `Kv` service (for any language). Nodes use `Peer` and
 //! `Groups` to talk to each other. Tools use `Admin` and `Shardmaster`. All connections go through a

@@ -174,12 +174,12 @@ fn ask_kvmon(programs: &Path) -> Recorded {
 }
 
 #[test]
-#[ignore = "outside: builds kvmon, which `cargo test` leaves out"]
+#[ignore = "slow: needs kvmon, which `cargo test` leaves out"]
 fn kvmon_answers_as_it_did() {
     if std::env::var_os("SYNOD_PROGRAMS").is_none() {
         let mut build = tests::cargo();
         build
-            .args(["build", "--quiet", "-p", "kvmon", "--target-dir"])
+            .args(["build", "--quiet", "--workspace", "--bin", "kvmon", "--target-dir"])
             .arg(tests::binaries().parent().unwrap());
         assert!(build.status().unwrap().success());
     }

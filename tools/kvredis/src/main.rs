@@ -43,7 +43,6 @@ mod scripts;
 mod seeded;
 mod server;
 #[cfg(test)]
-#[cfg(feature = "simulation")]
 mod simulation;
 mod sweeper;
 mod tls;

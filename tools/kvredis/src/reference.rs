@@ -1,4 +1,4 @@
-//! Generates the end of `docs/reference/redis.md`. With `UPDATE_GENERATED=1`, the test writes it.
+//! Generates the end of `docs/reference/redis.md`. With `cargo x record gateway`, the test writes it.
 
 use clap::CommandFactory;
 
@@ -47,9 +47,9 @@ fn table_entry(spec: &Spec) -> String {
 fn the_reference_is_current() {
     let page = std::fs::read_to_string(PAGE).unwrap();
     let (written, generated) = page.split_once(START).unwrap();
-    if std::env::var_os("UPDATE_GENERATED").is_some() {
+    if std::env::var_os("UPDATE_EXPECTED").is_some() {
         std::fs::write(PAGE, [written, START, &generate()].concat()).unwrap();
     } else {
-        assert_eq!(generated, generate(), "UPDATE_GENERATED=1 rewrites the page");
+        assert_eq!(generated, generate(), "`cargo x record gateway` rewrites the page");
     }
 }

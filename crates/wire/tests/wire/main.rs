@@ -1,6 +1,5 @@
 //! Tests of `wire`. As unit tests, they would compile the generated code a second time.
 
-mod generated;
 mod limits;
 mod ordered_watch;
 mod traceparent;

@@ -23,6 +23,7 @@ const STORE_BYTES: u64 = 2 << 20;
 const CACHED_BYTES: usize = 32 << 10;
 
 #[test]
+#[ignore = "gateway: simulates four clusters under faults"]
 fn collections_stay_whole_and_no_job_or_message_is_lost() {
     for seed in 0..std::env::var("SEEDS").map_or(4, |count| count.parse().unwrap()) {
         println!("seed {seed}");
@@ -32,6 +33,7 @@ fn collections_stay_whole_and_no_job_or_message_is_lost() {
 
 #[test]
 #[should_panic = "the collection is damaged"]
+#[ignore = "gateway: simulates up to twenty clusters"]
 fn a_sweeper_that_removes_live_pages_is_caught() {
     TRUSTS_ABSENT_HEAD.set(Some(Vec::new()));
     for seed in 0..20 {

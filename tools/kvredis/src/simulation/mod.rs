@@ -1,4 +1,4 @@
-//! Runs gateways and their sweepers on a simulated cluster, in virtual time: `cargo test --features simulation`.
+//! Runs gateways and their sweepers on a simulated cluster, in virtual time.
 //!
 //! A seed fixes the faults and the commands. It doesn't replay a run exactly, because scripts run on real threads.
 

@@ -22,7 +22,7 @@ use crate::logins::{Background, Logins, is_refusal};
 use crate::resp::Reply;
 use crate::user::User;
 use crate::{layout, receipts};
-#[cfg(all(test, feature = "simulation"))]
+#[cfg(test)]
 pub(crate) use pass::TRUSTS_ABSENT_HEAD;
 use pass::{Pass, Suspects};
 
