@@ -1,13 +1,6 @@
 # shellcheck shell=bash
-# Chooses the steps of .ci/run, runs them, and reports their results. The caller defines STEPS, ROTATING and run_proof.
+# Runs the steps of .ci/run, and reports their results. The caller defines STEPS and run_proof.
 # tests/tidy/ci_runner.rs tests it.
-
-# A rotating step starts only if it should end by this minute. That leaves ten minutes for a wrong estimate.
-readonly ROTATION_END_MINUTE=60
-# Number of commits after which the next group goes first. The commits of one change then mostly get the same group.
-readonly COMMITS_PER_TURN=20
-# Minutes of `run_proof` in a fresh clone, on the machine that gave the minutes of the steps.
-readonly PROOF_MINUTES=30
 
 # ---------------------------------------------------------------------------------------------------- the table
 
@@ -17,11 +10,11 @@ column() {
 }
 
 needs_of() {
-  column "$1" 4 | tr , ' ' | sed 's/^-$//'
+  column "$1" 3 | tr , ' ' | sed 's/^-$//'
 }
 
 command_of() {
-  grep "^$1 " <<<"$STEPS" | sed -E 's/^([^ ]+ +){4}//'
+  grep "^$1 " <<<"$STEPS" | sed -E 's/^([^ ]+ +){3}//'
 }
 
 # Prints the steps that have one of these names, or are in one of these groups.
@@ -49,7 +42,7 @@ cpu_seconds() {
   awk -F '[ms] ?' '{ sum += 60 * ($1 + $3) + $2 + $4 } END { printf "%d", sum }' "$1"
 }
 
-# Prints `passed`, `failed`, `earlier` for a step that passed in an earlier run, or nothing.
+# Prints `passed`, `failed`, `skipped` or nothing.
 result_of() {
   if [ -e "$scratch/results/$1" ]; then cut -d ' ' -f 1 "$scratch/results/$1"; fi
 }
@@ -61,7 +54,10 @@ run() {
     if [ -n "$(result_of "$step")" ]; then continue; fi
     for need in $(needs_of "$step"); do
       run "$need"
-      case $(result_of "$need") in passed | earlier) ;; *) continue 2 ;; esac
+      if [ "$(result_of "$need")" != passed ]; then
+        echo "skipped $step" >"$scratch/results/$step"
+        continue 2
+      fi
     done
     run_command "$step"
   done
@@ -82,11 +78,9 @@ run_command() {
   set -e
   if [ "$code" = 0 ]; then
     say "$step: passed in $((SECONDS - began)) s"
-    touch "$record/$step"
   else
     say "FAILED: $step (exit code $code)"
     result=failed
-    rm -f "$record/$step"
   fi
   printf '%s %-15s %5s s, %5s s of CPU time\n' "$result" "$step" $((SECONDS - began)) \
     "$(cpu_seconds "$scratch/$step.times")" >"$scratch/results/$step"
@@ -111,93 +105,33 @@ finish_background() {
   cat "$scratch/background"
 }
 
-# ---------------------------------------------------------------------------------------------------- choosing steps
-
-# Prints a step that has no result yet, and the same for all that it needs.
-steps_before() {
-  local need
-  if [ -n "$(result_of "$1")" ]; then return; fi
-  echo "$1"
-  for need in $(needs_of "$1"); do steps_before "$need"; done
-}
-
-# Prints the minutes of a step, with those of the steps that must run before it.
-minutes_of() {
-  local step sum=0
-  for step in $(steps_before "$1" | sort -u); do sum=$((sum + $(column "$step" 3))); done
-  echo "$sum"
-}
-
-# Runs the rotating steps that fit into the time that is left. If the proof was slow, they are expected to be slow too.
-rotate() {
-  local first step percent=$((100 * SECONDS / (60 * PROOF_MINUTES)))
-  first=$(($(git rev-list --count HEAD) / COMMITS_PER_TURN % ${#ROTATING[@]}))
-  percent=$((percent > 100 ? percent : 100))
-  for step in $(steps_of "${ROTATING[@]:first}" "${ROTATING[@]:0:first}"); do
-    if [ $((SECONDS + 60 * $(minutes_of "$step") * percent / 100)) -le $((60 * ROTATION_END_MINUTE)) ]; then
-      run "$step"
-    fi
-  done
-}
-
-# Prints the name of the sources: the commit, with a hash of the changes if there are any.
-sources() {
-  local changes=
-  if [ -n "$(git status --porcelain)" ]; then
-    changes=-$({ git diff HEAD --binary && git ls-files -z --others --exclude-standard | xargs -0r cksum; } | cksum)
-  fi
-  echo "$(git rev-parse HEAD)${changes%% *}"
-}
-
-# Creates the folder that records the passed steps. The builds in target now change, so older records must go.
-begin_record() {
-  local name
-  name=$(sources)
-  record=target/ci/$name
-  mkdir -p "$record"
-  find target/ci -mindepth 1 -maxdepth 1 ! -name "$name" -exec rm -r {} +
-}
-
-# Takes over the results of an unfinished run. Installations and builds run again, which is quick if nothing has changed.
-continue_record() {
-  local step
-  for step in $(steps_of proof "${ROTATING[@]}" nightly); do
-    if [ -e "$record/$step" ]; then echo "earlier $step" >"$scratch/results/$step"; fi
-  done
-}
-
 # ---------------------------------------------------------------------------------------------------- the report
 
-# Prints the checks with this result on one line.
-checks_with() {
-  local step
-  for step in $(steps_of proof "${ROTATING[@]}" nightly); do
-    if [ "$(result_of "$step")" = "$1" ]; then printf ' %s' "$step"; fi
-  done
+results() {
+  find "$scratch/results" -type f -exec cat {} +
 }
 
-count_results() {
-  find "$scratch/results" -type f -exec cat {} + | grep -cE "^($1) " || true
+# Prints the steps with this result on one line.
+steps_with() {
+  results | awk -v result="$1" '$1 == result { print $2 }' | sort | xargs
 }
 
 finish() {
   local code=$? failed
   if [ -n "$background" ]; then kill -- "-$background" 2>/dev/null || true; fi
-  find "$scratch/results" -type f -exec cat {} + | sed '/^earlier /d' | sort -k 3 -n
-  say "$((SECONDS / 60)) min"
-  if [ -n "$(checks_with earlier)" ]; then say "passed in an earlier run:$(checks_with earlier)"; fi
-  say "passed:$(checks_with passed)"
-  if [ -n "$(checks_with '')" ]; then say "not run:$(checks_with '')"; fi
-  failed=$(count_results failed)
+  results | sed '/^skipped /d' | sort -k 5 -n
+  say "$((SECONDS / 60)) min, $(results | awk '{ sum += $5 } END { printf "%d", sum / 60 }') min of CPU time"
+  if [ -n "$(steps_with skipped)" ]; then say "skipped: $(steps_with skipped)"; fi
+  failed=$(($(steps_with failed | wc -w)))
   if [ "$failed" != 0 ]; then
-    say "FAILED: $(cat "$scratch"/results/* | awk '$1 == "failed" { print $2 }' | xargs)"
+    say "FAILED: $(steps_with failed)"
     code=1
   elif [ "$is_complete" = no ]; then
     say "FAILED: the run was interrupted"
     failed=1
     code=$((code == 0 ? 1 : code))
   fi
-  printf 'ci: %s passed, %s failed\n' "$(count_results 'passed|earlier')" "$failed"
+  printf 'ci: %d passed, %d failed\n' "$(steps_with passed | wc -w)" "$failed"
   rm -rf "$scratch"
   exit "$code"
 }
@@ -208,8 +142,11 @@ main() {
     list_steps
     return
   fi
+  if [ $# = 0 ]; then set -- proof; fi
+  # shellcheck disable=SC2046 # one argument for each group
+  if [ "$*" = --all ]; then set -- $(awk 'NF && $2 != "setup" { print $2 }' <<<"$STEPS" | uniq); fi
   for name in "$@"; do
-    if [ "$*" != --all ] && [ -z "$(steps_of "$name")" ]; then
+    if [ -z "$(steps_of "$name")" ]; then
       printf '.ci/run: there is no step or group %s; .ci/run --list lists them\n' "$name" >&2
       exit 2
     fi
@@ -221,21 +158,9 @@ main() {
   trap finish EXIT
   # Otherwise the run would go on if a step handled the signal, and might take that for a pass.
   trap 'exit 130' INT
-  begin_record
-  if [ $# = 0 ]; then
-    run_proof
-    if [ "$(count_results failed)" = 0 ]; then rotate; fi
-  elif [ "$*" = --all ]; then
-    continue_record
-    run_proof
+  for name in "$@"; do
     # shellcheck disable=SC2046 # one argument for each step
-    run $(steps_of "${ROTATING[@]}" nightly)
-    if [ "$(count_results failed)" = 0 ]; then rm -r "$record"; fi
-  else
-    for name in "$@"; do
-      # shellcheck disable=SC2046 # one argument for each step
-      if [ "$name" = proof ]; then run_proof; else run $(steps_of "$name"); fi
-    done
-  fi
+    if [ "$name" = proof ]; then run_proof; else run $(steps_of "$name"); fi
+  done
   is_complete=yes
 }

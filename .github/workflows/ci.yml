@@ -6,7 +6,8 @@ on:
     branches: [main]
   pull_request:
   schedule:
-    - cron: "17 2 * * *"
+    - cron: "17 2 * * 0"
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -23,14 +24,15 @@ jobs:
     container:
       image: rust:1.95-bookworm
       options: --privileged --init
-    timeout-minutes: ${{ github.event_name == 'schedule' && 360 || 90 }}
+    timeout-minutes: 90
     strategy:
       fail-fast: false
-      # The runners work in parallel, so no group has to wait for its turn. At night, one runner runs every step.
+      # Each change gets the proof. All groups run once a week and on request, each on its own runner.
       matrix:
         name: >-
-          ${{ fromJSON(github.event_name == 'schedule' && '["--all"]'
-          || '["proof", "learners", "clients", "faults", "operations"]') }}
+          ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '["proof"]'
+          || '["proof", "learners", "clients", "gateway", "faults", "builds", "operations", "deployment", "deep",
+          "seeds", "lab-runs", "endurance"]') }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -42,10 +44,13 @@ jobs:
       # Keeps the compiled dependencies until a lock file or the toolchain changes.
       - uses: Swatinem/rust-cache@v2
         with:
-          key: ${{ matrix.name }}
+          # All groups use the same build of the dependencies.
+          shared-key: linux
+          save-if: ${{ matrix.name == 'proof' }}
           workspaces: |
             . -> target
             tools/lab -> ../../target/lab
+            bench -> ../target/bench
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run ${{ matrix.name }}
 

@@ -6,23 +6,17 @@
 # PREVIOUS_BIN, if set, has the programs of release 0.3.0, from which Ansible then upgrades.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
+source tests/scripts/tools.sh
 [ "$(id -u)" = 0 ] || { echo "run this script as root: the tests create namespaces" >&2; exit 1; }
 
 tools=$PWD/target/operations/tools venv=$PWD/target/operations/venv
-if ! ls "$tools"/bin/{helm,kubectl,kube-apiserver,etcd,buildah,docker-compose,prometheus} &>/dev/null; then
-  micromamba create -y -q -p "$tools" -c conda-forge \
-    kubernetes-helm kubernetes-client kubernetes-server etcd buildah docker-compose prometheus
-fi
+ensure_conda "$tools" kubernetes-helm kubernetes-client kubernetes-server etcd buildah docker-compose prometheus
 # Upgrades of the chart are tested with each of these, because they differ in how they update pods and apply changes.
 export PLATFORMS=$PWD/target/operations/platforms
 for platform in 1.33-3 1.33-4 1.34-4; do
-  [ -x "$PLATFORMS/$platform/bin/helm" ] || micromamba create -y -q -p "$PLATFORMS/$platform" -c conda-forge \
-    "kubernetes-server=${platform%-*}" "kubernetes-helm=${platform#*-}"
+  ensure_conda "$PLATFORMS/$platform" "kubernetes-server=${platform%-*}" "kubernetes-helm=${platform#*-}"
 done
-if ! ls "$venv"/bin/{ansible-lint,pytest,ruff} &>/dev/null; then
-  python3 -m venv "$venv"
-  "$venv/bin/pip" install --quiet 'ansible-core==2.19.*' ansible-lint pytest ruff==0.14.0
-fi
+ensure_venv "$venv" 'ansible-core==2.19.*' ansible-lint pytest
 debian=(dpkg-dev iproute2 netavark procps systemd umoci)
 if ! dpkg --status "${debian[@]}" &>/dev/null; then
   apt-get -q update
@@ -37,8 +31,6 @@ unset PYTHONDONTWRITEBYTECODE
 BIN=$(realpath "${BIN:-target/debug}")
 export BIN
 
-ruff check --no-cache --line-length 120 tests/deployment
-ruff format --check --no-cache --line-length 120 tests/deployment
 helm lint --strict --quiet deploy/helm/synod
 # Lints a copy, because ansible-lint writes a cache into the project.
 cp -RL deploy/ansible "$work"

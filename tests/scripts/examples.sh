@@ -6,8 +6,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-# With these packages, the dependencies are those that the tests have built.
-cargo build --quiet --workspace --exclude kvmon --exclude kvredis --examples
+cargo build --quiet --workspace --examples
 examples=${CARGO_TARGET_DIR:-target}/debug/examples
 
 source tests/scripts/demo-cluster.sh target/debug

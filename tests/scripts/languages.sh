@@ -42,9 +42,6 @@ block Python python >store.py
 kvctl fault isolate n1
 expect Python "$(python3 store.py "$addresses")" $'hello\n1'
 kvctl fault heal
-pip install --quiet --disable-pip-version-check ruff==0.14.0 mypy==1.18.2
-ruff check --no-cache --line-length 120 "$root/tests/scripts/python" "$root/bench/calls.py"
-mypy --disallow-untyped-defs --ignore-missing-imports --follow-imports=skip "$root/tests/scripts/python" "$root/bench/calls.py"
 PYTHONPATH=$PWD python3 -B "$root/tests/scripts/python/watch_test.py"
 
 # Debian installs Go libraries in a GOPATH, not as modules.

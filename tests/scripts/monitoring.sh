@@ -7,39 +7,33 @@
 # BIN is the directory of kvserver, kvctl, kvmon, kvmirror and kvredis [default: target/debug].
 set -euo pipefail
 cd "$(dirname "$0")/../.."
+source tests/scripts/tools.sh
 [ $# -gt 0 ] || set -- rules kvmon traces healthy faults network mirror tenants gateway
 
 tools=$PWD/target/monitoring
 # Debian's Prometheus lacks discovery by Consul, and conda-forge has neither promtool nor Alertmanager.
-if [ ! -x "$tools/debian/usr/bin/amtool" ]; then (
+if [ ! -e "$tools/debian/.complete" ]; then (
   mkdir -p "$tools" && cd "$tools"
   apt-get -q update
   # Installing these packages would start their services.
   apt-get -q download prometheus prometheus-alertmanager
   for package in prometheus_*.deb prometheus-alertmanager_*.deb; do dpkg-deb -x "$package" debian; done
+  touch debian/.complete
 ); fi
 if [ "$*" != rules ]; then
-  [ -x "$tools/conda/bin/consul" ] || micromamba create -y -q -p "$tools/conda" -c conda-forge prometheus consul
+  ensure_conda "$tools/conda" prometheus consul
   hash nft ip 2>/dev/null || DEBIAN_FRONTEND=noninteractive apt-get -q install -y --no-install-recommends iproute2 nftables
 fi
-[ -d "$tools/venv" ] || python3 -m venv "$tools/venv"
+ensure_venv "$tools/venv" googleapis-common-protos grafana-foundation-sdk==0.0.21 grpcio-tools opentelemetry-proto pytest pyyaml
 export PATH=$tools/venv/bin:$tools/conda/bin:$tools/debian/usr/bin:$PATH PYTHONPYCACHEPREFIX=$tools/cache
 # This cache starts empty. Unless Python may fill it, each start compiles the standard library again.
 unset PYTHONDONTWRITEBYTECODE
-pip install --quiet --disable-pip-version-check --no-compile \
-  googleapis-common-protos grafana-foundation-sdk==0.0.21 grpcio-tools opentelemetry-proto pytest pyyaml \
-  ruff==0.14.0 mypy==1.18.2
 PATH=$(realpath -m "${BIN:-target/debug}"):$PATH
 work=$(mktemp -d)
 
 run_part() {
   local pytest=(pytest -v -p no:cacheprovider --tb=short --basetemp "$work/$1" "tests/monitoring/test_$1.py")
-  if [ "$1" = rules ]; then
-    ruff check --no-cache --line-length 120 deploy/grafana tests/monitoring
-    ruff format --check --no-cache --line-length 120 deploy/grafana tests/monitoring
-    mypy --cache-dir "$tools/cache" --disallow-untyped-defs deploy/grafana
-    exec "${pytest[@]}"
-  fi
+  if [ "$1" = rules ]; then exec "${pytest[@]}"; fi
   # The namespaces have only loopback. Their processes, mounts and further namespaces end with pytest.
   unset {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY
   # shellcheck disable=SC2016 # the inner shell expands the variables

@@ -5,6 +5,7 @@
 # BIN is the directory of kvctl and kvserver [default: target/debug].
 set -euo pipefail
 cd "$(dirname "$0")/../.."
+source tests/scripts/tools.sh
 
 root=$PWD work=$(mktemp -d)
 PATH=$(realpath "${BIN:-target/debug}"):$PATH
@@ -34,7 +35,6 @@ cat output
 blocks text | while read -r line; do grep -qxF "$line" output; done
 
 venv=$root/target/grpc-venv
-[ -d "$venv" ] || python3 -m venv "$venv"
-"$venv/bin/pip" install --quiet --disable-pip-version-check grpcio-tools
+ensure_venv "$venv" grpcio-tools
 "$venv/bin/python" -m grpc_tools.protoc -I "$root/crates/wire/proto" --python_out=. synod.proto
 GRPC_VERBOSITY=NONE PYTHONPATH=$work "$venv/bin/python" -B "$root/tests/scripts/python/access_test.py" "$host"

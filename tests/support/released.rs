@@ -13,6 +13,9 @@ use tempfile::TempDir;
 /// The environment variable that names a directory with the programs of [`PREVIOUS`].
 const PROGRAMS_VARIABLE: &str = "SYNOD_RELEASED_PROGRAMS";
 
+/// The file that is written last into the sources of a release.
+const CHECKED_OUT: &str = ".complete";
+
 /// An earlier release.
 #[derive(Clone, Copy, Debug)]
 pub struct Release {
@@ -121,14 +124,12 @@ fn build(profile: Profile) -> PathBuf {
     let lock = File::create(home.join("lock")).expect("the target directory is writable");
     lock.lock().expect("the target directory supports locks");
     let source = home.join("source");
-    if !source.exists() {
+    // A build cache may keep the folders without their files. Cargo would then build the enclosing workspace.
+    if !source.join(CHECKED_OUT).exists() {
         check_out(&source);
     }
     let (selection, folder): (&[&str], _) = match profile {
-        // Any test selects the features of `cargo test`, so that its dependencies are reused. This one builds quickly.
-        Profile::Dev => {
-            (&["--bin", "kvctl", "--bin", "kvserver", "--bin", "kvmirror", "--test", "history"], "debug")
-        }
+        Profile::Dev => (&["--bin", "kvctl", "--bin", "kvserver", "--bin", "kvmirror"], "debug"),
         Profile::Dist => (&["--profile", "dist", "-p", "kvctl", "-p", "kvserver"], "dist"),
     };
     let mut build = crate::cargo();
@@ -148,8 +149,7 @@ fn check_out(source: &Path) {
         "this clone lacks release {version} (commit {commit}): run `git fetch --unshallow`, or set {PROGRAMS_VARIABLE}\n{}",
         String::from_utf8_lossy(&archive.stderr)
     );
-    // An interrupted run must not leave half of the files under the final name.
-    let partial = source.with_extension("partial");
-    tar::Archive::new(&archive.stdout[..]).unpack(&partial).expect("the target directory is writable");
-    fs::rename(partial, source).expect("the target directory is writable");
+    let _may_be_absent = fs::remove_dir_all(source);
+    tar::Archive::new(&archive.stdout[..]).unpack(source).expect("the target directory is writable");
+    fs::write(source.join(CHECKED_OUT), "").expect("the target directory is writable");
 }

@@ -181,7 +181,7 @@ fn join_group_3(endpoints: &[String]) {
 }
 
 #[test]
-#[ignore = "slow: builds the previous release"]
+#[ignore = "upgrade: builds the previous release"]
 fn a_released_cluster_is_upgraded_node_by_node_under_load() {
     let programs = released::binaries(Profile::Dev);
     let old = programs.join("kvserver");
@@ -220,7 +220,7 @@ fn a_released_cluster_is_upgraded_node_by_node_under_load() {
 
 /// Both groups coordinate transfers between a few accounts, so replicas of both releases apply bundles.
 #[test]
-#[ignore = "slow: builds the previous release"]
+#[ignore = "upgrade: builds the previous release"]
 fn a_released_cluster_is_upgraded_node_by_node_under_bank_transfers() {
     let old = released::binaries(Profile::Dev).join("kvserver");
     let mut nodes = released_cluster(Plan::new(3));
@@ -288,7 +288,7 @@ async fn assert_next_change_arrives(client: &Client, watch: &mut Watch, round: u
 }
 
 #[test]
-#[ignore = "slow: builds the previous release"]
+#[ignore = "upgrade: builds the previous release"]
 fn a_node_of_the_release_hands_over_leaderships_and_gets_some() {
     let mut nodes = released_cluster(Plan { groups: 4, ..Plan::new(3) });
     nodes.await_serving(TIMEOUT);
@@ -303,7 +303,7 @@ fn a_node_of_the_release_hands_over_leaderships_and_gets_some() {
 
 /// Both clusters are upgraded node by node. A switchover follows each node, with `kvmirror` of both releases.
 #[test]
-#[ignore = "slow: builds the previous release"]
+#[ignore = "upgrade: builds the previous release"]
 fn a_released_mirror_switches_over_while_its_clusters_are_upgraded() {
     let programs = released::binaries(Profile::Dev);
     let mut clusters = [3, 1].map(|nodes| released_cluster(Plan::new(nodes).with_long_leases()));
@@ -356,7 +356,7 @@ fn small_cluster(nodes: u32) -> Nodes {
 }
 
 #[test]
-#[ignore = "slow: builds the previous release"]
+#[ignore = "upgrade: builds the previous release"]
 fn a_held_mirror_uses_every_released_feature_and_goes_back_node_by_node_under_load() {
     let old = released::binaries(Profile::Dev).join("kvserver");
     let mut clusters = [3, 1].map(small_cluster);
@@ -409,7 +409,7 @@ fn a_held_mirror_uses_every_released_feature_and_goes_back_node_by_node_under_lo
 }
 
 #[test]
-#[ignore = "slow: builds the previous release"]
+#[ignore = "upgrade: builds the previous release"]
 fn a_marked_cluster_goes_back_to_a_release_with_the_same_formats() {
     let mut nodes = small_cluster(3);
     let endpoints = nodes.endpoints();

@@ -5,16 +5,41 @@ use super::{Tree, assert_none, the_tree};
 
 const SCRIPT: &str = ".ci/run";
 const WORKFLOW: &str = ".github/workflows/ci.yml";
-/// The first words of the reasons of ignored tests. `.ci/run` runs all of these tiers.
-const TIERS: &[&str] = &["slow", "root", "outside", "endurance"];
+const NEXTEST: &str = ".config/nextest.toml";
+/// CI selects ignored tests by their module. These are the tiers of the modules; all others have the tier `slow`.
+const TIERS: &[(&str, &str)] = &[
+    ("tests/system/nemesis/root/", "root"),
+    ("tests/system/outside.rs", "outside"),
+    ("tests/system/upgrade.rs", "upgrade"),
+    ("tests/system/endurance/", "endurance"),
+    ("tools/kvredis/", "gateway"),
+    ("tools/exercise/", "endurance"),
+];
+/// The folders of the other workspaces, in which nothing runs the slow tier.
+const WITHOUT_SLOW_TIER: &[&str] = &["tools/lab/", "tools/site/", "bench/src/", "bench/tests/"];
 
-fn tests_without_tier(tree: &Tree) -> Vec<String> {
+/// The tier in which CI runs an ignored test. `signature` is the first line of its function.
+fn tier_of(tree: &Tree, path: &str, signature: &str) -> Option<&'static str> {
+    if let Some((_, tier)) = TIERS.iter().find(|(module, _)| path.starts_with(module)) {
+        return Some(tier);
+    }
+    let name = between(signature, "fn ", "(");
+    if tree.files.get(NEXTEST).is_some_and(|filter| filter.contains(&format!("test({name})"))) {
+        return path.starts_with("testing/services/").then_some("endurance");
+    }
+    (!WITHOUT_SLOW_TIER.iter().any(|folder| path.starts_with(folder))).then_some("slow")
+}
+
+fn tests_with_wrong_tier(tree: &Tree) -> Vec<String> {
     let mut found = Vec::new();
     for (path, text) in tree.ending(".rs") {
         for (number, line) in (1..).zip(text.lines()) {
             let Some(reason) = line.trim_start().strip_prefix("#[ignore") else { continue };
-            if !TIERS.iter().any(|tier| reason.starts_with(&format!(" = \"{tier}: "))) {
-                found.push(format!("{path}:{number}: begin the reason with one of {TIERS:?} and a colon"));
+            let signature = text.lines().skip(number).find(|line| line.contains("fn ")).expect("a test");
+            match tier_of(tree, path, signature) {
+                Some(tier) if reason.starts_with(&format!(" = \"{tier}: ")) => {}
+                Some(tier) => found.push(format!("{path}:{number}: begin the reason with `{tier}: `")),
+                None => found.push(format!("{path}:{number}: no step of CI runs this test")),
             }
         }
     }
@@ -22,15 +47,21 @@ fn tests_without_tier(tree: &Tree) -> Vec<String> {
 }
 
 #[test]
-fn every_ignored_test_names_its_tier() {
-    assert_none(&tests_without_tier(&the_tree()));
+fn every_ignored_test_names_the_tier_that_runs_it() {
+    assert_none(&tests_with_wrong_tier(&the_tree()));
 }
 
 #[test]
-fn an_ignored_test_without_tier_is_noticed() {
-    let found = |text| tests_without_tier(&Tree::of(&[("a.rs", text)])).len();
-    assert_eq!(found("    #[ignore = \"slow: many seeds\"]"), 0);
-    assert_eq!(found("#[ignore]\n#[ignore = \"takes long\"]\n#[ignore = \"slowly\"]"), 3);
+fn an_ignored_test_with_a_wrong_tier_is_noticed() {
+    let found = |path, reason| {
+        let code = format!("#[ignore = \"{reason}\"]\nfn a() {{}}");
+        tests_with_wrong_tier(&Tree::of(&[(path, &code)])).len()
+    };
+    assert_eq!(found("a.rs", "slow: many seeds"), 0);
+    assert_eq!(found("a.rs", "slowly"), 1);
+    assert_eq!(found("a.rs", "root: needs mount"), 1);
+    assert_eq!(found("tests/system/nemesis/root/a.rs", "root: needs mount"), 0);
+    assert_eq!(found("tools/lab/a.rs", "slow: many seeds"), 1);
 }
 
 /// Finds tests in the targets that a manifest excludes from `cargo test`, to save their build.
@@ -80,8 +111,8 @@ fn a_test_that_a_manifest_switches_off_is_noticed() {
 }
 
 /// The steps that must run on every machine.
-const PROOF: [&str; 9] =
-    ["scripts", "test", "lint", "slow", "models", "mutants", "slow-searches", "schedules", "simulations"];
+const PROOF: &str =
+    "lint-languages lint-tools lint test slow python redis models mutants schedules simulations";
 
 /// A line of the table in the script.
 struct Step<'a> {
@@ -98,11 +129,7 @@ fn between<'a>(text: &'a str, begin: &str, end: &str) -> &'a str {
 fn steps(script: &str) -> Vec<Step<'_>> {
     let lines = between(script, "STEPS='\n", "\n'").lines();
     let columns = lines.map(|line| line.split_whitespace().collect::<Vec<_>>());
-    columns.map(|it| Step { name: it[0], group: it[1], needs: it[3].split(',').collect() }).collect()
-}
-
-fn rotating_groups(script: &str) -> Vec<&str> {
-    between(script, "ROTATING=(", ")").split(' ').collect()
+    columns.map(|it| Step { name: it[0], group: it[1], needs: it[2].split(',').collect() }).collect()
 }
 
 /// Returns the steps that `.ci/run --all` doesn't reach.
@@ -112,8 +139,7 @@ fn steps_that_never_run(script: &str) -> Vec<&str> {
     let is_reached = |step: &Step<'_>| match step.group {
         "setup" => all.iter().any(|other| other.needs.contains(&step.name)),
         "proof" => proof.contains(&step.name),
-        "nightly" => true,
-        group => rotating_groups(script).contains(&group),
+        _ => true,
     };
     all.iter().filter(|step| !is_reached(step)).map(|step| step.name).collect()
 }
@@ -134,9 +160,9 @@ fn every_need_is_a_step() {
 
 #[test]
 fn a_step_that_never_runs_is_noticed() {
-    let table = "a setup 0 - x\nb setup 0 - x\nc proof 1 a x\nd proof 1 - x\ne odd 1 - x\nf other 1 - x\ng nightly 1 - x";
-    let script = format!("STEPS='\n{table}\n'\nROTATING=(odd even)\nrun_proof() {{\n  run c\n}}");
-    assert_eq!(steps_that_never_run(&script), ["b", "d", "f"]);
+    let table = "a setup - x\nb setup - x\nc proof a x\nd proof - x\ne odd - x";
+    let script = format!("STEPS='\n{table}\n'\nrun_proof() {{\n  run c\n}}");
+    assert_eq!(steps_that_never_run(&script), ["b", "d"]);
 }
 
 #[test]
@@ -144,7 +170,7 @@ fn the_tests_and_searches_run_on_every_machine() {
     let tree = the_tree();
     let mut always = steps(&tree.files[SCRIPT]);
     always.retain(|step| step.group == "proof");
-    assert_eq!(always.iter().map(|step| step.name).collect::<Vec<_>>(), PROOF);
+    assert_eq!(always.iter().map(|step| step.name).collect::<Vec<_>>().join(" "), PROOF);
     assert!(
         !tree.files[".ci/commands.sh"].contains("--budget"),
         "a budget shortens a search on a slow machine"
@@ -154,7 +180,7 @@ fn the_tests_and_searches_run_on_every_machine() {
 #[test]
 fn the_workflow_runs_every_group() {
     let tree = the_tree();
-    for name in rotating_groups(&tree.files[SCRIPT]).into_iter().chain(["proof", "--all"]) {
-        assert!(tree.files[WORKFLOW].contains(&format!("\"{name}\"")), "no job runs {name}");
+    for Step { group, .. } in steps(&tree.files[SCRIPT]).iter().filter(|step| step.group != "setup") {
+        assert!(tree.files[WORKFLOW].contains(&format!("\"{group}\"")), "no job runs {group}");
     }
 }

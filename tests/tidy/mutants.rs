@@ -41,9 +41,10 @@ fn leaks(tree: &Tree) -> Vec<String> {
             found.push(format!("{path} turns all features on"));
         }
         let mut lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-        if lines.any(|line| line.contains(FLAG) && line.contains(FEATURE) && !line.contains("--profile sim"))
-        {
-            found.push(format!("{path} makes a build with {FEATURE} in another profile than sim"));
+        let is_for_searches =
+            |line: &str| line.contains("--profile sim") || line.contains(".ci/optimized.toml");
+        if lines.any(|line| line.contains(FLAG) && line.contains(FEATURE) && !is_for_searches(line)) {
+            found.push(format!("{path} turns {FEATURE} on in a build that isn't for searches"));
         }
     }
     let code = tree.ending(".rs").filter(|(path, _)| *path != MAKER && !path.starts_with("tests/tidy"));
