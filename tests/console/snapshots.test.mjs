@@ -1,4 +1,4 @@
-// Compares the DOM of each frozen page with the file in `expected`. `UPDATE_GOLDEN=1` writes these files.
+// Compares the DOM of each frozen page with the file in `expected`. `cargo x record console` writes these files.
 // Each element is recorded once. A comment stands for repeated ones, and its hash changes whenever they do.
 
 import assert from "node:assert/strict";
@@ -100,7 +100,7 @@ for (const name of names) {
     assert.doesNotMatch(dom, /^<(img|script>)| style=|undefined|NaN|\[object/m);
     assert.deepEqual(errors, []);
     const file = new URL(`${name}.html`, expected);
-    if (process.env.UPDATE_GOLDEN) {
+    if (process.env.UPDATE_EXPECTED) {
       await mkdir(expected, { recursive: true });
       await writeFile(file, dom);
     }

@@ -1,6 +1,6 @@
 //! The excerpts of code in the pages are equal to the source. A page names them in a comment above the block:
 //! `<!-- excerpt: PATH ITEM -->`, where ITEM is `fn name`, `struct Name`, `enum Name`, `const NAME` or
-//! `impl Type::method`, and may continue with `, from "FIRST LINE" to "LAST LINE"`. `UPDATE_EXCERPTS=1` writes
+//! `impl Type::method`, and may continue with `, from "FIRST LINE" to "LAST LINE"`. `cargo x record pages` writes
 //! the blocks anew.
 
 use std::fmt::Write as _;
@@ -105,7 +105,7 @@ fn differences(tree: &Tree) -> Vec<String> {
         found.extend(missing.iter().cloned());
         if missing.is_empty() && text != page {
             found.push(format!(
-                "{path}: an excerpt differs from its source; UPDATE_EXCERPTS=1 writes it anew"
+                "{path}: an excerpt differs from its source; `cargo x record pages` writes it anew"
             ));
         }
     }
@@ -116,7 +116,7 @@ fn differences(tree: &Tree) -> Vec<String> {
 fn excerpts_in_pages_are_equal_to_the_source() {
     let tree = the_tree();
     assert!(tree.ending(".md").any(|(_, page)| page.contains(BEGIN)), "no page has an excerpt");
-    if std::env::var_os("UPDATE_EXCERPTS").is_some() {
+    if std::env::var_os("UPDATE_EXPECTED").is_some() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         for (path, page) in tree.ending(".md").filter(|(_, page)| page.contains(BEGIN)) {
             std::fs::write(root.join(path), fresh(&tree, path, page).0).expect("the page can be written");

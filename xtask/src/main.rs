@@ -4,6 +4,7 @@
 
 mod install;
 mod package;
+mod record;
 
 use std::env;
 use std::ffi::OsString;
@@ -49,6 +50,13 @@ const VERBS: &[Verb] = &[
         about: "applies what clippy can fix, and formats",
         help: Some("Changes source files, also with uncommitted changes."),
         run: |_| fix(),
+    },
+    Verb {
+        name: "record",
+        arguments: "[PART...]",
+        about: "records the expected outputs of tests, and the generated files",
+        help: Some(record::HELP),
+        run: record::record,
     },
     Verb {
         name: "replay",
@@ -120,7 +128,7 @@ const VERBS: &[Verb] = &[
     },
 ];
 
-/// Selects all packages but the gateway, which needs a C++ compiler and has steps of its own in CI.
+/// Selects all packages but the gateway, which needs a C++ compiler.
 const PACKAGES: [&str; 3] = ["--workspace", "--exclude", "kvredis"];
 
 const REPLAY: &str = "\
@@ -243,7 +251,7 @@ fn replay(args: &[OsString]) -> Result<(), u8> {
 }
 
 fn demo(args: &[OsString]) -> Result<(), u8> {
-    build_demo()?;
+    build_demo(&[])?;
     // Runs in the user's directory, so that a relative --data-dir refers to it.
     let mut kvctl = Command::new(target_dir().join("debug").join("kvctl"));
     kvctl.arg("demo").args(args);
@@ -251,14 +259,13 @@ fn demo(args: &[OsString]) -> Result<(), u8> {
 }
 
 fn redis(args: &[OsString]) -> Result<(), u8> {
-    build_demo()?;
-    cargo(&["build", "-p", "kvredis"])?;
+    build_demo(&["-p", "kvredis"])?;
     let programs = target_dir().join("debug");
     replace_by(Command::new(programs.join("kvredis")).arg("--demo").arg(programs.join("kvctl")).args(args))
 }
 
-fn build_demo() -> Result<(), u8> {
-    cargo(&["build", "-p", "kvserver", "-p", "kvctl", "-p", "test-features"])
+fn build_demo(more: &[&str]) -> Result<(), u8> {
+    cargo(&[&["build", "-p", "kvserver", "-p", "kvctl", "-p", "test-features"], more].concat())
 }
 
 /// Builds and runs a program of the laboratory's workspace.

@@ -24,7 +24,7 @@ fn ran(args: &[&str]) -> String {
 #[test]
 fn every_command_has_help_and_runs_nothing_for_it() {
     let overview = String::from_utf8(x(&["--help"]).stdout).expect("text");
-    for name in ["quick", "lint", "check", "fix", "replay", "install", "ci"] {
+    for name in ["quick", "lint", "check", "fix", "record", "replay", "install", "ci"] {
         assert!(overview.contains(&format!("  {name} ")), "{overview}");
         let output = x(&[name, "--help"]);
         assert!(output.status.success() && output.stderr.is_empty(), "{name}: {output:?}");
@@ -39,6 +39,18 @@ fn wrong_usage_is_refused() {
     {
         assert_eq!(x(args).status.code(), Some(2), "{args:?}");
     }
+}
+
+#[test]
+fn record_runs_only_the_named_parts() {
+    assert_eq!(ran(&["record", "scripts"]), "+ UPDATE_EXPECTED=\"1\" test --test golden\n");
+}
+
+#[test]
+fn record_refuses_an_unknown_part_before_it_writes_anything() {
+    let output = x(&["record", "scripts", "nonsense"]);
+    assert_eq!(output.status.code(), Some(2));
+    assert!(output.stderr.starts_with(b"usage: "), "{output:?}");
 }
 
 #[test]
@@ -131,5 +143,14 @@ fn the_tests_reuse_the_whole_build_of_the_demo() {
     let of_demo = packages(&format!("{selection} --edges normal,build"));
     let of_tests = packages("--edges normal,build,dev");
     let built_twice: Vec<_> = of_demo.difference(&of_tests).collect();
+    assert!(built_twice.is_empty(), "testing/test-features lacks features of {built_twice:#?}");
+}
+
+#[test]
+#[ignore = "slow: needs the dependencies of the whole workspace"]
+fn the_workspace_reuses_the_whole_build_of_the_tests() {
+    let of_tests = packages("--edges normal,build,dev");
+    let of_workspace = packages("--edges normal,build,dev --workspace");
+    let built_twice: Vec<_> = of_tests.difference(&of_workspace).collect();
     assert!(built_twice.is_empty(), "testing/test-features lacks features of {built_twice:#?}");
 }

@@ -1,7 +1,7 @@
 //! Keeps the pages in docs/reference equal to the code. The tests of `kvctl` and `kvserver` use it.
 //!
 //! A page has generated blocks, each between `<!-- generated: NAME -->` and `<!-- end -->`. The text around them is
-//! written by hand. A test fails if a block differs from the code, and `UPDATE_GENERATED=1` writes it instead.
+//! written by hand. A test fails if a block differs from the code, and `cargo x record pages` writes it instead.
 
 pub mod commands;
 pub mod markdown;
@@ -41,7 +41,7 @@ impl Page {
 
     /// Compares a block with the text that `generate` makes of it, and returns that text.
     fn check_with(self, block: &str, generate: impl FnOnce(&str) -> String) -> String {
-        let is_update = std::env::var_os("UPDATE_GENERATED").is_some();
+        let is_update = std::env::var_os("UPDATE_EXPECTED").is_some();
         // Several tests update one page.
         let _lock = is_update.then(|| {
             let file = File::open(self.path()).expect("the page exists");
@@ -58,7 +58,7 @@ impl Page {
             fs::write(self.path(), text).expect("the page can be written");
         } else if let Some(difference) = difference(old, &new) {
             panic!(
-                "docs/reference/{} differs from the code.\n{difference}\nTo write it: UPDATE_GENERATED=1 cargo test reference::",
+                "docs/reference/{} differs from the code.\n{difference}\nTo write it: cargo x record pages",
                 self.0
             );
         }

@@ -1,5 +1,5 @@
 //! Runs the golden files of the console: traces of nodes, with the lives and pictures that follow from them.
-//! `UPDATE_GOLDEN=1` records them again. Review the differences.
+//! `cargo x record pages` records them again. Review the differences.
 //!
 //! A line that begins with `> ` is an event or a command, `#` begins a comment, and everything else is output.
 //! The events look like those of `kvctl trace`, with the time in milliseconds before them.
@@ -30,7 +30,7 @@ fn replay(file: &str) -> String {
 }
 
 fn is_update() -> bool {
-    std::env::var_os("UPDATE_GOLDEN").is_some()
+    std::env::var_os("UPDATE_EXPECTED").is_some()
 }
 
 /// Compares a file with its new content, or records it.

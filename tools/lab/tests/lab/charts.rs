@@ -1,5 +1,5 @@
 //! The chart of a learner's program points at the harmful step, and the recorded lessons match the Raft solution.
-//! `UPDATE_GOLDEN=1` records their runs again. Needs `node`.
+//! `cargo x record lab` records their runs again. Needs `node`.
 
 use exercise::Exercise;
 use exercise::sources::{Language, Variant, mistakes, source};
@@ -42,7 +42,7 @@ fn a_recorded_run_breaks_raft_only_with_its_mistake() {
         let view = run("view", &wrong);
         assert_eq!(view["violation"]["property"], "P7", "{lesson}: {}", view["errors"]);
         assert_eq!(run("view", &right)["violation"], Value::Null, "{lesson}");
-        if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        if std::env::var_os("UPDATE_EXPECTED").is_some() {
             let saved = run("save", &wrong);
             let lines = saved["text"].as_str().unwrap().split_inclusive('\n');
             let records: String = lines.filter(|line| line.starts_with('#')).collect();

@@ -1,4 +1,4 @@
-//! Each violation lights the right property, and is explained in plain words. `UPDATE_GOLDEN=1` records the banners
+//! Each violation lights the right property, and is explained in plain words. `cargo x record lab` records the banners
 //! again, for review.
 
 use lab::catalog;
@@ -55,7 +55,7 @@ fn each_lesson_and_puzzle_ends_with_its_reviewed_light_and_banner() {
             }
         }
     }
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+    if std::env::var_os("UPDATE_EXPECTED").is_some() {
         std::fs::write(RECORD, &fresh).unwrap();
     }
     let difference = scripted::golden::difference(&std::fs::read_to_string(RECORD).unwrap(), &fresh);
