@@ -1,5 +1,6 @@
 //! The commands that test groups replicate, and a state machine that lists them.
 
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use paxos::ids::Slot;
@@ -9,7 +10,7 @@ use paxos::replica::FIRST_SLOT;
 
 /// A command with a name for traces. Its size is only declared, so that tests of byte limits need no real
 /// data.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Eq)]
 pub struct Text {
     /// The name in traces.
     pub name: Arc<str>,
@@ -21,6 +22,19 @@ impl Text {
     /// Creates a command with this declared size.
     pub fn new(name: &str, bytes: u64) -> Text {
         Text { name: name.into(), bytes }
+    }
+}
+
+/// The checkers mostly compare clones of one command, whose names have the same address.
+impl PartialEq for Text {
+    fn eq(&self, other: &Text) -> bool {
+        self.bytes == other.bytes && (Arc::ptr_eq(&self.name, &other.name) || self.name == other.name)
+    }
+}
+
+impl Hash for Text {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.name, self.bytes).hash(state);
     }
 }
 

@@ -51,6 +51,7 @@ pub struct ReplicaLifetime {
     /// Size of the recovered log, in bytes. A disk may contain more than a replica keeps in memory.
     pub recovered_bytes: u64,
     monitor: Monitor<Text>,
+    checked: Option<checks::CheckedLog>,
     timers: BTreeMap<Timer, u64>,
 }
 
@@ -242,6 +243,7 @@ impl Group {
             replica,
             state,
             monitor,
+            checked: None,
             timers: BTreeMap::new(),
         });
         self.step(id, Input::Start)
@@ -270,7 +272,13 @@ impl Group {
         let Some(life) = &mut self.node_mut(id).life else { return Ok(()) };
         let led = life.replica.leading().is_some();
         let out = life.replica.step(now, input.clone());
-        let broken = life.monitor.violated(&input, &life.replica, &out);
+        let is_unchanged =
+            out.writes.is_empty() && life.checked.as_ref().is_some_and(|log| log.matches(&life.replica));
+        let broken = if is_unchanged {
+            life.monitor.stepped(&input, &life.replica, &out)
+        } else {
+            life.monitor.violated(&input, &life.replica, &out)
+        };
         let (promised, chosen_end) = (life.replica.promised(), life.replica.chosen_end());
         if self.tracing {
             let lines = trace::output(&out, false);
@@ -293,7 +301,11 @@ impl Group {
         }
         self.check_promise(id, &input, &out)?;
         self.carry_out(id, out, led)?;
-        self.check_all()
+        if !is_unchanged {
+            self.check_logs(id)?;
+        }
+        self.check_states()?;
+        self.check_leases()
     }
 
     /// Carries out the output of a step. `led` says whether the replica led before it.

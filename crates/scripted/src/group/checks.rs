@@ -1,8 +1,11 @@
 //! Checks the running replicas after every step: P2 to P5, and that no leader has a lease while a newer
 //! leader can serve.
 
-use paxos::ids::NodeId;
+use std::ops::Range;
+
+use paxos::ids::{Ballot, NodeId, Slot};
 use paxos::io::{Input, Output};
+use paxos::log::Log;
 use paxos::message::{Envelope, Message};
 use paxos::{Replica, invariants};
 
@@ -11,13 +14,48 @@ use crate::checker::wrong_members;
 use crate::command::Text;
 use crate::violation::Violation;
 
+/// A copy of everything that the checks of whole logs read from a replica. Most steps change none of it, and a
+/// comparison is much cheaper than these checks.
+#[derive(Clone, Debug)]
+pub(super) struct CheckedLog {
+    log: Log<Text>,
+    promised: Ballot,
+    unapplied: Range<Slot>,
+}
+
+impl CheckedLog {
+    fn of(replica: &Replica<Text>) -> CheckedLog {
+        CheckedLog {
+            log: replica.log().clone(),
+            promised: replica.promised(),
+            unapplied: replica.applied_end()..replica.chosen_end(),
+        }
+    }
+
+    pub(super) fn matches(&self, replica: &Replica<Text>) -> bool {
+        self.promised == replica.promised()
+            && self.unapplied == (replica.applied_end()..replica.chosen_end())
+            && self.log == *replica.log()
+    }
+}
+
 impl Group {
-    pub(super) fn check_all(&self) -> Result<(), Violation> {
-        let lives = || self.nodes.values().filter_map(|node| node.life.as_ref());
-        if let Some(violation) = invariants::violated(lives().map(|life| &life.replica)) {
+    /// Compares the logs of all replicas, after a change of one of them (P2 to P5).
+    pub(super) fn check_logs(&mut self, changed: NodeId) -> Result<(), Violation> {
+        let lives = self.nodes.values().filter_map(|node| node.life.as_ref());
+        if let Some(violation) = invariants::violated(lives.map(|life| &life.replica)) {
             return Err(violation.into());
         }
-        for life in lives().filter(|life| !life.replica.state_lost()) {
+        if let Some(life) = &mut self.node_mut(changed).life {
+            life.checked = Some(CheckedLog::of(&life.replica));
+        }
+        Ok(())
+    }
+
+    /// Checks that each replica agrees with its state machine (P4, P5).
+    pub(super) fn check_states(&self) -> Result<(), Violation> {
+        let lives = self.nodes.values().filter_map(|node| node.life.as_ref());
+        for life in lives.filter(|life| !life.replica.state_lost()) {
             if life.state.end != life.replica.applied_end() {
                 let detail = format!(
                     "{} is wrong about the number of entries that it has executed",
@@ -30,7 +68,7 @@ impl Group {
                 return Err(wrong_members(node, known, &life.state.membership.members));
             }
         }
-        self.check_leases()
+        Ok(())
     }
 
     /// Checks that the promise of a replica without state hides no change of the members from its candidate (P4). Such a
@@ -60,16 +98,21 @@ impl Group {
 
     /// Checks that each entry that recovery would call chosen is the chosen one (P4).
     pub(super) fn check_disk(&mut self, id: NodeId) -> Result<(), Violation> {
-        for (slot, entry) in &self.nodes[&id].disk.durable().chosen {
-            if self.checker.chosen().get(slot) != Some(entry) {
-                self.checker.applied(id, *slot, entry)?;
+        let on_disk = &self.nodes[&id].disk.durable().chosen;
+        let Some(first) = on_disk.keys().next() else { return Ok(()) };
+        // Both maps are sorted, so one pass replaces a lookup for each slot.
+        let mut chosen = self.checker.chosen().range(first..);
+        for (slot, entry) in on_disk {
+            if chosen.find(|(other, _)| *other >= slot) != Some((slot, entry)) {
+                // This fails, and explains the violation.
+                return self.checker.applied(id, *slot, entry);
             }
         }
         Ok(())
     }
 
     /// Checks that no leader with a higher ballot can serve while a lease is valid (P7).
-    fn check_leases(&self) -> Result<(), Violation> {
+    pub(super) fn check_leases(&self) -> Result<(), Violation> {
         let replicas = || self.nodes.keys().filter_map(|id| self.replica(*id));
         for holder in replicas() {
             let id = holder.node();
