@@ -1,6 +1,5 @@
 //! Runs a search until it is complete or reaches a limit, and reports the result.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
@@ -114,12 +113,6 @@ pub fn run<W: World>(bounds: &W::Bounds, options: Options) -> Outcome {
 /// Like [`run`], but also returns the actions of the counterexample.
 pub fn search<W: World>(bounds: &W::Bounds, options: Options) -> (Outcome, Option<Violation<W>>) {
     search_in(Arc::new(W::new(bounds.clone())), options)
-}
-
-/// Shows a model in the browser, until the process ends.
-pub fn explore<W: World>(bounds: &W::Bounds, address: SocketAddr) {
-    let world = Arc::new(W::new(bounds.clone()));
-    drop(Search::new(world, true).checker().serve(address));
 }
 
 /// Like [`search`], for a model that the caller still needs afterwards.

@@ -7,6 +7,7 @@ use crate::check::{self, Options, Outcome};
 use crate::claims::{self, Claims};
 use crate::cluster_snapshot::{self, ClusterSnapshot};
 use crate::expiry::{self, Expiry};
+use crate::explorer::explore;
 use crate::handoff::{self, Handoff};
 use crate::lease::{self, Lease};
 use crate::mirror::{self, Mirror};
@@ -78,20 +79,20 @@ impl Kind {
     /// Shows the model in the browser, until the process ends.
     pub fn explore(&self, address: SocketAddr) {
         match self {
-            Kind::Replicas(bounds) | Kind::Reduced(bounds) => check::explore::<Replicas>(bounds, address),
-            Kind::Lease(bounds) => check::explore::<Lease>(bounds, address),
-            Kind::Once(bounds) => check::explore::<Once>(bounds, address),
-            Kind::Expiry(bounds) => check::explore::<Expiry>(bounds, address),
-            Kind::Claims(bounds) => check::explore::<Claims>(bounds, address),
-            Kind::Watch(bounds) => check::explore::<Watch>(bounds, address),
-            Kind::Handoff(bounds) => check::explore::<Handoff>(bounds, address),
-            Kind::Commit(bounds) => check::explore::<Commit>(bounds, address),
-            Kind::ClusterSnapshot(bounds) => check::explore::<ClusterSnapshot>(bounds, address),
-            Kind::Mirror(bounds) => check::explore::<Mirror>(bounds, address),
-            Kind::Bundles(bounds) => check::explore::<Bundles>(bounds, address),
-            Kind::Quota(bounds) => check::explore::<Quota>(bounds, address),
-            Kind::Naive(bounds) => check::explore::<Naive>(bounds, address),
-            Kind::Backup(bounds) => check::explore::<Backup>(bounds, address),
+            Kind::Replicas(bounds) | Kind::Reduced(bounds) => explore::<Replicas>(bounds, address),
+            Kind::Lease(bounds) => explore::<Lease>(bounds, address),
+            Kind::Once(bounds) => explore::<Once>(bounds, address),
+            Kind::Expiry(bounds) => explore::<Expiry>(bounds, address),
+            Kind::Claims(bounds) => explore::<Claims>(bounds, address),
+            Kind::Watch(bounds) => explore::<Watch>(bounds, address),
+            Kind::Handoff(bounds) => explore::<Handoff>(bounds, address),
+            Kind::Commit(bounds) => explore::<Commit>(bounds, address),
+            Kind::ClusterSnapshot(bounds) => explore::<ClusterSnapshot>(bounds, address),
+            Kind::Mirror(bounds) => explore::<Mirror>(bounds, address),
+            Kind::Bundles(bounds) => explore::<Bundles>(bounds, address),
+            Kind::Quota(bounds) => explore::<Quota>(bounds, address),
+            Kind::Naive(bounds) => explore::<Naive>(bounds, address),
+            Kind::Backup(bounds) => explore::<Backup>(bounds, address),
         }
     }
 

@@ -29,6 +29,7 @@ pub mod claims;
 pub mod cluster_snapshot;
 pub mod counterexample;
 pub mod expiry;
+mod explorer;
 pub mod groups;
 pub mod handoff;
 pub mod hashed;

@@ -147,21 +147,44 @@ impl<W: World> Search<W> {
     }
 }
 
-/// The condition of property `N`, until it is decided. Only the first state counts that decides it: breadth
-/// first, this is one with a shortest path.
-fn condition<W: World, const N: usize>(search: &Search<W>, state: &Reached<W::State>) -> bool {
-    let Property { expectation, condition, .. } = &search.properties[N];
-    let always = *expectation == Expectation::Always;
-    let decides = || condition(search, state) != always;
-    let is_first = match &search.decided {
-        Some(all) => !all[N].load(Ordering::Relaxed) && decides() && !all[N].swap(true, Ordering::Relaxed),
-        None => decides(),
-    };
-    is_first != always
+/// A model that evaluates its properties by their index.
+pub(crate) trait Conditions: Model {
+    /// The condition of a property in a state.
+    fn condition(&self, index: usize, state: &Self::State) -> bool;
+
+    /// Makes the property with this index. The checker takes only function pointers, so each index has a function.
+    fn indexed_property(index: usize, name: &'static str, expectation: Expectation) -> Property<Self> {
+        macro_rules! functions {
+            ($($n:literal)*) => {
+                match index {
+                    $($n => condition::<Self, $n>,)*
+                    _ => panic!("there are more properties than conditions"),
+                }
+            };
+        }
+        let condition = functions![0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23];
+        Property { expectation, name, condition }
+    }
 }
 
-macro_rules! conditions {
-    ($($n:literal)*) => { [$(condition::<W, $n>),*] };
+fn condition<M: Conditions, const N: usize>(model: &M, state: &M::State) -> bool {
+    model.condition(N, state)
+}
+
+impl<W: World> Conditions for Search<W> {
+    /// Only the first state counts that decides a property: breadth first, this is one with a shortest path.
+    fn condition(&self, index: usize, state: &Self::State) -> bool {
+        let Property { expectation, condition, .. } = &self.properties[index];
+        let always = *expectation == Expectation::Always;
+        let decides = || condition(self, state) != always;
+        let is_first = match self.decided.as_ref().map(|all| &all[index]) {
+            Some(decided) => {
+                !decided.load(Ordering::Relaxed) && decides() && !decided.swap(true, Ordering::Relaxed)
+            }
+            None => decides(),
+        };
+        is_first != always
+    }
 }
 
 impl<W: World> Model for Search<W> {
@@ -195,15 +218,13 @@ impl<W: World> Model for Search<W> {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        let conditions = conditions![0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23];
-        assert!(self.properties.len() <= conditions.len(), "there are more properties than conditions");
-        let all = self.properties.iter().zip(conditions);
-        let all = all.map(|(Property { expectation, name, .. }, condition)| Property {
-            expectation: expectation.clone(),
-            name,
-            condition,
-        });
-        let running = Property::always(RUNNING, |search: &Self, _| !search.stop.load(Ordering::Relaxed));
-        all.chain(self.decided.is_some().then_some(running)).collect()
+        let mut all = Vec::new();
+        for Property { expectation, name, .. } in &self.properties {
+            all.push(Self::indexed_property(all.len(), name, expectation.clone()));
+        }
+        if self.decided.is_some() {
+            all.push(Property::always(RUNNING, |search: &Self, _| !search.stop.load(Ordering::Relaxed)));
+        }
+        all
     }
 }
