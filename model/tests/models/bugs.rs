@@ -2,7 +2,7 @@
 
 use model::bugs::Bug;
 use model::catalog::named;
-use model::replicas::Replicas;
+use model::kind::Kind;
 use model::replicas::bounds::Bounds;
 use model::replicas::properties::{P0, P1, P2, P3, P4, P6};
 use paxos::io::Timer;
@@ -16,7 +16,7 @@ fn with(name: &str, bug: Bug, change: impl FnOnce(&mut Bounds)) -> Bounds {
 
 /// Searches until the property is violated. Returns the run that violates it, as trace lines.
 fn found(name: &str, bug: Bug, property: &'static str) -> String {
-    crate::found::found::<Replicas>(&with(name, bug, |_| {}), property)
+    crate::found::found(Kind::Replicas, &with(name, bug, |_| {}), property)
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn sending_before_the_sync_loses_what_is_chosen() {
 #[test]
 fn sending_before_the_sync_uses_a_ballot_twice() {
     let bounds = with("recovery-queue", Bug::SendsBeforeSync, |bounds| bounds.proposals = [2, 0, 0]);
-    crate::found::found::<Replicas>(&bounds, P3);
+    crate::found::found(Kind::Replicas, &bounds, P3);
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn a_promise_lost_at_a_restart_is_taken_back() {
 #[ignore = "slow: visits many states"]
 fn a_bug_that_needs_a_crash_is_not_seen_without_one() {
     let without = |bounds: &mut Bounds| (bounds.crashes, bounds.proposals) = (0, [1, 0, 0]);
-    crate::exhaust::exhaust::<Replicas>(&with("recovery", Bug::VotesLostAtRestart, without));
+    crate::exhaust::exhaust(Kind::Replicas, &with("recovery", Bug::VotesLostAtRestart, without));
 }
 
 #[test]
@@ -87,6 +87,6 @@ fn a_snapshot_that_the_log_does_not_say_makes_an_old_vote_the_chosen_entry() {
         bounds.timers = &[Timer::Heartbeat, Timer::CatchUp];
         bounds.lost = &["HeartbeatAck", "Preempted"];
     });
-    let trace = crate::found::found::<Replicas>(&bounds, P4);
+    let trace = crate::found::found(Kind::Replicas, &bounds, P4);
     assert!(trace.contains("installed snapshot"), "{trace}");
 }

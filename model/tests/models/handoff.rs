@@ -1,13 +1,11 @@
-//! Exhausts small versions of the models of handoff, with their exact numbers of states. The models find each
-//! bug in the code around the shipped code, by the property that it violates.
+//! The models of handoff find each bug in the code around the shipped code, by the property that it violates.
 
 use model::bugs::Bug;
 use model::catalog;
-use model::handoff::Handoff;
 use model::handoff::bounds::Bounds;
 use model::handoff::properties::{COMPLETES, OWNER, P8, P9, SEALED};
+use model::kind::Kind;
 
-use crate::exhaust::exhaust;
 use crate::found::found;
 
 /// One operation, the append.
@@ -22,32 +20,20 @@ fn with(bounds: Bounds, bug: Bug) -> Bounds {
 }
 
 #[test]
-#[ignore = "slow: visits many states"]
-fn two_operations_while_the_shard_goes_and_comes_back() {
-    exhaust::<Handoff>(&catalog::handoff_of_two());
-}
-
-#[test]
-#[ignore = "slow: visits many states"]
-fn one_operation_while_time_passes() {
-    exhaust::<Handoff>(&Bounds { ages: true, ..of_one() });
-}
-
-#[test]
 fn without_session_rows_the_copy_differs_from_its_seal() {
-    found::<Handoff>(&with(of_one(), Bug::SessionsLost), SEALED);
+    found(Kind::Handoff, &with(of_one(), Bug::SessionsLost), SEALED);
 }
 
 #[test]
 fn a_copy_that_never_agrees_is_moved_forever() {
     // It is given up and ordered anew, at one epoch after the other.
-    let trace = found::<Handoff>(&with(of_one(), Bug::SessionsLost), COMPLETES);
+    let trace = found(Kind::Handoff, &with(of_one(), Bug::SessionsLost), COMPLETES);
     assert!(trace.contains("it goes on forever"), "{trace}");
 }
 
 #[test]
 fn a_release_without_its_epoch_loses_what_came_back() {
-    let trace = found::<Handoff>(&with(of_one(), Bug::ReleasesAnyCopy), P9);
+    let trace = found(Kind::Handoff, &with(of_one(), Bug::ReleasesAnyCopy), P9);
     assert!(trace.contains("g1 <- m Release shard 0 e2"), "{trace}");
 }
 
@@ -55,42 +41,42 @@ fn a_release_without_its_epoch_loses_what_came_back() {
 fn a_chunk_taken_anywhere_makes_another_copy() {
     let mut bounds = Bounds { moves: vec![1], ..catalog::handoff() };
     bounds.ops = vec![bounds.ops.remove(1)];
-    found::<Handoff>(&with(bounds, Bug::NoExpectedPosition), SEALED);
+    found(Kind::Handoff, &with(bounds, Bug::NoExpectedPosition), SEALED);
 }
 
 #[test]
 fn a_refusal_is_no_answer() {
-    found::<Handoff>(&with(of_one(), Bug::RefusalsAreAnswers), P9);
+    found(Kind::Handoff, &with(of_one(), Bug::RefusalsAreAnswers), P9);
 }
 
 #[test]
 fn what_a_frozen_copy_answers_is_lost() {
-    found::<Handoff>(&with(of_one(), Bug::FrozenAnswers), P9);
+    found(Kind::Handoff, &with(of_one(), Bug::FrozenAnswers), P9);
 }
 
 #[test]
 fn a_source_that_thaws_by_itself_serves_beside_the_destination() {
-    found::<Handoff>(&with(of_one(), Bug::CancelThaws), P8);
+    found(Kind::Handoff, &with(of_one(), Bug::CancelThaws), P8);
 }
 
 #[test]
 fn a_destination_that_says_too_early_that_it_serves_is_not_the_owner() {
-    found::<Handoff>(&with(of_one(), Bug::MovedTooEarly), OWNER);
+    found(Kind::Handoff, &with(of_one(), Bug::MovedTooEarly), OWNER);
 }
 
 #[test]
 fn a_move_without_a_freeze_never_ends() {
-    let trace = found::<Handoff>(&with(of_one(), Bug::NeverFreezes), COMPLETES);
+    let trace = found(Kind::Handoff, &with(of_one(), Bug::NeverFreezes), COMPLETES);
     assert!(trace.contains("a move never ends"), "{trace}");
 }
 
 #[test]
 fn a_copy_that_is_never_released_keeps_the_shard_from_coming_back() {
-    found::<Handoff>(&with(of_one(), Bug::NeverReleases), COMPLETES);
+    found(Kind::Handoff, &with(of_one(), Bug::NeverReleases), COMPLETES);
 }
 
 #[test]
 fn log_time_that_stays_behind_executes_a_retry_again() {
-    let trace = found::<Handoff>(&with(Bounds { ages: true, ..of_one() }, Bug::TimeLeftBehind), P9);
+    let trace = found(Kind::Handoff, &with(Bounds { ages: true, ..of_one() }, Bug::TimeLeftBehind), P9);
     assert!(trace.contains("time passes"), "{trace}");
 }

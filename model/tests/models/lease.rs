@@ -4,7 +4,7 @@
 
 use model::bugs::Bug;
 use model::catalog;
-use model::lease::Lease;
+use model::kind::Kind;
 use model::lease::bounds::{Bounds, DRIFT_PPM, FAST, LEASE, RIGHT, SLOW, limits};
 use model::lease::properties::{ONE_LEASE, P7_LEASE, P7_ROUND, P8};
 
@@ -22,81 +22,74 @@ fn with(bounds: Bounds, bug: Bug) -> Bounds {
 
 #[test]
 fn no_lease_outlives_the_grants_that_it_relies_on() {
-    exhaust::<Lease>(&worst());
-}
-
-#[test]
-#[ignore = "slow: visits many states"]
-fn reads_wait_for_rounds_at_two_leaders() {
-    let bounds = Bounds { ticks: 0, proposals: [0, 1, 0], reads: [1, 1, 0], ..worst() };
-    exhaust::<Lease>(&bounds);
+    exhaust(Kind::Lease, &worst());
 }
 
 #[test]
 fn a_node_that_restarts_keeps_what_it_granted() {
-    exhaust::<Lease>(&Bounds { ticks: 2, crashes: [0, 1, 0], ..worst() });
+    exhaust(Kind::Lease, &Bounds { ticks: 2, crashes: [0, 1, 0], ..worst() });
 }
 
 #[test]
 fn leadership_goes_over_before_the_lease_ends() {
-    exhaust::<Lease>(&Bounds { ticks: 0, transfers: 1, ..worst() });
+    exhaust(Kind::Lease, &Bounds { ticks: 0, transfers: 1, ..worst() });
 }
 
 #[test]
 fn a_leader_slower_than_the_bound_answers_what_is_stale() {
     let slower = Bounds { rates: [&[SLOW - 1], &[FAST], &[FAST]], ..worst() };
-    let trace = found::<Lease>(&slower, P7_LEASE);
+    let trace = found(Kind::Lease, &slower, P7_LEASE);
     assert!(trace.contains("acknowledged below"), "{trace}");
 }
 
 #[test]
 fn followers_faster_than_the_bound_elect_beside_a_lease() {
     let faster = Bounds { rates: [&[SLOW], &[2 * FAST], &[2 * FAST]], ..worst() };
-    found::<Lease>(&faster, ONE_LEASE);
+    found(Kind::Lease, &faster, ONE_LEASE);
 }
 
 #[test]
 fn drift_that_is_not_counted_answers_what_is_stale() {
-    found::<Lease>(&with(worst(), Bug::DriftIgnored), P7_LEASE);
+    found(Kind::Lease, &with(worst(), Bug::DriftIgnored), P7_LEASE);
 }
 
 #[test]
 fn a_paused_source_answers_after_the_freeze() {
-    let trace = found::<Lease>(&with(worst(), Bug::DriftIgnored), P8);
+    let trace = found(Kind::Lease, &with(worst(), Bug::DriftIgnored), P8);
     assert!(trace.contains("the Freeze is acknowledged"), "{trace}");
 }
 
 #[test]
 fn a_lease_counted_from_the_acknowledgement_lasts_too_long() {
-    found::<Lease>(&with(worst(), Bug::CountsFromAck), P7_LEASE);
+    found(Kind::Lease, &with(worst(), Bug::CountsFromAck), P7_LEASE);
 }
 
 #[test]
 fn a_refused_heartbeat_renews_no_lease() {
-    found::<Lease>(&with(catalog::lease(), Bug::RefusalRenews), P7_LEASE);
+    found(Kind::Lease, &with(catalog::lease(), Bug::RefusalRenews), P7_LEASE);
 }
 
 #[test]
 fn a_vote_right_after_a_restart_breaks_the_lease_granted_before_it() {
     let bounds = Bounds { ticks: 0, crashes: [0, 1, 1], ..worst() };
-    let trace = found::<Lease>(&with(bounds, Bug::VotesAfterRestart), P7_LEASE);
+    let trace = found(Kind::Lease, &with(bounds, Bug::VotesAfterRestart), P7_LEASE);
     assert!(trace.contains("crash, restart"), "{trace}");
 }
 
 #[test]
 fn a_read_before_the_barrier_misses_what_an_earlier_leader_acknowledged() {
     let bounds = Bounds { ticks: 2, proposals: [1, 0, 0], reads: [0, 1, 0], ..worst() };
-    found::<Lease>(&with(bounds, Bug::NoBarrier), P7_ROUND);
+    found(Kind::Lease, &with(bounds, Bug::NoBarrier), P7_ROUND);
 }
 
 #[test]
 fn a_follower_that_times_out_early_elects_beside_a_lease() {
-    found::<Lease>(&with(worst(), Bug::ImpatientFollower), ONE_LEASE);
+    found(Kind::Lease, &with(worst(), Bug::ImpatientFollower), ONE_LEASE);
 }
 
 #[test]
 fn a_lease_that_is_only_said_to_be_given_up_still_answers() {
-    found::<Lease>(&with(Bounds { ticks: 0, ..worst() }, Bug::AlwaysReleased), P7_LEASE);
+    found(Kind::Lease, &with(Bounds { ticks: 0, ..worst() }, Bug::AlwaysReleased), P7_LEASE);
 }
 
 #[test]

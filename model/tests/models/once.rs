@@ -5,7 +5,7 @@ use kvstore::command::Op;
 use model::bugs::Bug;
 use model::catalog;
 use model::groups::request;
-use model::once::Once;
+use model::kind::Kind;
 use model::once::bounds::Bounds;
 use model::once::properties::ANSWERS;
 
@@ -25,7 +25,7 @@ fn with(bounds: Bounds, bug: Bug) -> Bounds {
 
 #[test]
 fn two_requests_of_one_client() {
-    exhaust::<Once>(&two());
+    exhaust(Kind::Once, &two());
 }
 
 #[test]
@@ -34,32 +34,32 @@ fn an_acknowledgement_between_two_requests() {
     let mut bounds = two();
     bounds.ops[1].sequence = paxos::ids::Sequence(3);
     bounds.ops.insert(1, request(2, 2, Op::Ack));
-    exhaust::<Once>(&bounds);
+    exhaust(Kind::Once, &bounds);
 }
 
 #[test]
 fn a_retry_that_is_stamped_anew_is_executed_again() {
-    let trace = found::<Once>(&with(two(), Bug::StampedAnew), ANSWERS);
+    let trace = found(Kind::Once, &with(two(), Bug::StampedAnew), ANSWERS);
     assert!(trace.contains("time passes"), "{trace}");
 }
 
 #[test]
 fn a_retry_under_another_number_is_executed_again() {
-    found::<Once>(&with(two(), Bug::NumberedAnew), ANSWERS);
+    found(Kind::Once, &with(two(), Bug::NumberedAnew), ANSWERS);
 }
 
 #[test]
 fn a_request_that_is_acknowledged_without_an_answer_is_lost() {
-    found::<Once>(&with(two(), Bug::AcknowledgesUnheard), ANSWERS);
+    found(Kind::Once, &with(two(), Bug::AcknowledgesUnheard), ANSWERS);
 }
 
 #[test]
 fn a_client_that_sends_more_than_is_remembered_is_refused() {
-    found::<Once>(&with(Bounds { window: 1, ..two() }, Bug::IgnoresWindow), ANSWERS);
+    found(Kind::Once, &with(Bounds { window: 1, ..two() }, Bug::IgnoresWindow), ANSWERS);
 }
 
 #[test]
 fn a_snapshot_without_session_rows_executes_a_retry_again() {
-    let trace = found::<Once>(&with(two(), Bug::SessionsLost), ANSWERS);
+    let trace = found(Kind::Once, &with(two(), Bug::SessionsLost), ANSWERS);
     assert!(trace.contains("continues from a snapshot"), "{trace}");
 }

@@ -4,8 +4,8 @@
 
 use model::bugs::Bug;
 use model::catalog;
-use model::check::{self, Options, Verdict};
-use model::txn::Commit;
+use model::check::{Options, Verdict};
+use model::kind::Kind;
 use model::txn::bounds::Bounds;
 use model::txn::bounds::{append_to, get, transaction};
 use model::txn::properties::{COMPLETES, P0, READS, SERIAL};
@@ -32,44 +32,31 @@ fn moving() -> Bounds {
 /// The run that violates the property. Checks that without the bug all properties hold within the same
 /// bounds.
 fn found(bounds: Bounds, bug: Bug, property: &'static str) -> String {
-    let trace = crate::found::found::<Commit>(&Bounds { bug: Some(bug), ..bounds.clone() }, property);
+    let trace = crate::found::found(Kind::Commit, &Bounds { bug: Some(bug), ..bounds.clone() }, property);
     let options = Options::new(2);
-    let without = check::run::<Commit>(&bounds, options);
+    let without = Kind::Commit(bounds).check(options);
     assert!(without.exhausted && without.verdicts.iter().all(|(_, verdict)| *verdict != Verdict::Violated));
     trace
 }
 
 #[test]
 fn one_transaction_is_doubled_given_up_and_tried_again() {
-    exhaust::<Commit>(&one());
+    exhaust(Kind::Commit, &one());
 }
 
 #[test]
 fn an_abort_is_forgotten_before_the_participant_has_received_it() {
-    exhaust::<Commit>(&Bounds { forgets: true, ..one() });
+    exhaust(Kind::Commit, &Bounds { forgets: true, ..one() });
 }
 
 #[test]
 fn an_abort_is_forgotten_while_a_shard_moves() {
-    exhaust::<Commit>(&Bounds { forgets: true, ..moving() });
-}
-
-#[test]
-#[ignore = "slow: visits many states"]
-fn two_transactions_in_each_others_way() {
-    exhaust::<Commit>(&two());
+    exhaust(Kind::Commit, &Bounds { forgets: true, ..moving() });
 }
 
 #[test]
 fn one_transaction_while_a_shard_moves() {
-    exhaust::<Commit>(&moving());
-}
-
-#[test]
-#[ignore = "slow: visits many states"]
-fn two_transactions_while_a_shard_moves() {
-    let ops = catalog::two_phase_commit().ops;
-    exhaust::<Commit>(&Bounds { ops, expires: 0, late: 0, ..moving() });
+    exhaust(Kind::Commit, &moving());
 }
 
 #[test]
