@@ -20,7 +20,7 @@ use serde::Serialize;
 use testkit::figures::Figures;
 use testkit::minimize::minimize;
 use testkit::observer::Trace;
-use testkit::plan::{FILLED, Plan, draw};
+use testkit::plan::{Plan, draw};
 use testkit::run::{Options, Report, replay, run};
 
 const VIOLATED: u8 = 1;
@@ -187,7 +187,7 @@ fn read(path: &Path) -> Result<Plan> {
 /// Returns a seed from the current time in µs. It is small enough for an exact JSON number.
 fn fresh() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    FILLED + u64::try_from(now.as_micros()).unwrap_or(0)
+    u64::try_from(now.as_micros()).unwrap_or(0)
 }
 
 // ------------------------------------------------------------------------------------------------ many seeds

@@ -10,12 +10,13 @@ use std::collections::BTreeMap;
 
 use kvstore::query::WatchedKeys;
 
-pub use draw::{COMBINING, CONSTRAINED, CONTENDED, FILLED, OPTIMISTIC, draw};
+pub use draw::draw;
+pub(crate) use draw::draw_target;
 pub use resources::{Load, Resources, STATE_LIMIT, Speeds, StateLimit};
 pub use text::PlanError;
 
 /// A run.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// Decides everything that the plan leaves open, such as delays, which messages are lost, and what a
     /// crash leaves on a disk.
@@ -30,8 +31,10 @@ pub struct Plan {
     pub timeout_ms: u64,
     /// When all faults end, in ms. P10 applies from then on.
     pub calm_ms: u64,
-    /// Whether the cluster is mirrored to a second one. The seed decides the faults of that one, and the switchovers.
+    /// Whether the cluster is mirrored to a second one. The seed decides the switchovers.
     pub is_mirrored: bool,
+    /// The second cluster and its faults. If a mirrored plan has none, they are generated from the seed.
+    pub target: Option<Box<Plan>>,
     /// Whether the cluster keeps the formats of the previous release.
     pub is_held: bool,
     /// Whether further clients run transactions with more than 4,096 keys.
@@ -52,7 +55,7 @@ pub struct Plan {
 }
 
 /// The initial cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Shape {
     /// Number of nodes. Each has a replica of every group.
     pub nodes: u32,
@@ -78,7 +81,7 @@ pub struct Network {
 }
 
 /// When a node trims its log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Log {
     /// Size of the entries kept in memory for lagging replicas, in bytes. A replica that lags further needs a
     /// snapshot.
@@ -278,10 +281,21 @@ impl Plan {
         self.events.iter().any(|event| matches!(event.action, Action::Members(..) | Action::Replace { .. }))
     }
 
+    /// Whether the plan has none of the features that make a run slow.
+    pub fn is_light(&self) -> bool {
+        let has_tenants = self.keys_max.or(self.rate).is_some();
+        let has_bursts = self.has_step(|step| matches!(step, Step::Burst(..) | Step::ReadBurst(..)));
+        let is_constrained = self.resources != Resources::default();
+        !(self.is_mirrored || self.has_large_transactions || has_tenants || has_bursts || is_constrained)
+    }
+
     /// Adds a mirror, and tenants with small limits, if they are wanted.
     #[must_use]
     pub fn with(mut self, mirror: bool, tenants: bool) -> Plan {
-        self.is_mirrored |= mirror;
+        if mirror {
+            self.is_mirrored = true;
+            self.target.get_or_insert_with(|| Box::new(draw_target(self.seed)));
+        }
         if tenants {
             self.keys_max.get_or_insert(1 + self.seed % 7);
             self.rate.get_or_insert(100);

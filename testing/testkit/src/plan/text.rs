@@ -20,6 +20,9 @@
 //! adds clients that write into tenants with small storage limits. With `rate 20`, tenants throttle all clients
 //! at this number of reads and of writes per second. The line `hold-upgrade` keeps the formats of the previous release.
 //!
+//! Lines that begin with `target` describe the second cluster of a mirror: its six required lines, and its events.
+//! Without them, the seed decides these. The second cluster always has the shards and the resources of the first.
+//!
 //! # Resources
 //!
 //! - `speed links=2000000 node-3=1000000 disks=20000000`: bytes per second between two nodes, between node 3 and
@@ -235,6 +238,9 @@ impl fmt::Display for Plan {
         self.events.iter().try_for_each(|event| writeln!(f, "{event}"))?;
         for (client, steps) in &self.clients {
             steps.iter().try_for_each(|step| writeln!(f, "client {client}: {step}"))?;
+        }
+        if let Some(target) = &self.target {
+            target.to_string().lines().try_for_each(|line| writeln!(f, "target {line}"))?;
         }
         Ok(())
     }
@@ -479,6 +485,7 @@ struct Draft {
     timeout_ms: Option<u64>,
     calm_ms: Option<u64>,
     is_mirrored: bool,
+    target: Option<Box<Draft>>,
     is_held: bool,
     has_large_transactions: bool,
     keys_max: Option<u64>,
@@ -500,6 +507,9 @@ impl Draft {
             "patience" => self.timeout_ms = Some(words.with_unit("ms")?),
             "calm" => self.calm_ms = Some(words.with_unit("ms")?),
             "mirror" => self.is_mirrored = true,
+            "target" => {
+                self.target.get_or_insert_default().take(&words.words.collect::<Vec<_>>().join(" "))?
+            }
             "hold-upgrade" => self.is_held = true,
             "large-transactions" => self.has_large_transactions = true,
             "tenants" => self.keys_max = Some(number(words.field("keys")?)?),
@@ -520,6 +530,10 @@ impl Draft {
 
     fn finish(mut self) -> Option<Plan> {
         self.events.sort_by_key(|event| event.at_ms);
+        let target = match self.target {
+            Some(target) => Some(Box::new(target.finish()?)),
+            None => None,
+        };
         Some(Plan {
             seed: self.seed?,
             shape: self.shape?,
@@ -528,6 +542,7 @@ impl Draft {
             timeout_ms: self.timeout_ms?,
             calm_ms: self.calm_ms?,
             is_mirrored: self.is_mirrored,
+            target,
             is_held: self.is_held,
             has_large_transactions: self.has_large_transactions,
             keys_max: self.keys_max,

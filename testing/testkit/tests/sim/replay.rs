@@ -1,6 +1,7 @@
-//! Runs the scripts in `tests/golden/sim` and the seeds in `tests/fixtures/seeds.txt`, and checks that a plan
+//! Runs the scripts in `tests/golden/sim` and the plans in `tests/fixtures/plans`, and checks that a plan
 //! determines its run.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use std::{fs, thread};
 use kvserver::config::Config;
 use testkit::features::Feature;
 use testkit::observer::Trace;
-use testkit::plan::{COMBINING, CONTENDED, FILLED, OPTIMISTIC, Plan, Step, draw};
+use testkit::plan::{Plan, Step, draw};
 use testkit::run::{Options, Report, replay, run};
 
 /// Number of trace lines printed for a failed run.
@@ -22,43 +23,59 @@ fn below_tests(path: &str) -> PathBuf {
 }
 
 /// Runs a plan on a thread of its own, so that a busy loop fails the test instead of blocking it.
-fn run_with_timeout(plan: &Plan) -> Report {
-    let ((sender, report), seed, plan) = (mpsc::channel(), plan.seed, plan.clone());
+fn run_traced(plan: &Plan, trace: Trace) -> Report {
+    let (sender, report) = mpsc::channel();
+    let copy = plan.clone();
     thread::spawn(move || {
-        let _gone = sender.send(run(&plan, &Options { canary: false, trace: Trace::Keep(LAST_LINES) }));
+        let _gone = sender.send(run(&copy, &Options { canary: false, trace }));
     });
-    report.recv_timeout(RUN_TIMEOUT).unwrap_or_else(|error| panic!("seed {seed} has no result: {error}"))
+    report
+        .recv_timeout(RUN_TIMEOUT)
+        .unwrap_or_else(|error| panic!("seed {} has no result: {error}", plan.seed))
+}
+
+fn run_with_timeout(plan: &Plan) -> Report {
+    run_traced(plan, Trace::Off)
 }
 
 #[track_caller]
 fn assert_right(which: &str, plan: &Plan) -> Report {
     let report = run_with_timeout(plan);
     if let Some(violation) = &report.violation {
-        panic!("{violation}\n{}\nreplay: {}", report.trace.join("\n"), replay(which));
+        // A trace is costly, so only a failed run is repeated with one.
+        let trace = run_traced(plan, Trace::Keep(LAST_LINES)).trace;
+        panic!("{violation}\n{}\nreplay: {}", trace.join("\n"), replay(which));
     }
     report
 }
 
-fn scripts() -> Vec<(String, String)> {
-    let entries = fs::read_dir(below_tests("golden/sim")).expect("the folder of scripts can be read");
-    let script = |entry: fs::DirEntry| {
-        let text = fs::read_to_string(entry.path()).expect("a script can be read");
-        (entry.file_name().to_string_lossy().into_owned(), text)
+/// Reads the plans in a folder below `tests`, by their paths.
+fn plans(folder: &str) -> BTreeMap<String, Plan> {
+    let entries = fs::read_dir(below_tests(folder)).expect("the folder can be read");
+    let read = |entry: fs::DirEntry| {
+        let path = format!("tests/{folder}/{}", entry.file_name().display());
+        let text = fs::read_to_string(entry.path()).expect("a plan can be read");
+        assert!(text.starts_with("# "), "{path} doesn't begin with what it shows");
+        let plan = text.parse().unwrap_or_else(|error| panic!("{path}: {error}"));
+        (path, plan)
     };
-    let mut scripts: Vec<(String, String)> = entries.flatten().map(script).collect();
-    scripts.sort();
-    scripts
+    entries.flatten().map(read).collect()
+}
+
+/// Generates plans of one kind, from seeds that CI's run of `sim` doesn't reach.
+fn drawn(is_wanted: impl Fn(&Plan) -> bool) -> impl Iterator<Item = Plan> {
+    (1_000..).map(draw).filter(is_wanted)
+}
+
+fn light_plan() -> Plan {
+    drawn(|plan| plan.is_light() && plan.events.len() > 5).next().expect("the seeds don't end")
 }
 
 #[test]
 #[ignore = "slow: simulates several clusters"]
 fn the_scripts_run_without_a_violation() {
-    let scripts = scripts();
-    assert!(!scripts.is_empty());
-    for (name, text) in scripts {
-        assert!(text.starts_with("# "), "{name} doesn't begin with what it shows");
-        let plan: Plan = text.parse().unwrap_or_else(|error| panic!("{name}: {error}"));
-        let report = assert_right(&format!("tests/golden/sim/{name}"), &plan);
+    for (name, plan) in plans("golden/sim") {
+        let report = assert_right(&name, &plan);
         assert!(
             report.figures.operations > 0 && report.figures.unknown < report.figures.operations,
             "{name} shows nothing"
@@ -69,39 +86,32 @@ fn the_scripts_run_without_a_violation() {
 
 #[test]
 #[ignore = "slow: simulates several clusters"]
-fn the_seeds_that_once_failed_run_without_a_violation() {
-    let text = fs::read_to_string(below_tests("fixtures/seeds.txt")).unwrap();
-    for line in text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()) {
-        let (seed, why) = line.split_once('#').unwrap_or_else(|| panic!("`{line}` doesn't say why"));
-        assert!(!why.trim().is_empty(), "`{line}` doesn't say why");
-        let seed = seed.trim();
-        let (number, flag) = seed.split_once(' ').unwrap_or((seed, ""));
-        assert!(["", "--mirror", "--tenants"].contains(&flag), "`{line}` has an unknown flag");
-        let plan = draw(number.parse().unwrap_or_else(|_| panic!("`{line}` names no seed")));
-        assert_right(seed, &plan.with(flag == "--mirror", flag == "--tenants"));
+fn the_plans_that_once_failed_run_without_a_violation() {
+    for (path, plan) in plans("fixtures/plans") {
+        assert_right(&path, &plan);
     }
 }
 
 #[test]
-#[ignore = "slow: simulates several clusters"]
-fn drawn_plans_run_without_a_violation() {
-    for seed in 0..8 {
-        assert_right(&seed.to_string(), &draw(seed));
-    }
+fn the_stored_plans_can_be_read() {
+    assert!(!plans("golden/sim").is_empty());
+    assert!(!plans("fixtures/plans").is_empty());
 }
 
 #[test]
 #[ignore = "slow: simulates several clusters"]
 fn a_plan_decides_its_run() {
-    let (first, again) = (run_with_timeout(&draw(3)), run_with_timeout(&draw(3)));
+    let first = run_traced(&light_plan(), Trace::Keep(LAST_LINES));
+    let again = run_traced(&light_plan(), Trace::Keep(LAST_LINES));
     assert_eq!((first.hash, first.figures, first.trace), (again.hash, again.figures, again.trace));
-    assert_ne!(run_with_timeout(&draw(4)).hash, again.hash);
+    assert_ne!(run_with_timeout(&Plan { seed: 4, ..light_plan() }).hash, again.hash);
 }
 
 #[test]
 #[ignore = "slow: simulates several clusters"]
 fn a_plan_with_a_mirror_and_tenants_decides_its_run() {
-    let plan = draw(COMBINING + 1).with(true, true);
+    // An odd seed adds a failover.
+    let plan = Plan { seed: 1, ..light_plan() }.with(true, true);
     assert_eq!(run_with_timeout(&plan).hash, run_with_timeout(&plan).hash);
 }
 
@@ -109,7 +119,9 @@ fn a_plan_with_a_mirror_and_tenants_decides_its_run() {
 #[test]
 #[ignore = "slow: simulates several clusters"]
 fn a_plan_with_switchovers_decides_its_run() {
-    let plan = draw(CONTENDED);
+    let plan = drawn(|plan| plan.is_mirrored && plan.keys_max.is_some() && plan.resources.grace_ms == 0)
+        .next()
+        .unwrap();
     let first = run_with_timeout(&plan).hash;
     for _ in 0..5 {
         assert_eq!(run_with_timeout(&plan).hash, first);
@@ -120,7 +132,7 @@ fn a_plan_with_switchovers_decides_its_run() {
 #[test]
 #[ignore = "slow: simulates several clusters"]
 fn a_plan_with_a_full_store_decides_its_run() {
-    for plan in [FILLED + 1, FILLED + 96].map(draw) {
+    for plan in drawn(|plan| plan.resources.state_limit().is_some()).take(2) {
         assert_eq!(run_with_timeout(&plan).hash, run_with_timeout(&plan).hash);
     }
 }
@@ -131,7 +143,10 @@ fn bundles_with_losers_and_deferred_members_meet_every_other_feature() {
     let mut unmet = Feature::ALL.to_vec();
     let has_bursts =
         |plan: &Plan| plan.shape.groups > 1 && plan.has_step(|step| matches!(step, Step::ReadBurst(..)));
-    for plan in (FILLED..).map(draw).filter(has_bursts).take(100) {
+    for plan in drawn(has_bursts).take(300) {
+        if !unmet.iter().any(|feature| may_have(&plan, *feature)) {
+            continue;
+        }
         let figures = assert_right(&plan.seed.to_string(), &plan).figures;
         unmet.retain(|feature| !(figures.has(Feature::Bundles) && figures.has(*feature)));
         if unmet.is_empty() {
@@ -141,11 +156,27 @@ fn bundles_with_losers_and_deferred_members_meet_every_other_feature() {
     panic!("no run has bundles together with {unmet:?}");
 }
 
+/// Whether a feature can occur in a run of the plan. Only the rare features are ruled out.
+fn may_have(plan: &Plan, feature: Feature) -> bool {
+    match feature {
+        Feature::Mirror => plan.is_mirrored,
+        Feature::Rates => plan.rate.is_some(),
+        Feature::LargeValues => plan.resources.speeds.is_some(),
+        Feature::FullStore => plan.resources.state_limit().is_some(),
+        Feature::LargeTransactions => plan.has_large_transactions,
+        _ => true,
+    }
+}
+
 /// Drawn plans have at most 16 shards, so that their few keys meet.
 #[test]
 #[ignore = "slow: simulates several clusters"]
 fn clusters_with_the_default_number_of_shards_run_without_a_violation() {
-    for mut plan in (OPTIMISTIC..).map(draw).take(8) {
+    for mut plan in drawn(|plan| {
+        !plan.is_light() && plan.resources.state_limit().is_none() && !plan.has_large_transactions
+    })
+    .take(8)
+    {
         plan.shape.shards = Config::default().shards;
         assert_right(&format!("{}, with shards={} in its plan", plan.seed, plan.shape.shards), &plan);
     }
@@ -172,6 +203,6 @@ fn the_only_member_of_a_group_loses_entries_if_it_starts_from_an_older_copy() {
 
 #[test]
 fn the_canary_fails_every_run() {
-    let report = run(&draw(0), &Options { canary: true, trace: Trace::Off });
+    let report = run(&light_plan(), &Options { canary: true, trace: Trace::Off });
     assert_eq!(report.violation.map(|violation| violation.property), Some("canary"));
 }

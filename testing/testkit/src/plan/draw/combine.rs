@@ -4,79 +4,139 @@ use std::collections::BTreeSet;
 
 use scripted::prng::Prng;
 
-use super::{Drawing, add_renewals, add_snapshots, add_watchers, holders, lender, step};
+use super::constrain::constrain;
+use super::{add_event, step};
 use crate::features::Feature;
-use crate::plan::{Action, Plan, STATE_LIMIT, Step};
+use crate::plan::text::watched_keys;
+use crate::plan::{Action, Plan, STATE_LIMIT, Step, Watching};
 
-/// Chooses the features, adds what the plan lacks of them, and removes all others.
-pub(super) fn combine(plan: &mut Plan, rng: &mut Prng) {
-    let per_mille = *rng.pick(&[250, 500, 500, 850]);
-    let optional = Feature::ALL.into_iter().filter(|feature| {
-        !matches!(
-            feature,
-            Feature::LargeValues
-                | Feature::BatchCalls
-                | Feature::Bundles
-                | Feature::FullStore
-                | Feature::LargeTransactions
-        )
-    });
-    let chosen: BTreeSet<Feature> = optional.filter(|_| rng.chance(per_mille)).collect();
-    plan.events.retain(|event| match event.action {
-        Action::Move { .. } | Action::Join(_) | Action::Leave(_) => chosen.contains(&Feature::Moves),
-        Action::Members(..) | Action::Replace { .. } => chosen.contains(&Feature::MemberChanges),
-        _ => true,
-    });
-    for steps in plan.clients.values_mut() {
-        steps.retain(|step| match step {
-            Step::Transfer(..) | Step::Swap(..) | Step::Look(_) => chosen.contains(&Feature::Transactions),
-            Step::Lend(..) | Step::Hold(..) | Step::Nap(..) => false,
-            _ => true,
-        });
-    }
-    plan.clients.retain(|_, steps| !steps.is_empty());
-    for feature in chosen {
-        add(feature, plan, rng);
-    }
+/// Chooses the features of a plan. Half of the plans get only cheap ones, and so try many more faults per second.
+pub(super) fn choose(rng: &mut Prng) -> BTreeSet<Feature> {
+    let is_light = rng.chance(500);
+    let common = *rng.pick(if is_light { &[0, 250, 500, 850] } else { &[250, 500, 500, 850] });
+    let per_mille = |feature: &Feature| match feature {
+        Feature::MemberChanges | Feature::Moves | Feature::Transactions if is_light => 500,
+        Feature::Expiry
+        | Feature::Locks
+        | Feature::Watches
+        | Feature::Transactions
+        | Feature::BulkRequests
+        | Feature::Moves
+        | Feature::MemberChanges
+        | Feature::Restores => common,
+        _ if is_light => 0,
+        Feature::Mirror | Feature::StorageLimits | Feature::Rates => common,
+        Feature::Bundles | Feature::BatchCalls => 500,
+        Feature::LargeValues => 333,
+        Feature::FullStore => 250,
+        Feature::LargeTransactions => 200,
+    };
+    Feature::ALL.into_iter().filter(|feature| rng.chance(per_mille(feature))).collect()
 }
 
+/// Adds a feature. Callers follow the order of [`Feature`], because later features adapt to earlier ones.
 pub(super) fn add(feature: Feature, plan: &mut Plan, rng: &mut Prng) {
     match feature {
         Feature::Mirror => plan.is_mirrored = true,
         Feature::StorageLimits => plan.keys_max = Some(rng.between(1, 7)),
         Feature::Rates => plan.rate = Some(*rng.pick(&[5, 20, 100])),
         Feature::Expiry => {
-            until_added(plan, rng, |plan, rng| plan.clients.extend(lender(rng.below(u64::MAX))));
+            add_expiring_keys(plan, rng);
             add_renewals(plan, rng);
         }
-        Feature::Locks => {
-            until_added(plan, rng, |plan, rng| plan.clients.extend(holders(rng.below(u64::MAX))))
-        }
-        Feature::Watches => until_added(plan, rng, add_watchers),
+        Feature::Locks => add_lock_holders(plan, rng),
+        Feature::Watches => add_watchers(plan, rng),
         Feature::Transactions => {
             let pause_ms = plan.calm_ms / 10;
             let steps = (0..20).flat_map(|_| [Step::Wait(rng.between(1, pause_ms)), step(rng, 2, 1000)]);
             plan.clients.insert(7, steps.collect());
         }
-        Feature::BulkRequests => add_batches(plan, rng),
-        Feature::BatchCalls => add_batch_calls(plan, rng),
-        Feature::Moves => {
-            let mut drawing = Drawing { rng, shape: plan.shape, calm_ms: plan.calm_ms, events: Vec::new() };
-            drawing.push(|it| Action::Join(u32::from(it.shape.groups) + 1));
-            plan.events.extend(drawing.events);
-            plan.events.sort_by_key(|event| event.at_ms);
-        }
         Feature::Bundles => add_bursts(plan, rng),
+        Feature::BulkRequests => add_batches(plan, rng),
+        Feature::Moves => add_event(plan, rng, |it| Action::Join(u32::from(it.shape.groups) + 1)),
+        Feature::MemberChanges => add_member_changes(plan, rng),
+        Feature::Restores => add_snapshots(plan, rng),
+        Feature::LargeValues => constrain(plan, rng),
+        Feature::BatchCalls => add_batch_calls(plan, rng),
         Feature::FullStore => limit_state(plan, rng),
         Feature::LargeTransactions => add_large_transactions(plan),
-        // All later seeds have such events.
-        Feature::MemberChanges => {}
-        // `constrain` adds them.
-        Feature::LargeValues => {}
-        Feature::Restores => {
-            until_added(plan, rng, add_snapshots);
-            plan.clients.entry(30).or_default().push(Step::Backup);
+    }
+}
+
+/// Adds a client that sets keys that expire. It overwrites half of them in transactions.
+fn add_expiring_keys(plan: &mut Plan, rng: &mut Prng) {
+    let steps = (0..rng.between(1, 4)).map(|number| {
+        let key = format!("e{number}");
+        let ttl_ms = rng.between(1, 3_000);
+        if rng.chance(500) {
+            Step::Keep(key, ttl_ms, *rng.pick(&[0, 3, 200]))
+        } else {
+            Step::Lend(key, ttl_ms)
         }
+    });
+    plan.clients.insert(9, steps.collect());
+}
+
+/// Adds three clients that want the same lock.
+fn add_lock_holders(plan: &mut Plan, rng: &mut Prng) {
+    let mut step = || {
+        let lock = "lock".to_string();
+        if rng.chance(250) {
+            Step::Nap(lock, rng.between(1, 20_000))
+        } else {
+            Step::Hold(lock, rng.between(1, 6_000))
+        }
+    };
+    plan.clients.extend((10..13).map(|client| (client, vec![step(), step()])));
+}
+
+/// Adds one or two watchers, which are killed and resume a few times. They watch until the run ends.
+fn add_watchers(plan: &mut Plan, rng: &mut Prng) {
+    for client in (20..).take(*rng.pick(&[1, 1, 2])) {
+        let keys = *rng.pick(&["*", "*", "*", "r*", "l*", "e*", "r0", "log0"]);
+        let watching =
+            Watching { keys: watched_keys(keys), from_start: rng.chance(400), previous: rng.chance(300) };
+        let (kills, pause_ms) = (rng.below(4), *rng.pick(&[100, plan.calm_ms / 3]));
+        let mut wait = || Step::Wait(rng.between(1, pause_ms));
+        let mut steps = vec![wait(), Step::Watch(watching.clone())];
+        for _ in 0..kills {
+            steps.extend([wait(), Step::Unwatch, wait(), Step::Watch(watching.clone())]);
+        }
+        plan.clients.insert(client, steps);
+    }
+}
+
+/// Adds one or two clients that take snapshots. The first client ends with a backup.
+fn add_snapshots(plan: &mut Plan, rng: &mut Prng) {
+    for client in (30..).take(*rng.pick(&[1, 1, 2])) {
+        let (mut steps, pause_ms) = (Vec::new(), *rng.pick(&[100, plan.calm_ms / 3]));
+        for _ in 0..rng.between(1, 4) {
+            steps.extend([
+                Step::Wait(rng.between(1, pause_ms)),
+                Step::Snapshot(*rng.pick(&[0, 0, 50, 1_000])),
+            ]);
+        }
+        steps.extend((client == 30 || rng.chance(150)).then_some(Step::Backup));
+        plan.clients.insert(client, steps);
+    }
+}
+
+/// In one run of three, adds a client that renews keys.
+fn add_renewals(plan: &mut Plan, rng: &mut Prng) {
+    if rng.chance(333) {
+        let renew = |key: &str| Step::Renew(key.to_string(), rng.between(1, plan.calm_ms / 3));
+        plan.clients.insert(8, ["e8", "e9"].map(renew).into());
+    }
+}
+
+/// Gives groups other members. In one run of three, a spare also replaces a node.
+fn add_member_changes(plan: &mut Plan, rng: &mut Prng) {
+    plan.shape.spares = plan.shape.spares.max(1);
+    for _ in 0..rng.between(1, 4) {
+        add_event(plan, rng, |it| it.members());
+    }
+    if rng.chance(333) {
+        add_event(plan, rng, |it| Action::Replace { old: it.node(), new: it.shape.nodes + it.shape.spares });
     }
 }
 
@@ -84,7 +144,7 @@ pub(super) fn add(feature: Feature, plan: &mut Plan, rng: &mut Prng) {
 fn add_bursts(plan: &mut Plan, rng: &mut Prng) {
     let pause_ms = plan.calm_ms / 4;
     let steps = (0..8).flat_map(|_| {
-        [Step::Wait(rng.between(1, pause_ms)), Step::Burst(*rng.pick(&[6, 8, 10]), rng.below(1_000_000))]
+        [Step::Wait(rng.between(1, pause_ms)), Step::ReadBurst(*rng.pick(&[6, 8, 10]), rng.below(1_000_000))]
     });
     plan.clients.insert(80, steps.collect());
 }
@@ -113,14 +173,6 @@ fn add_large_transactions(plan: &mut Plan) {
     plan.has_large_transactions = true;
     // Elections begin up to 3 s later after one of them. Its request, Prepares, votes and decisions have up to 128 KiB each.
     plan.resources.grace_ms += 3_000 + plan.resources.write_time(8, 128 << 10).as_millis() as u64;
-}
-
-/// Repeats a random choice until it adds a client.
-fn until_added(plan: &mut Plan, rng: &mut Prng, add_clients: impl Fn(&mut Plan, &mut Prng)) {
-    let before = plan.clients.len();
-    while plan.clients.len() == before {
-        add_clients(plan, rng);
-    }
 }
 
 /// Adds two clients that write and delete batches of keys in one shard each, and look for half batches.
@@ -158,7 +210,7 @@ fn add_batch_calls(plan: &mut Plan, rng: &mut Prng) {
 mod tests {
     use std::collections::BTreeSet;
 
-    use crate::plan::{COMBINING, draw};
+    use crate::plan::{Plan, draw};
 
     #[test]
     fn each_feature_is_planned_with_and_without_each_other_one() {
@@ -176,11 +228,10 @@ mod tests {
             " backup",
         ];
         let mut seen = BTreeSet::new();
-        for plan in (COMBINING..).take(200).map(draw) {
-            let text = plan.to_string();
+        for plan in (0..200).map(draw) {
+            let text = Plan { target: None, ..plan }.to_string();
             let has = words.map(|word| (word, text.contains(word)));
             seen.extend(has.into_iter().flat_map(|a| has.map(|b| (a, b))).filter(|(a, b)| a.0 < b.0));
-            assert_eq!(text.parse(), Ok(plan));
         }
         assert_eq!(seen.len(), 55 * 4);
     }

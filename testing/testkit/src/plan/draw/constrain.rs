@@ -99,12 +99,12 @@ fn load(plan: &Plan, rng: &mut Prng) -> Load {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::{CONSTRAINED, draw};
+    use crate::plan::draw;
 
     #[test]
     fn plans_have_both_ends_of_each_limit_and_the_largest_value_with_other_features() {
         let mut texts = Vec::new();
-        for plan in (CONSTRAINED..).take(1_000).map(draw) {
+        for plan in (0..3_000).map(draw).filter(|plan| plan.resources.speeds.is_some()) {
             texts.push(plan.to_string());
             assert_eq!(plan.to_string().parse(), Ok(plan));
         }

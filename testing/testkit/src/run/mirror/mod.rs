@@ -1,5 +1,5 @@
-//! Runs a plan with a second cluster and the shipped `kvmirror` (P15). The target has the shape and the faults of
-//! another seed, in a world of its own.
+//! Runs a plan with a second cluster and the shipped `kvmirror` (P15). The target has its own shape, faults
+//! and world.
 //!
 //! First the clients of the plan work, while processes take rounds, switch over, and are killed. Their history must be
 //! that of one cluster. In every second run, the faults then begin again, and [`failover`] follows.
@@ -26,7 +26,7 @@ use super::snapshots::Backup;
 use super::{ending, tenants, world};
 use crate::observation::{Ending, Observation};
 use crate::observer::RunObserver;
-use crate::plan::{Action, Plan, draw};
+use crate::plan::{Action, Plan, draw_target};
 use operator::Operator;
 
 /// The beginnings of the addresses in the source and in the target.
@@ -64,7 +64,7 @@ pub(super) fn target_plan(source: &Plan) -> Plan {
         keys_max: source.keys_max,
         rate: source.rate,
         resources: source.resources.clone(),
-        ..draw(source.seed ^ 0x5555)
+        ..source.target.as_deref().cloned().unwrap_or_else(|| draw_target(source.seed))
     };
     if source.resources.speeds.is_some() {
         plan.log = source.log;
