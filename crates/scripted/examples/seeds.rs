@@ -1,4 +1,4 @@
-//! Runs random schedules for many seeds: `seeds --seeds 0..1000`. From seed 1,000,000,000 on, the members of
+//! Runs random schedules for many seeds: `seeds --seeds 0..1000`. With odd seeds, the members of
 //! the group change. `--kind moves` and `--kind transactions` run these random scripts instead. `--trace`
 //! prints the events of a schedule, `--stop` stops at the first seed that fails, and `--budget 5m` starts no
 //! new seed after that time.

@@ -1,5 +1,5 @@
 //! Generates whole runs from a seed, including the kinds and frequency of faults, the limits, and the
-//! operations of clients. The same seed always gives the same run.
+//! operations of clients. The same seed always gives the same run. With odd seeds, the members of the group change.
 //!
 //! Each seed has only some kinds of faults (A. Groce et al., "Swarm Testing", 2012): a run without message
 //! loss finds bugs that a run with all faults hides. After the faults, P10 is checked: there is a leader
@@ -14,9 +14,6 @@ mod plan;
 mod run;
 
 use run::{Run, Trace};
-
-/// From this seed on, the members of the group change. Below, they never do.
-pub const CHANGING_MEMBERS: u64 = 1_000_000_000;
 
 /// Statistics of runs.
 #[derive(Clone, Copy, Debug, Default)]

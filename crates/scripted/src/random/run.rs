@@ -8,8 +8,8 @@ use paxos::io::{Input, Timer};
 use paxos::message::Envelope;
 use paxos::quorum::{DesiredMembers, Membership};
 
+use super::Figures;
 use super::plan::Plan;
-use super::{CHANGING_MEMBERS, Figures};
 use crate::command::Text;
 use crate::group::{Dismissal, Fetch, Group, Jitter};
 use crate::prng::Prng;
@@ -71,7 +71,7 @@ impl Run {
     pub(super) fn new(seed: u64, trace: Trace) -> Run {
         let mut prng = Prng::new(seed);
         let mut plan = Plan::draw(&mut prng);
-        if seed >= CHANGING_MEMBERS {
+        if seed % 2 == 1 {
             plan.change_members(&mut prng);
         }
         let jitter = Jitter::Drawn(Prng::new(prng.draw()));

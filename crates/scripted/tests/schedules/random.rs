@@ -1,21 +1,11 @@
 //! Runs some random schedules. `cargo run --release -p scripted --example seeds` runs more.
 
-use scripted::random::{self, CHANGING_MEMBERS};
+use scripted::random;
 
 #[test]
 fn no_property_breaks_in_random_runs() {
-    check([0, CHANGING_MEMBERS]);
-}
-
-#[test]
-#[ignore = "slow: many seeds"]
-fn no_property_breaks_in_more_random_runs() {
-    check((1..20).chain(CHANGING_MEMBERS + 1..CHANGING_MEMBERS + 10));
-}
-
-fn check(seeds: impl IntoIterator<Item = u64>) {
     let mut chosen = 0;
-    for seed in seeds {
+    for seed in 0..2 {
         match std::panic::catch_unwind(|| random::run(seed)) {
             Ok(Ok(figures)) => chosen += figures.chosen,
             Ok(Err(violation)) => panic!("seed {seed}: {violation}\n{}", advice(seed)),

@@ -1,25 +1,13 @@
 //! Random scripts of shard moves, and a move under constant writes.
 
-use std::ops::Range;
-
 use scripted::golden::Language;
 use scripted::shard::random::moves;
 use scripted::shard::script::Script;
 
 #[test]
 fn no_property_breaks_in_random_scripts() {
-    check(0..20);
-}
-
-#[test]
-#[ignore = "slow: many seeds"]
-fn no_property_breaks_in_more_random_scripts() {
-    check(20..300);
-}
-
-fn check(seeds: Range<u64>) {
     let failure = |seed| Some(format!("{}\nreplay: cargo x replay moves {seed}", moves::run(seed).err()?));
-    let failed: Vec<String> = seeds.filter_map(failure).take(3).collect();
+    let failed: Vec<String> = (0..20).filter_map(failure).take(3).collect();
     assert!(failed.is_empty(), "{}", failed.join("\n"));
 }
 

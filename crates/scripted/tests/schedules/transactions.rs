@@ -1,23 +1,11 @@
 //! Runs some random scripts of transactions.
 
-use std::ops::Range;
-
 use scripted::shard::random::transactions::{run, script};
 
 #[test]
 fn no_property_breaks_in_random_transactions() {
-    check(0..5);
-}
-
-#[test]
-#[ignore = "slow: many seeds"]
-fn no_property_breaks_in_more_random_transactions() {
-    check(5..60);
-}
-
-fn check(seeds: Range<u64>) {
     let mut ran = 0;
-    for seed in seeds {
+    for seed in 0..5 {
         let failure = match std::panic::catch_unwind(|| run(seed)) {
             Ok(Ok(transactions)) => {
                 ran += transactions;
