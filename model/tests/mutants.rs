@@ -10,6 +10,7 @@ use model::catalog;
 use model::check::{Options, Verdict};
 use model::counterexample::{self, Ending, Recording};
 use model::kind::Kind;
+use model::mutants::table;
 use model::reduced::{self, Reductions};
 use model::replicas::bounds::Bounds;
 use model::{cluster_snapshot, lease, replicas, watch};
@@ -22,51 +23,30 @@ use serde_json::Value;
 
 const BEGIN: &str = "<!-- recorded by model/tests/mutants.rs -->\n";
 const END: &str = "<!-- end of what is recorded -->\n";
+/// The layers that CI runs without a bug anyway: with the programs `seeds` and `sim`, and in the slow tests of `testkit`.
+const CHECKED_ELSEWHERE: &str = "moves,transactions,schedules,clusters,members,waste,retries";
 
 /// The output of `model mutants`, and its exit code.
-fn mutants(names: &[&str]) -> (Value, Option<i32>) {
+fn mutants(arguments: &[&str]) -> (Value, Option<i32>) {
     let output = Command::new(env!("CARGO_BIN_EXE_model"))
         .args(["mutants", "-o", "json"])
-        .args(names)
+        .args(arguments)
         .output()
         .expect("the binary starts");
     let json = serde_json::from_slice(&output.stdout);
     (json.unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr))), output.status.code())
 }
 
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().replace('|', "\\|")
-}
-
-/// The table for these results.
-fn table(output: &Value) -> String {
-    let mut lines = vec![
-        "| # | name | what goes wrong | rule | place | caught by | after |".to_string(),
-        "|---|---|---|---|---|---|---|".to_string(),
-    ];
-    for mutant in Mutant::ALL {
-        let rows = output["rows"].as_array().expect("rows");
-        let row = rows.iter().find(|row| row["name"] == mutant.name()).expect("a row for each bug");
-        let first = &row["caught"][0];
-        let number = if mutant.number() == 0 { "-".to_string() } else { mutant.number().to_string() };
-        // The details of a seed in a whole cluster change too often, and tell the reader nothing.
-        let (layer, what) = (text(&first["layer"]), text(&first["what"]));
-        let is_cluster = ["clusters", "members", "features", "waste"].contains(&&*layer);
-        let what = if is_cluster { what.split(':').next().unwrap_or_default() } else { &what };
-        let by = format!("{layer}: {what}");
-        let after = if is_cluster { String::new() } else { first["after"].to_string() + " " };
-        let after = after + &text(&first["unit"]);
-        let bug = mutant.bug();
-        let rule = mutant.rule();
-        let place = mutant.place();
-        lines.push(format!("| {number} | `{mutant}` | {bug} | {rule} | `{place}` | {by} | {after} |"));
-    }
-    lines.join("\n") + "\n"
+/// The layer that caught a bug.
+fn layer_of(output: &Value, mutant: Mutant) -> &str {
+    let rows = output["rows"].as_array().expect("rows");
+    let row = rows.iter().find(|row| row["name"] == mutant.name()).expect("a row for each bug");
+    row["caught"][0]["layer"].as_str().expect("a layer")
 }
 
 #[test]
 fn every_bug_is_caught() {
-    let (output, code) = mutants(&[]);
+    let (output, code) = mutants(&["--skip-baseline", CHECKED_ELSEWHERE]);
     let missed: Vec<&Value> = output["rows"]
         .as_array()
         .expect("rows")
@@ -76,13 +56,12 @@ fn every_bug_is_caught() {
     assert!(missed.is_empty(), "false alarms, or not caught: {missed:#?}");
     assert_eq!((output["caught"].as_u64(), output["of"].as_u64(), code), (Some(133), Some(133), Some(0)));
 
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../model/mutants.md");
-    let recorded = std::fs::read_to_string(&path).expect("model/mutants.md");
+    let recorded = std::fs::read_to_string(table::PATH).expect("model/mutants.md");
     let (head, rest) = recorded.split_once(BEGIN).expect("where the table begins");
     let (old, tail) = rest.split_once(END).expect("where the table ends");
-    let fresh = table(&output);
+    let fresh = table::format(|mutant| layer_of(&output, mutant));
     if std::env::var_os("UPDATE_MUTANTS").is_some() {
-        std::fs::write(&path, [head, BEGIN, &fresh, END, tail].concat())
+        std::fs::write(table::PATH, [head, BEGIN, &fresh, END, tail].concat())
             .expect("model/mutants.md is written");
     } else {
         assert_eq!(old, fresh, "UPDATE_MUTANTS=1 records it anew");
@@ -215,7 +194,10 @@ fn counterexamples_of_reduced_models_violate_a_property_in_a_script() {
 
 /// Searches small models to their end, also past violations, with each set of reductions and without. Returns whether a
 /// property is violated.
-fn compare_verdicts(bug: Option<Bug>) -> bool {
+///
+/// Most bugs have no effect in most of these models. `known` has the plain searches so far, with their numbers of states
+/// and transitions. A repetition is only compared with all reductions together.
+fn compare_verdicts(bug: Option<Bug>, known: &mut Vec<(Bounds, usize, usize)>) -> bool {
     let rivals = Bounds { last_slot: Slot(1), bug, ..catalog::consensus() };
     let single = Bounds { campaigns: [1, 0, 0], proposals: [1, 0, 0], ..rivals.clone() };
     let growing = Bounds { prompt: false, fetching: &[], before: &[], bug, ..catalog::members::grow() };
@@ -233,7 +215,13 @@ fn compare_verdicts(bug: Option<Bug>) -> bool {
     for bounds in models {
         let plain = Kind::Replicas(bounds.clone()).check(options);
         assert_eq!(plain.stop, None);
-        for (partial_order, drops_obsolete) in [(true, true), (true, false), (false, true)] {
+        let mut sets = vec![(true, true)];
+        let search = (bounds.clone(), plain.states, plain.generated);
+        if !known.contains(&search) {
+            known.push(search);
+            sets.extend([(true, false), (false, true)]);
+        }
+        for (partial_order, drops_obsolete) in sets {
             let reductions = Reductions { partial_order, drops_obsolete };
             let (outcome, _) = reduced::search(&bounds, reductions, options);
             assert_eq!(
@@ -251,7 +239,8 @@ fn compare_verdicts(bug: Option<Bug>) -> bool {
 #[test]
 fn reductions_change_no_verdict_with_any_seeded_bug() {
     let _alone = alone();
-    assert!(!compare_verdicts(None));
+    let mut known = Vec::new();
+    assert!(!compare_verdicts(None, &mut known));
     for bug in [
         Bug::SendsBeforeSync,
         Bug::PromisesForgetEntries,
@@ -259,7 +248,7 @@ fn reductions_change_no_verdict_with_any_seeded_bug() {
         Bug::VotesLostAtRestart,
         Bug::PromiseLostAtRestart,
     ] {
-        assert!(compare_verdicts(Some(bug)), "{bug:?}");
+        assert!(compare_verdicts(Some(bug), &mut known), "{bug:?}");
     }
     // These models run no other package. With the canary, they don't even have a first state.
     let is_reached =
@@ -267,7 +256,7 @@ fn reductions_change_no_verdict_with_any_seeded_bug() {
     let mut caught = Vec::new();
     for mutant in Mutant::ALL.iter().filter(is_reached) {
         let _on = switch_on(*mutant);
-        caught.extend(compare_verdicts(None).then_some(mutant.name()));
+        caught.extend(compare_verdicts(None, &mut known).then_some(mutant.name()));
     }
     assert!(caught.len() >= 9, "only {caught:?} violate a property");
 }

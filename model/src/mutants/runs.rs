@@ -1,7 +1,6 @@
 //! Runs each layer in a process of its own, with a bug or without.
 
 use std::io::{self, Write};
-use std::ops::RangeInclusive;
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -12,15 +11,21 @@ use paxos::mutants::{Mutant, switch_on};
 use serde_json::{Value, json};
 
 use super::layers::{Found, LAYERS, Layer};
+use super::table;
 
 /// Maximum duration of a layer. Layers take seconds, so one that takes longer than this never ends.
 const LIMIT: Duration = Duration::from_secs(1200);
-/// The numbers of the bugs in bundles.
-const OF_BUNDLES: RangeInclusive<u8> = 93..=110;
-/// The numbers of the bugs that need the bounds of a deep model.
-const OF_DEEP_MODELS: RangeInclusive<u8> = 114..=118;
-/// The numbers of the bugs that need an hour of log time.
-const OF_RETRIES: RangeInclusive<u8> = 125..=133;
+
+/// Options of [`all`].
+#[derive(Clone, Copy, Debug)]
+pub struct Options<'a> {
+    /// Whether the remaining layers run after one has caught a bug.
+    pub every_layer: bool,
+    /// Number of layers that run at a time.
+    pub processes: usize,
+    /// The names of the layers that don't run without a bug.
+    pub skip_baseline: &'a [String],
+}
 
 /// A layer that noticed a bug.
 #[derive(Clone, Debug)]
@@ -121,35 +126,27 @@ fn assertion(stderr: &str) -> Result<String> {
     Ok(text.join(" "))
 }
 
-fn row(mutant: Option<Mutant>, every_layer: bool) -> Result<Row> {
+/// The layers to run, in order. The layer that is known to catch the bug is the first.
+fn layers(mutant: Option<Mutant>, options: Options) -> Result<Vec<&'static Layer>> {
+    let mut layers: Vec<&Layer> = LAYERS.iter().collect();
+    if let Some(mutant) = mutant {
+        let known = table::recorded_layer(mutant)?;
+        layers.sort_by_key(|layer| Some(layer.name) != known.as_deref());
+    } else {
+        layers.retain(|layer| !options.skip_baseline.iter().any(|name| name == layer.name));
+    }
+    Ok(layers)
+}
+
+fn row(mutant: Option<Mutant>, options: Options) -> Result<Row> {
     let began = Instant::now();
     let (mut caught, mut passed) = (Vec::new(), Vec::new());
-    // The models of mirrors, quotas and bundles take seconds, and are only needed for their own bugs.
-    let is_needed = |layer: &&Layer| match (layer.name, mutant.filter(|_| !every_layer)) {
-        // No other layer combines features.
-        (
-            name,
-            Some(Mutant::AllowanceOutlivesRound | Mutant::LostExpiryIgnored | Mutant::FailoverAheadOfRestore),
-        ) => name == "features",
-        (name, Some(mutant)) if mutant.rule().starts_with("P18") => name == "waste",
-        (name, Some(mutant)) if OF_BUNDLES.contains(&mutant.number()) => name == "bundles",
-        (name, Some(mutant)) if OF_DEEP_MODELS.contains(&mutant.number()) => name == "deep",
-        (name, Some(mutant)) if OF_RETRIES.contains(&mutant.number()) => name == "retries",
-        (name, Some(Mutant::OverwriteGrows | Mutant::VoteWithoutRoom | Mutant::RequestCharged)) => {
-            name == "full"
-        }
-        (name, Some(Mutant::StateConfirmsVotes | Mutant::CopiedVoteConfirmed)) => name == "recovery",
-        ("bundles" | "deep" | "full" | "recovery", Some(_)) => false,
-        ("mirror", Some(mutant)) => mutant.rule().starts_with("P15"),
-        ("quota", Some(mutant)) => mutant.rule().starts_with("P16") || mutant.name().contains("quota"),
-        _ => true,
-    };
-    for layer in LAYERS.iter().filter(is_needed) {
+    for layer in layers(mutant, options)? {
         match run(layer, mutant)? {
             Outcome::Passed(all) => passed.push((layer, all)),
             Outcome::Found(found) => {
                 caught.push(Caught { layer, found });
-                if !every_layer && mutant.is_some() {
+                if !options.every_layer && mutant.is_some() {
                     break;
                 }
             }
@@ -158,26 +155,25 @@ fn row(mutant: Option<Mutant>, every_layer: bool) -> Result<Row> {
     Ok(Row { mutant, caught, passed, time: began.elapsed() })
 }
 
-/// Runs all layers without a bug, then with each of these bugs, `processes` at a time. Calls `on_row` with each
+/// Runs all layers without a bug, then with each of these bugs. Calls `on_row` with each
 /// result, in this order.
 ///
 /// # Errors
 /// If a layer can't be run.
 pub fn all(
     mutants: &[Mutant],
-    every_layer: bool,
-    processes: usize,
+    options: Options,
     mut on_row: impl FnMut(&Row) -> Result<()>,
 ) -> Result<Vec<Row>> {
     let wanted: Vec<Option<Mutant>> = [None].into_iter().chain(mutants.iter().copied().map(Some)).collect();
     let next = AtomicUsize::new(0);
     let (sender, receiver) = std::sync::mpsc::channel();
     thread::scope(|scope| {
-        for _ in 0..processes.max(1) {
+        for _ in 0..options.processes.max(1) {
             let (sender, next, wanted) = (sender.clone(), &next, &wanted);
             scope.spawn(move || {
                 while let Some(mutant) = wanted.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    if sender.send((*mutant, row(*mutant, every_layer))).is_err() {
+                    if sender.send((*mutant, row(*mutant, options))).is_err() {
                         return;
                     }
                 }

@@ -91,6 +91,9 @@ pub(crate) struct Mutants {
     /// Goes on to the layers after the first that catches a bug.
     #[arg(long)]
     pub(crate) every_layer: bool,
+    /// Doesn't run these layers without a bug, because another check does.
+    #[arg(long, value_name = "LAYERS", value_delimiter = ',')]
+    pub(crate) skip_baseline: Vec<String>,
     /// Layers that run at a time; as many as there are cores unless given.
     #[arg(long)]
     pub(crate) processes: Option<usize>,

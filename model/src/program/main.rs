@@ -101,11 +101,18 @@ fn mutants(which: &Mutants) -> Result<u8> {
         return Ok(0);
     }
     let named = if which.names.is_empty() { Mutant::ALL } else { &which.names };
-    let rows =
-        mutants::all(named, which.every_layer, which.processes.unwrap_or_else(arguments::cores), |row| {
-            let lines = mutants::text(row).into_iter().filter(|_| which.output == Format::Text);
-            lines.into_iter().try_for_each(|line| writeln!(io::stdout(), "{line}")).map_err(Into::into)
-        })?;
+    for name in &which.skip_baseline {
+        Layer::named(name).with_context(|| format!("no layer is called {name}"))?;
+    }
+    let options = mutants::Options {
+        every_layer: which.every_layer,
+        processes: which.processes.unwrap_or_else(arguments::cores),
+        skip_baseline: &which.skip_baseline,
+    };
+    let rows = mutants::all(named, options, |row| {
+        let lines = mutants::text(row).into_iter().filter(|_| which.output == Format::Text);
+        lines.into_iter().try_for_each(|line| writeln!(io::stdout(), "{line}")).map_err(Into::into)
+    })?;
     match which.output {
         Format::Json => writeln!(io::stdout(), "{}", mutants::json(&rows))?,
         Format::Text => {
