@@ -18,6 +18,7 @@ pub(crate) fn load(cert: &Path, key: &Path) -> Result<TlsAcceptor, Failure> {
     Ok(Arc::new(config.map_err(|error| Failure::usage(error.to_string()).at(place))?).into())
 }
 
+#[allow(deprecated, reason = "ring is the only provider in this program")]
 fn configure(cert: &[u8], key: &[u8]) -> Result<ServerConfig, Box<dyn Error>> {
     let chain = CertificateDer::pem_slice_iter(cert).collect::<Result<_, _>>()?;
     Ok(ServerConfig::builder()

@@ -84,6 +84,7 @@ impl Api {
         for certificate in CertificateDer::pem_slice_iter(self.read("ca.crt")?.as_bytes()) {
             roots.add(certificate?)?;
         }
+        #[allow(deprecated, reason = "ring is the only provider in this program")]
         let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
         let name = ServerName::try_from(self.host.clone())?;
