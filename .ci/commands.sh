@@ -1,6 +1,8 @@
 # shellcheck shell=bash
 # The commands of the steps in .ci/run: first those that install tools, then the builds and checks.
 
+# With the code generator, Cargo would compile the macros again, and everything that uses them.
+readonly PACKAGES=(--locked --workspace --exclude wire-codegen)
 # All steps share one optimized build. It contains the seeded bugs, which only the searches can switch on.
 readonly OPTIMIZED=(--locked --config .ci/optimized.toml --features model/mutants --target-dir target/optimized)
 # The directory of its programs.
@@ -69,13 +71,23 @@ build_optimized() {
     "${OPTIMIZED_TESTS[@]/#/--test=}"
 }
 
-# Checks the format, the types and the lints of the workspace in the folder $1.
-lint_workspace() {
-  local manifest=(--manifest-path "$1/Cargo.toml") target=target
-  if [ "$1" != . ]; then target=target/${1##*/}; fi
-  retry cargo fetch "${manifest[@]}" --locked
-  cargo fmt "${manifest[@]}" --all --check
-  cargo clippy "${manifest[@]}" --target-dir "$target" --locked --workspace --all-targets -- -D warnings
+# Checks the format, the lints and the generated code.
+lint_packages() {
+  cargo fmt --all --check
+  cargo clippy --locked --workspace --all-targets -- -D warnings
+  cargo test --locked -p wire-codegen
+}
+
+# Checks the types of the workspace in the folder $1.
+check_workspace() {
+  retry cargo fetch --manifest-path "$1/Cargo.toml" --locked
+  cargo check --manifest-path "$1/Cargo.toml" --target-dir "target/${1##*/}" --locked --workspace --all-targets
+}
+
+test_lab() {
+  cargo fmt --manifest-path tools/lab/Cargo.toml --all --check
+  cargo clippy "${LAB[@]}" --all-targets -- -D warnings
+  cargo test "${LAB[@]}"
 }
 
 check_docs() {
@@ -91,7 +103,7 @@ slow_tests() {
   others="not ($optimized)"
   SYNOD_PROGRAMS=$FAST SYNOD_KVSERVER=$FAST/kvserver \
     "${nextest[@]}" "${OPTIMIZED[@]}" "${OPTIMIZED_TESTS[@]/#/--test=}" --filterset "$optimized" || code=$?
-  "${nextest[@]}" --workspace --filterset "$others" || code=$?
+  "${nextest[@]}" "${PACKAGES[@]}" --filterset "$others" || code=$?
   return "$code"
 }
 

@@ -1,4 +1,4 @@
-//! Every seeded bug is caught, as the table in `model/mutants.md` says. `UPDATE_MUTANTS=1` records the table
+//! Every seeded bug is caught, as the table in `model/mutants.md` says. `cargo x record bugs` records the table
 //! again. The counterexamples of the models of consensus become scripts that violate a property, too.
 
 use std::path::Path;
@@ -60,11 +60,11 @@ fn every_bug_is_caught() {
     let (head, rest) = recorded.split_once(BEGIN).expect("where the table begins");
     let (old, tail) = rest.split_once(END).expect("where the table ends");
     let fresh = table::format(|mutant| layer_of(&output, mutant));
-    if std::env::var_os("UPDATE_MUTANTS").is_some() {
+    if std::env::var_os("UPDATE_EXPECTED").is_some() {
         std::fs::write(table::PATH, [head, BEGIN, &fresh, END, tail].concat())
             .expect("model/mutants.md is written");
     } else {
-        assert_eq!(old, fresh, "UPDATE_MUTANTS=1 records it anew");
+        assert_eq!(old, fresh, "`cargo x record bugs` records it anew");
     }
 }
 
@@ -322,10 +322,10 @@ fn the_command_writes_the_counterexample_of_the_laboratory() {
     assert!(check(&["--script".as_ref(), written.as_ref()]).contains("script: wrote "));
     let fresh = std::fs::read_to_string(&written).expect("the script");
     std::fs::remove_file(&written).expect("the script is removed");
-    if std::env::var_os("UPDATE_MUTANTS").is_some() {
+    if std::env::var_os("UPDATE_EXPECTED").is_some() {
         std::fs::write(&kept, &fresh).expect("the script is kept");
     }
-    assert_eq!(std::fs::read_to_string(&kept).ok(), Some(fresh), "UPDATE_MUTANTS=1 records it anew");
+    assert_eq!(std::fs::read_to_string(&kept).ok(), Some(fresh), "`cargo x record bugs` records it anew");
 }
 
 #[test]

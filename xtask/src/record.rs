@@ -17,7 +17,7 @@ Changes source files; review the differences. Without a name, it records all par
 
 /// The commands of each part. Later parts read the files of earlier ones.
 const COMMANDS: &[(&str, &str)] = &[
-    ("protocol", "cargo test --workspace --test generated"),
+    ("protocol", "cargo test -p wire-codegen"),
     ("scripts", "cargo test --test golden"),
     ("pages", "cargo test --workspace --exclude kvredis --tests -- reference:: excerpts:: golden::"),
     ("gateway", "cargo test --workspace --bin kvredis reference::"),

@@ -2,5 +2,5 @@
 //!
 //! Cargo compiles a package once for each set of features, and with it everything that depends on it. The manifest turns
 //! on the features that only tests, `kvmon` and `kvredis` need. So `cargo test` reuses the whole build of the demo, and
-//! `--workspace` reuses both. Installed programs don't get this package's features. `xtask/tests/commands.rs` names any
+//! the tools reuse both. Installed programs don't get this package's features. `xtask/tests/commands.rs` names any
 //! feature that is missing here.
