@@ -26,6 +26,8 @@ pub mod work;
 /// scripts would run again, and everything that depends on them would be rebuilt.
 pub fn cargo() -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    // In a package's folder, cargo would select only that package.
+    command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
     let of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     for (name, _) in std::env::vars().filter(|(name, _)| of_package(name)) {
         command.env_remove(name);

@@ -179,7 +179,8 @@ fn kvmon_answers_as_it_did() {
     if std::env::var_os("SYNOD_PROGRAMS").is_none() {
         let mut build = tests::cargo();
         build
-            .args(["build", "--quiet", "--workspace", "--bin", "kvmon", "--target-dir"])
+            .args(["build", "--quiet", "--workspace", "--exclude=wire-codegen", "--bin=kvmon", "--test=tidy"])
+            .arg("--target-dir")
             .arg(tests::binaries().parent().unwrap());
         assert!(build.status().unwrap().success());
     }
