@@ -78,16 +78,12 @@ lint_packages() {
   cargo test --locked -p wire-codegen
 }
 
-# Checks the types of the workspace in the folder $1.
-check_workspace() {
-  retry cargo fetch --manifest-path "$1/Cargo.toml" --locked
-  cargo check --manifest-path "$1/Cargo.toml" --target-dir "target/${1##*/}" --locked --workspace --all-targets
-}
-
-test_lab() {
-  cargo fmt --manifest-path tools/lab/Cargo.toml --all --check
-  cargo clippy "${LAB[@]}" --all-targets -- -D warnings
-  cargo test "${LAB[@]}"
+# Checks the format and the lints of the workspace in the folder $1.
+lint_workspace() {
+  local manifest=(--manifest-path "$1/Cargo.toml")
+  retry cargo fetch "${manifest[@]}" --locked
+  cargo fmt "${manifest[@]}" --all --check
+  cargo clippy "${manifest[@]}" --target-dir "target/${1##*/}" --locked --workspace --all-targets -- -D warnings
 }
 
 check_docs() {

@@ -6,7 +6,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-cargo build --quiet --workspace --examples
+cargo build --quiet --workspace --exclude wire-codegen --examples
 examples=${CARGO_TARGET_DIR:-target}/debug/examples
 
 source tests/scripts/demo-cluster.sh target/debug

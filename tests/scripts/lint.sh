@@ -11,6 +11,7 @@ ensure_venv "$work/venv" ruff==0.14.0 mypy==1.18.2 grpcio==1.86.1 protobuf==7.37
   types-grpcio==1.85.0.20261028 types-protobuf==7.37.0.20261223 grafana-foundation-sdk==0.0.21
 retry npm install --prefix "$work" --silent --no-audit --no-fund --ignore-scripts --save-exact \
   ioredis@6.1.0 bullmq@6.9.0 @types/node@22.15.3
+retry npm ci --prefix tools/exercise/web --silent --no-audit --no-fund --ignore-scripts
 export PATH=$work/venv/bin:$work/conda/bin:$PWD/tests/console/node_modules/.bin:$PATH
 export RUFF_NO_CACHE=true MYPY_CACHE_DIR=$work/mypy
 

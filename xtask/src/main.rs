@@ -128,8 +128,8 @@ const VERBS: &[Verb] = &[
     },
 ];
 
-/// Selects all packages but the gateway, which needs a C++ compiler.
-const PACKAGES: [&str; 3] = ["--workspace", "--exclude", "kvredis"];
+/// Selects all packages but the gateway, which needs a C++ compiler, and the code generator, which needs other features.
+const PACKAGES: [&str; 3] = ["--workspace", "--exclude=kvredis", "--exclude=wire-codegen"];
 
 const REPLAY: &str = "\
 Kinds, as described in docs/contributing/testing.md:

@@ -19,8 +19,11 @@ Changes source files; review the differences. Without a name, it records all par
 const COMMANDS: &[(&str, &str)] = &[
     ("protocol", "cargo test -p wire-codegen"),
     ("scripts", "cargo test --test golden"),
-    ("pages", "cargo test --workspace --exclude kvredis --tests -- reference:: excerpts:: golden::"),
-    ("gateway", "cargo test --workspace --bin kvredis reference::"),
+    (
+        "pages",
+        "cargo test --workspace --exclude kvredis --exclude wire-codegen --tests -- reference:: excerpts:: golden::",
+    ),
+    ("gateway", "cargo test --workspace --exclude wire-codegen --bin kvredis reference::"),
     (
         "models",
         "cargo run --config .ci/optimized.toml --features model/mutants --bin model -- check all --budget 1h --update",

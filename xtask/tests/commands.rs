@@ -66,16 +66,16 @@ fn any_printed_seed_is_replayed() {
         ("model lease", "run --release -p model -- check lease".to_string()),
         (
             "fuzz t:00",
-            "+ FUZZ_INPUT=\"t:00\" test --workspace --exclude kvredis --lib --tests fuzz".to_string(),
+            "+ FUZZ_INPUT=\"t:00\" test --workspace --exclude=kvredis --exclude=wire-codegen --lib --tests fuzz".to_string(),
         ),
         (
             "fuzz t:1 7",
-            "+ FUZZ_INPUT=\"t:1\" FUZZ_SEED=\"7\" test --workspace --exclude kvredis --lib --tests fuzz"
+            "+ FUZZ_INPUT=\"t:1\" FUZZ_SEED=\"7\" test --workspace --exclude=kvredis --exclude=wire-codegen --lib --tests fuzz"
                 .to_string(),
         ),
         (
             "test a::b 42",
-            "+ SYNOD_SEED=\"42\" test --workspace --exclude kvredis a::b -- --exact --include-ignored"
+            "+ SYNOD_SEED=\"42\" test --workspace --exclude=kvredis --exclude=wire-codegen a::b -- --exact --include-ignored"
                 .to_string(),
         ),
     ] {
