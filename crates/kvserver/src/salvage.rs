@@ -188,6 +188,9 @@ fn about_group(group: GroupId, found: &SalvagedGroup<Machine>) -> String {
     if found.is_complete {
         line.push_str("; nothing acknowledged is missing, since these nodes are a majority");
     }
+    if found.is_outvoted {
+        line.push_str("; this state differed from the majority's, so it may have wrong values");
+    }
     line + "\n"
 }
 
@@ -281,7 +284,15 @@ mod tests {
             let nodes = vec![NodeId(3)];
             let (end, heard_end) = (Slot(end), Slot(heard_end));
             let is_complete = end == heard_end && end > Slot(1);
-            let found = SalvagedGroup { state: None, nodes, end, heard_end, missing, is_complete };
+            let found = SalvagedGroup {
+                state: None,
+                nodes,
+                end,
+                heard_end,
+                missing,
+                is_complete,
+                is_outvoted: false,
+            };
             about_group(GroupId(1), &found)
         };
         assert_eq!(about(1, 1, &[]), "group 1, from node 3: no entries\n");

@@ -120,6 +120,8 @@ pub struct SalvagedGroup<S> {
     pub missing: Vec<Range<Slot>>,
     /// Whether these nodes are a majority of the group, so that no acknowledged write is missing.
     pub is_complete: bool,
+    /// Whether the state comes from a replica that differed from the majority.
+    pub is_outvoted: bool,
 }
 
 impl Survivors {
@@ -201,6 +203,7 @@ impl Survivors {
         let has_sound = self.nodes.iter().any(|node| node.has_state(instance) && !node.is_outvoted(instance));
         let sources = self.nodes.iter_mut().filter(|node| !has_sound || !node.is_outvoted(instance));
         let mut sources: Vec<&mut Survivor> = sources.collect();
+        let is_outvoted = sources.iter().any(|node| node.is_outvoted(instance));
         let (state_end, mut state) = newest_state(&mut sources, instance, fresh)?;
         let membership = state.membership();
         let replicas = sources.into_iter();
@@ -212,7 +215,8 @@ impl Survivors {
         let is_majority =
             newest.is_some_and(|newest| newest.voters().is_quorum(&nodes.iter().copied().collect()));
         let chosen_end = replicas.iter().map(Replica::chosen_end).fold(state_end, Slot::max);
-        let is_lost = state_end == FIRST_SLOT && replicas.iter().any(Replica::state_lost);
+        let has_whole_log = replicas.iter().any(|it| !it.state_lost() && it.chosen_end() > FIRST_SLOT);
+        let is_lost = state_end == FIRST_SLOT && !has_whole_log && replicas.iter().any(Replica::state_lost);
         let reported = self.nodes.iter().filter_map(|survivor| survivor.reported_ends.get(&instance));
         let heard_end = replicas.iter().map(held_end).chain(reported.copied()).fold(state_end, Slot::max);
 
@@ -226,8 +230,8 @@ impl Survivors {
         let filled = holes.into_iter().filter(|hole| hole.end <= end);
         let missing = filled.chain((end < heard_end).then_some(end..heard_end)).collect();
         let state = (!is_lost).then(|| state.machine().clone());
-        let is_complete = is_majority && end >= chosen_end;
-        Ok(SalvagedGroup { state, nodes, end, heard_end, missing, is_complete })
+        let is_complete = is_majority && end >= chosen_end && !is_outvoted;
+        Ok(SalvagedGroup { state, nodes, end, heard_end, missing, is_complete, is_outvoted })
     }
 }
 
@@ -262,7 +266,10 @@ impl Survivor {
     /// Whether the node has a replica of the group with a checkpoint, or with a log from the first slot on.
     fn has_state(&self, instance: GroupInstance) -> bool {
         let is_saved = self.checkpoint.iter().flat_map(StoredCheckpoint::ends).any(|(of, _)| of == instance);
-        let has_whole_log = self.replayed.groups.get(&instance).is_none_or(|it| it.trimmed_end <= FIRST_SLOT);
+        let has_whole_log =
+            self.replayed.groups.get(&instance).is_some_and(|it| {
+                it.trimmed_end <= FIRST_SLOT && it.durable.chosen.contains_key(&FIRST_SLOT)
+            });
         self.replayed.instances.is_hosted(instance) && (is_saved || has_whole_log)
     }
 
