@@ -104,7 +104,7 @@ pub fn transfer_response(result: Result<(), TransferError>) -> v1::TransferLeade
     let code = match error {
         TransferError::UnknownGroup(_) => v1::Code::WrongGroup,
         TransferError::NotLeader { .. } => v1::Code::NotLeader,
-        TransferError::InvalidSuccessor { .. } => v1::Code::Invalid,
+        TransferError::InvalidSuccessor { .. } | TransferError::Diverged { .. } => v1::Code::Invalid,
         TransferError::Stopped => v1::Code::Stopping,
     };
     v1::TransferLeaderResponse { started: false, message: error.to_string(), code: code.into() }

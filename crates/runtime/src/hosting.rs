@@ -198,6 +198,14 @@ pub enum TransferError {
         /// The requested successor.
         to: NodeId,
     },
+    /// The successor has another state than the leader.
+    #[error("the state of {group} on {to} differs from the leader's: repair that first")]
+    Diverged {
+        /// The group.
+        group: GroupId,
+        /// The requested successor.
+        to: NodeId,
+    },
     /// The node has stopped.
     #[error("the node has stopped")]
     Stopped,

@@ -32,6 +32,11 @@ impl<S: StateMachine> Node<S> {
         {
             return Err(TransferError::InvalidSuccessor { group, to });
         }
+        if let Some(to) = to
+            && self.hosted[index].digests.differs_from(to)
+        {
+            return Err(TransferError::Diverged { group, to });
+        }
         self.hand_over(index, to);
         Ok(())
     }
@@ -42,6 +47,7 @@ impl<S: StateMachine> Node<S> {
         if self.stop_reason.is_none() && self.hosted[index].wakes_at().is_some() && self.may_propose(index) {
             self.propose_batch(index, 0, self.env().now());
         }
+        let to = to.or_else(|| self.agreeing_successor(index));
         self.step(index, Input::Transfer(to));
     }
 

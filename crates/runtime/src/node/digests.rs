@@ -241,7 +241,7 @@ impl Digests {
 
     /// Whether all peers should report at once. In a busy group, only such reports have a slot in common.
     pub(crate) fn wants_reply(&self, now: MonotonicTime) -> bool {
-        self.awaits_first_comparison(now) || self.undecided().next().is_some()
+        self.awaits_first_comparison(now) || self.is_disputed()
     }
 
     /// Whether a peer sends reports.
@@ -262,6 +262,21 @@ impl Digests {
         self.differences().filter(|(_, since, _)| self.confirmed < Some(*since))
     }
 
+    /// Whether this replica differs from a peer, and no majority has decided between them.
+    pub(crate) fn is_disputed(&self) -> bool {
+        self.undecided().next().is_some()
+    }
+
+    /// Whether a peer has another state, or has stopped because of its state.
+    pub(crate) fn differs_from(&self, peer: NodeId) -> bool {
+        matches!(self.relation(peer), Relation::Stopped | Relation::Different { .. })
+    }
+
+    /// Whether this replica is disputed, and `peer` runs an older release, which can't know that.
+    pub(crate) fn is_dispute_unknown_to(&self, peer: NodeId, now: MonotonicTime) -> bool {
+        self.is_disputed() && !self.is_reporting(peer, now)
+    }
+
     /// The dispute that the status shows.
     pub(crate) fn dispute(&self, now: MonotonicTime) -> Option<Divergence> {
         let (_, applied_end, _) = self.undecided().find(|(_, _, at)| now >= at.plus(DISPUTE_US))?;
@@ -272,12 +287,17 @@ impl Digests {
     pub(crate) fn may_supply(&self, mut witnesses: impl Iterator<Item = NodeId>, now: MonotonicTime) -> bool {
         let is_new = self.began.is_none() || self.awaits_first_comparison(now);
         let waits = is_new && witnesses.any(|node| self.relation(node) == Relation::Unknown);
-        !waits && self.undecided().next().is_none()
+        !waits && !self.is_disputed()
     }
 
     /// Notes that a standby has caught up, so that its report is due.
     pub(crate) fn on_standby_ready(&mut self, standby: NodeId, now: MonotonicTime) {
         self.peers.entry(standby).or_default().ready_at.get_or_insert(now);
+    }
+
+    /// Notes that a standby is behind or silent. When it catches up, it gets new time for its report.
+    pub(crate) fn on_standby_behind(&mut self, standby: NodeId) {
+        self.peers.entry(standby).or_default().ready_at = None;
     }
 
     /// Whether a standby that has caught up must not get a vote yet. One that stays silent runs an older release, and
@@ -387,6 +407,17 @@ mod tests {
     }
 
     #[test]
+    fn older_releases_dont_know_of_a_dispute() {
+        let mut digests = Digests::default();
+        reach(&mut digests, 32, WRONG);
+        assert!(!digests.is_dispute_unknown_to(NodeId(2), NOW));
+        receive(&mut digests, &[2], 32, RIGHT);
+        assert!(digests.compare(ME, None, &members(), NOW).is_none());
+        assert!(digests.is_dispute_unknown_to(NodeId(2), NOW));
+        assert!(digests.is_dispute_unknown_to(NodeId(3), NOW));
+    }
+
+    #[test]
     fn a_replica_is_compared_however_far_it_lags() {
         const LAG: u64 = 1000;
         let mut digests = Digests::default();
@@ -406,6 +437,17 @@ mod tests {
         reach(&mut digests, 7, RIGHT);
         receive(&mut digests, &[2, 3], 7, WRONG);
         assert!(digests.compare(ME, None, &Membership { since: Slot(7), ..members() }, NOW).is_none());
+    }
+
+    #[test]
+    fn a_standby_that_returns_gets_new_time_for_its_report() {
+        let mut digests = Digests::default();
+        let standby = NodeId(4);
+        let later = NOW.plus(SILENCE_US);
+        digests.on_standby_ready(standby, NOW);
+        digests.on_standby_behind(standby);
+        digests.on_standby_ready(standby, later);
+        assert!(digests.doubts(standby, ME, &members(), later));
     }
 
     #[test]

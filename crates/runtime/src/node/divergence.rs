@@ -2,13 +2,13 @@
 //!
 //! - An outvoted replica stops until it is dropped. Its log may be wrong too, so it makes no step and answers no call. To
 //!   its group, it is a node that is down. The node's other replicas go on.
-//! - In a dispute, no replica stops.
+//! - In a dispute, no replica stops. But a disputed replica becomes the leader only if no other one can.
 //! - A copy would add a vote for its hash. So a disputed state isn't copied, and a standby is compared before it votes.
 
 use paxos::durable::Durable;
 use paxos::ids::{GroupId, MonotonicTime, NodeId};
 use paxos::io::Write;
-use paxos::message::Payload;
+use paxos::message::{Envelope, Message, Payload};
 use paxos::quorum::DesiredMembers;
 use paxos::replica::{Recovered, Replica};
 use paxos::rsm::state_machine::StateMachine;
@@ -28,6 +28,8 @@ const COMPARE_US: u64 = 100_000;
 /// Maximum time after a restart in which stale reads wait for the first comparison, in µs. It suffices for peers to
 /// connect and answer. Stale reads must also work without a majority.
 const READ_DELAY_US: u64 = 750_000;
+/// Number of election timeouts for which a disputed replica lets the others run for leader.
+const ELECTIONS_DEFERRED: u64 = 4;
 /// The group in which a node looks up its peers. Its reads can't wait for them.
 const DIRECTORY_GROUP: GroupId = GroupId(0);
 
@@ -117,10 +119,12 @@ impl<S: StateMachine> Node<S> {
         if self.is_outvoted(&self.hosted[index]) || !self.hosted[index].has_state() {
             return;
         }
-        let GroupReplica { instance, replica, machine, digests, .. } = &mut self.hosted[index];
+        let GroupReplica { instance, replica, machine, digests, timers, .. } = &mut self.hosted[index];
         let instance = *instance;
         digests.sample(replica.applied_end(), now, || machine.state_hash());
         let evidence = digests.compare(replica.node(), replica.leader_hint(), replica.membership(), now);
+        let deferred = if digests.is_disputed() { ELECTIONS_DEFERRED } else { 0 };
+        timers.election_delay_us = deferred * self.options.limits.election_max_us;
         for (peer, slot, _) in self.hosted[index].digests.differences().filter(|(.., at)| *at == now) {
             tracing::warn!(group = %instance.0, %peer, %slot, "a peer has another state hash");
             self.observe(|observer, me| observer.differed(me, instance, peer, slot));
@@ -212,6 +216,30 @@ impl<S: StateMachine> Node<S> {
         digests.may_supply(witnesses, self.env().now())
     }
 
+    /// Whether a disputed replica ignores a message, because it would give the group a bad leader.
+    pub(super) fn ignores_in_dispute(&self, index: usize, envelope: &Envelope<Payload>) -> bool {
+        let GroupReplica { replica, digests, .. } = &self.hosted[index];
+        let is_harmful = match envelope.message {
+            // An older release chooses its successor without regard to hashes.
+            Message::Transfer { .. } => true,
+            // It also keeps leading while it waits for a snapshot, which this replica would refuse.
+            Message::PreVote { chosen_end, .. } => chosen_end < replica.log().compacted_end(),
+            _ => false,
+        };
+        is_harmful && digests.is_dispute_unknown_to(envelope.from, self.env().now())
+    }
+
+    /// Chooses a successor with the leader's state, if some voters have another one. Otherwise the replica chooses.
+    pub(super) fn agreeing_successor(&self, index: usize) -> Option<NodeId> {
+        let GroupReplica { replica, digests, .. } = &self.hosted[index];
+        if !replica.voters().iter().any(|node| digests.differs_from(node)) {
+            return None;
+        }
+        let able = replica.able_members();
+        let mut candidates = replica.voters().iter().filter(|node| able.contains(*node));
+        candidates.find(|node| self.is_connected(*node) && !digests.differs_from(*node))
+    }
+
     /// Notes the standbys that the next step towards `desired` could promote. Returns one whose state isn't confirmed.
     pub(super) fn check_standbys(&mut self, index: usize, desired: &DesiredMembers) -> Option<NodeId> {
         let now = self.env().now();
@@ -222,6 +250,9 @@ impl<S: StateMachine> Node<S> {
             return None;
         }
         let able = replica.able_members();
+        for standby in membership.members.standbys.without(&able).iter() {
+            digests.on_standby_behind(standby);
+        }
         for standby in membership.members.standbys.iter().filter(|node| able.contains(*node)) {
             digests.on_standby_ready(standby, now);
             if digests.doubts(standby, replica.node(), membership, now) {

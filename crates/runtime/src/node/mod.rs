@@ -295,7 +295,9 @@ impl<S: StateMachine> Node<S> {
                         self.drop_for_lack_of_room(index, envelope.from);
                         continue;
                     }
-                    self.step(index, Input::Receive(envelope));
+                    if !self.ignores_in_dispute(index, &envelope) {
+                        self.step(index, Input::Receive(envelope));
+                    }
                 }
                 Arrival::Digest { from, instance, digest } => {
                     let Some(index) = self.index_of_running(instance) else { continue };

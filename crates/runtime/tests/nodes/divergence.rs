@@ -3,10 +3,12 @@
 use std::cell::OnceCell;
 use std::time::Duration;
 
-use paxos::ids::{Generation, GroupId, NodeId};
+use paxos::ids::{Generation, GroupId, NodeId, Slot};
+use paxos::limits::Limits;
 use paxos::replica::FIRST_SLOT;
 use paxos::rsm::formats::Formats;
 use runtime::api::{CallResult, Divergence, Health, LinkFaults, ReadConsistency};
+use runtime::hosting::TransferError;
 use runtime::options::Bounds;
 use runtime::salvage::{SalvagedGroup, Survivors};
 use tokio::time::sleep;
@@ -206,6 +208,39 @@ async fn a_dispute_stops_nothing_until_the_third_voter_returns() {
 }
 
 #[tokio::test]
+async fn leadership_isnt_transferred_to_a_replica_that_differs() {
+    let mut cluster = start().await;
+    let [leader, follower, absent] = cluster.roles().await;
+    let refusal = Err(TransferError::Diverged { group: GROUP, to: NodeId(follower) });
+    cluster.stop_node(absent).await;
+    cluster.damage(&[(follower, 99)]).await;
+    cluster.expect_dispute(&[leader, follower]).await;
+    assert_eq!(cluster.handle(leader).transfer(GROUP, Some(NodeId(follower))).await, refusal);
+
+    cluster.start_node(absent).await;
+    cluster.expect_outvoted(&[follower]).await;
+    assert_eq!(cluster.handle(leader).transfer(GROUP, Some(NodeId(follower))).await, refusal);
+    cluster.handle(leader).transfer(GROUP, None).await.unwrap();
+    cluster.until("no handover", async || cluster.replica(absent, GROUP).await.unwrap().leads).await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn disputed_replicas_run_for_leader_late() {
+    let mut cluster = start().await;
+    let [leader, follower, absent] = cluster.roles().await;
+    cluster.stop_node(absent).await;
+    cluster.damage(&[(follower, 99)]).await;
+    cluster.expect_dispute(&[leader, follower]).await;
+    cluster.crash_node(leader);
+    cluster.start_node(leader).await;
+    let began = tokio::time::Instant::now();
+    cluster.write(3, 10).await;
+    assert!(began.elapsed() > 3 * Duration::from_micros(Limits::default().election_max_us));
+    cluster.finish().await;
+}
+
+#[tokio::test]
 async fn three_different_states_are_repaired_from_one() {
     let cluster = start().await;
     cluster.damage(&[(1, 98), (2, 99)]).await;
@@ -278,12 +313,12 @@ async fn a_leader_that_gets_no_snapshot_in_a_dispute_hands_over() {
     cluster.finish().await;
 }
 
-/// Starts three nodes with real directories. Node 1 has a checkpoint, and is outvoted.
-async fn start_with_outvoted_replica() -> Cluster {
+/// Starts three nodes with real directories. Node 1 has a checkpoint up to `saved_end` at least, and is outvoted.
+async fn start_with_outvoted_replica(saved_end: Slot) -> Cluster {
     let cluster = Cluster::start(Bounds { checkpoint_log_bytes: 256 << 10, ..Bounds::default() }).await;
     let has_checkpoint = async || {
         cluster.write(1, 20_000).await;
-        cluster.replica(1, GROUP).await.is_some_and(|replica| replica.checkpoint_end > FIRST_SLOT)
+        cluster.replica(1, GROUP).await.is_some_and(|replica| replica.checkpoint_end >= saved_end)
     };
     cluster.until("no checkpoint", has_checkpoint).await;
     // With real timers, the leader may change during the write.
@@ -302,7 +337,15 @@ async fn salvage(cluster: &Cluster, nodes: &[u32]) -> SalvagedGroup<Journal> {
 
 #[tokio::test]
 async fn salvage_uses_an_outvoted_replica_only_if_no_other_has_a_state() {
-    let mut cluster = start_with_outvoted_replica().await;
+    salvage_beside_an_empty_replica(start_with_outvoted_replica(FIRST_SLOT.next()).await).await;
+}
+
+#[tokio::test]
+async fn salvage_uses_a_whole_log_although_a_new_member_has_no_state() {
+    salvage_beside_an_empty_replica(start_with_outvoted_replica(Slot(0)).await).await;
+}
+
+async fn salvage_beside_an_empty_replica(mut cluster: Cluster) {
     let empty = cluster.add_guest().await;
     let desired = cluster.desired(1, &[2, 3, empty]);
     let report = OnceCell::new();
@@ -321,6 +364,7 @@ async fn salvage_uses_an_outvoted_replica_only_if_no_other_has_a_state() {
         let group = salvage(&cluster, nodes).await;
         assert_eq!(group.nodes, [NodeId(source)]);
         assert!(!group.is_complete);
+        assert_eq!(group.is_outvoted, source == 1);
     }
     let group = salvage(&cluster, &[1, empty]).await;
     assert_eq!(group.nodes, [NodeId(1), NodeId(empty)]);

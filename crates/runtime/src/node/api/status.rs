@@ -179,11 +179,11 @@ impl Divergence {
         match self {
             Divergence::Outvoted { applied_end, .. } => format!(
                 "P5: the state of {group} at {applied_end} differs from that of the majority, so this replica has \
-                 stopped: remove it from the group, and add it again"
+                 stopped: copy the data directory, remove the replica from the group, and add it again"
             ),
             Divergence::Disputed { applied_end, others } => format!(
                 "P5: the state of {group} at {applied_end} differs from that of {others}, and there is no majority: \
-                 start all voters, and delete nothing"
+                 start all voters, finish any upgrade, and delete nothing"
             ),
         }
     }

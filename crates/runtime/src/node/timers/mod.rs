@@ -26,6 +26,8 @@ pub(crate) struct Timers {
     postponements: u32,
     /// The time by which the timers that detect silent peers are late, in µs.
     pub(super) patience_us: u64,
+    /// The further time by which the election timer is late, so that other replicas win, in µs.
+    pub(super) election_delay_us: u64,
 }
 
 impl Timers {
@@ -90,7 +92,8 @@ impl Timers {
 
     fn dues(&self) -> impl Iterator<Item = (Timer, MonotonicTime)> {
         self.set.iter().map(|&(timer, due)| match timer {
-            Timer::Election | Timer::LeaderSilent | Timer::CheckQuorum => (timer, due.plus(self.patience_us)),
+            Timer::Election => (timer, due.plus(self.patience_us + self.election_delay_us)),
+            Timer::LeaderSilent | Timer::CheckQuorum => (timer, due.plus(self.patience_us)),
             _ => (timer, due),
         })
     }
