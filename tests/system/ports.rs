@@ -20,7 +20,7 @@ fn await_unready(nodes: &Nodes, id: u32, reason: &str) {
 fn an_expired_certificate_fails_the_check_and_the_probe_and_is_logged() {
     let dir = tempfile::tempdir().unwrap();
     let [cert, key] = ["cert.pem", "key.pem"].map(|name| dir.path().join(name).display().to_string());
-    let pair = KeyPair::generate().unwrap();
+    let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = CertificateParams::new(["elsewhere.example".to_string()]).unwrap();
     params.not_after = date_time_ymd(2021, 1, 1);
     fs::write(&cert, params.self_signed(&pair).unwrap().pem()).unwrap();

@@ -22,7 +22,11 @@ impl Authority {
     fn new(dir: &Path, name: &'static str) -> Authority {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        let issuer = CertifiedIssuer::self_signed(
+            params,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        )
+        .unwrap();
         let authority = Authority { issuer, dir: dir.to_path_buf(), name };
         std::fs::write(authority.ca(), authority.issuer.pem()).unwrap();
         authority
@@ -38,7 +42,7 @@ impl Authority {
 
     /// Creates a certificate and a key, and returns their files.
     fn sign(&self, who: &str, names: &[&str]) -> (String, String) {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let names: Vec<String> = names.iter().map(ToString::to_string).collect();
         let cert = CertificateParams::new(names).unwrap().signed_by(&key, &self.issuer).unwrap();
         let files = (self.file(&format!("{who}-cert")), self.file(&format!("{who}-key")));

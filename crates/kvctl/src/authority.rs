@@ -241,9 +241,23 @@ fn read_pem(path: &Path, what: &str) -> Result<Vec<u8>, Failure> {
 
 fn read_or_create_key(path: &Path) -> Result<KeyPair, Failure> {
     if !path.exists() {
-        let pem = KeyPair::generate().map_err(std::io::Error::other).map(|key| key.serialize_pem());
+        let pem = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .map_err(std::io::Error::other)
+            .map(|key| key.serialize_pem());
         let created = pem.and_then(|pem| durable::create_private(path, pem.as_bytes()));
         created.map_err(|error| Failure::local(files::shown(path), &error))?;
     }
     read_key(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_keys_are_on_p256() {
+        let dir = tempfile::tempdir().unwrap();
+        let key = read_or_create_key(&dir.path().join("key")).unwrap();
+        assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+    }
 }

@@ -157,7 +157,7 @@ mod tests {
         let mut params = CertificateParams::new(["db1.example".to_string(), "::1".to_string()]).unwrap();
         params.not_before = date_time_ymd(2020, 1, 1);
         params.not_after = date_time_ymd(until_year, 1, 1);
-        params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem()
+        params.self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap().pem()
     }
 
     #[test]

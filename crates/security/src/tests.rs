@@ -26,7 +26,8 @@ type Authority = CertifiedIssuer<'static, KeyPair>;
 fn authority() -> Authority {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    CertifiedIssuer::self_signed(params, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+        .unwrap()
 }
 
 struct Node {
@@ -54,7 +55,7 @@ impl Node {
     }
 
     fn certify(&mut self, authority: &Authority, name: &str) {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let params = CertificateParams::new([identity::of_cluster(name)]).unwrap();
         self.settings.tls.cert = self.write("cert", params.signed_by(&key, authority).unwrap().pem());
         self.settings.tls.key = self.write("key", key.serialize_pem());
@@ -171,7 +172,7 @@ async fn a_half_written_or_unfit_certificate_changes_nothing() {
         two.write(name, whole);
         two.reload().await.unwrap();
     }
-    two.write("key", KeyPair::generate().unwrap().serialize_pem());
+    two.write("key", KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem());
     assert!(two.reload().await.unwrap_err().contains("can't be used with its key"));
     for (issuer, name) in [(&authority(), "n2.prod"), (&ours, "n1.prod"), (&ours, "n2.test")] {
         two.certify(issuer, name);
@@ -259,17 +260,22 @@ async fn a_certificate_that_clients_refuse_is_explained_and_not_reloaded() {
         let started = Loaded::new(node.settings.clone().read().unwrap(), NOW_S).unwrap();
         (node.security.reload_error().unwrap_or_default(), started.warnings(NOW_S).join("\n"))
     };
-    let (error, warnings) =
-        certify(|it| it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained), KeyPair::generate().unwrap());
+    let (error, warnings) = certify(
+        |it| it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    );
     assert!(error.contains("(CA:TRUE)") && warnings == error, "{error}\n{warnings}");
     let (error, _) = certify(
         |it| it.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth],
-        KeyPair::generate().unwrap(),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
     );
     assert!(error.ends_with("lacks serverAuth"), "{error}");
     let (error, warnings) = certify(|_| (), KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap());
     assert!(error.is_empty() && warnings.contains("Python"), "{error}\n{warnings}");
-    assert_eq!(certify(|_| (), KeyPair::generate().unwrap()), (String::new(), String::new()));
+    assert_eq!(
+        certify(|_| (), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()),
+        (String::new(), String::new())
+    );
 }
 
 #[test]
@@ -277,7 +283,9 @@ fn only_a_signature_that_clients_verify_needs_a_supported_algorithm() {
     let authority = authority();
     let mut params = CertificateParams::default();
     params.distinguished_name.push(rcgen::DnType::CommonName, "node");
-    let own = params.signed_by(&KeyPair::generate().unwrap(), &authority).unwrap();
+    let own = params
+        .signed_by(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), &authority)
+        .unwrap();
     // Changes the object identifier of ECDSA with SHA-256 to that with SHA-512.
     let with_sha512 = |der: &[u8]| {
         let mut der = der.to_vec();
@@ -297,7 +305,7 @@ fn an_unusable_key_or_chain_is_explained() {
     let authority = authority();
     let node = Node::new(1, &authority, Mode::Require);
     let error = || Loaded::new(node.settings.clone().read().unwrap(), NOW_S).err().unwrap().1;
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = CertificateParams::new([identity::of_node("prod", 1)]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     node.write("cert", params.self_signed(&key).unwrap().pem());

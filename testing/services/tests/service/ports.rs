@@ -86,13 +86,16 @@ fn create_certificates(nodes: &Nodes) {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(rcgen::DnType::CommonName, "authority");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+    let authority =
+        CertifiedIssuer::self_signed(params, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap();
     fs::write(nodes.dir.path().join("ca.pem"), authority.pem()).unwrap();
     let host = nodes.addresses(1)[0].split(':').next().unwrap();
     for name in ["n1", "n2", "n3", "admin.users", "reader.users", "writer.users"] {
         let params =
             CertificateParams::new([host.to_owned(), format!("{name}.test.synod.internal")]).unwrap();
-        let (file, key) = (nodes.dir.path().join(name), KeyPair::generate().unwrap());
+        let (file, key) =
+            (nodes.dir.path().join(name), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         fs::write(file.with_extension("pem"), params.signed_by(&key, &authority).unwrap().pem()).unwrap();
         fs::write(file.with_extension("key"), key.serialize_pem()).unwrap();
     }
