@@ -310,6 +310,7 @@ async fn a_leader_that_gets_no_snapshot_in_a_dispute_hands_over() {
     cluster.machine(follower).unwrap().drift_clock(-999_000);
     cluster.start_node(laggard).await;
     cluster.until("no handover", async || cluster.replica(follower, GROUP).await.unwrap().leads).await;
+    cluster.machine(follower).unwrap().drift_clock(0);
     cluster.finish().await;
 }
 
