@@ -162,7 +162,10 @@ impl View {
         let (own, peer) = (self.ids[side as usize]?, self.ids[side.other() as usize]?);
         let era =
             self.states(side.other()).filter(|state| state.pair.peer == own).map(|state| state.era).max()?;
-        let is_newest = self.states(side).all(|state| state.era <= era) && !self.serves(side, era);
+        // A deposed peer only repeats the era of a failover to this side, whose promoted shards may be missing here.
+        let is_newest = self.serves(side.other(), era)
+            && self.states(side).all(|state| state.era <= era)
+            && !self.serves(side, era);
         self.send(side, |ShardReport { state, .. }| {
             let is_paired = state.role != Role::Unpaired && state.pair.peer == peer;
             (is_newest && is_paired && state.era.timeline < era.timeline).then_some(Action::Depose(era))
@@ -274,7 +277,9 @@ impl View {
             return Err(Refusal::NoCopy);
         }
         let mut era = self.states(to).map(|state| state.era).max().unwrap_or_default();
-        if !self.serves(to, era) {
+        // Releases up to 0.5.0 could depose a shard in its own cluster's era. Only a newer era can promote it.
+        let is_stuck = self.states(to).any(|state| state.era == era && state.role == Role::Deposed);
+        if !self.serves(to, era) || is_stuck {
             // The source has the even timelines, so opposite failovers can't choose the same one.
             let is_own = (era.timeline + 1) % 2 == to as u64 || mutants::is_on(Mutant::SameTimelines);
             era = Era { timeline: era.timeline + if is_own { 1 } else { 2 }, ..era.next() };
@@ -371,5 +376,49 @@ impl View {
     /// The states of all known shards.
     pub fn all(&self) -> impl Iterator<Item = &MirrorState> {
         self.shards.iter().flatten().map(|shard| &shard.state)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvstore::mirror::Contents;
+
+    use super::*;
+
+    /// The eras before and after a failover to the source.
+    const OLD: Era = Era { timeline: 0, term: 2 };
+    const NEW: Era = Era { timeline: 2, term: 3 };
+
+    /// A view with the role and the era of each shard that has answered.
+    fn view(source: &[(Role, Era)], target: &[(Role, Era)]) -> View {
+        let mut view = View { ids: [Some(0), Some(1)], ..View::default() };
+        let contents = Contents { revision: 0, hash: 0, shard_ms: 0, changelog: None };
+        for (side, shards) in [(Side::Source, source), (Side::Target, target)] {
+            let pair = Pair { id: 0, peer: side.other() as u128, side };
+            for (shard, &(role, era)) in (0..).map(ShardId).zip(shards) {
+                let state = MirrorState { pair, role, era, ..MirrorState::default() };
+                let report = ShardReport { shard, state, staged: None, contents, keys: 0, sessions: 0 };
+                view.shards[side as usize].push(report);
+            }
+        }
+        view
+    }
+
+    #[test]
+    fn p15_an_unfinished_failover_doesnt_depose_its_own_cluster() {
+        // The source's second shard is promoted, but doesn't answer.
+        let partial = view(&[(Role::Secondary, OLD)], &[(Role::Deposed, NEW); 2]);
+        assert_eq!(partial.depose(Side::Source), None);
+
+        let partial = view(&[(Role::Primary, NEW)], &[(Role::Primary, OLD)]);
+        let depose = Step::Send(Side::Target, vec![(ShardId(0), Action::Depose(NEW))]);
+        assert_eq!(partial.depose(Side::Target), Some(depose));
+    }
+
+    #[test]
+    fn a_failover_promotes_a_shard_that_was_deposed_in_the_era_of_its_cluster() {
+        let stuck = view(&[(Role::Deposed, NEW), (Role::Primary, NEW)], &[]);
+        let promote = stuck.promote(Side::Source, Era { timeline: 4, term: 4 }, 0).unwrap();
+        assert_eq!(stuck.next_step(Goal::Failover(Side::Source), 0).unwrap(), promote);
     }
 }
