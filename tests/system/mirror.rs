@@ -3,10 +3,14 @@
 mod features;
 mod under_load;
 
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, thread};
 
 use client::{Client, ClientOptions, Consistency, SnapshotOptions, Ttl};
+use kvmirror::{Environment, Event};
+use kvstore::mirror::Side;
+use parking_lot::Mutex;
 use tests::mirror::Mirror;
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::work::{connect, runtime};
@@ -72,6 +76,40 @@ fn the_commands_that_a_refused_failover_advises_work() {
     // The old primary misses this failover.
     between(&source, &nowhere).ok("failover --to source --accept-loss");
     follow_advice("target");
+}
+
+/// Two clusters, of which the target misses the first survey.
+struct LateTarget {
+    endpoints: [Vec<String>; 2],
+    nowhere: Mutex<Option<Vec<String>>>,
+}
+
+impl Environment for LateTarget {
+    fn options(&self, side: Side) -> ClientOptions {
+        let nowhere = self.nowhere.lock().take_if(|_| side == Side::Target);
+        let endpoints = nowhere.unwrap_or_else(|| self.endpoints[side as usize].clone());
+        ClientOptions { endpoints, timeout: TIMEOUT, ..ClientOptions::default() }
+    }
+
+    fn now_ms(&self) -> u64 {
+        UNIX_EPOCH.elapsed().unwrap().as_secs() * 1000
+    }
+
+    fn notify(&self, _event: Event<'_>) {}
+}
+
+#[test]
+fn a_failover_overrides_an_earlier_one_of_which_it_learns_late() {
+    let (source, target, nowhere) = (single(), single(), Nodes::plan(Plan::new(1)));
+    let mirror = between(&source, &target);
+    drop(mirror.start());
+    between(&nowhere, &target).ok("failover --to target --accept-loss");
+    let endpoints = [source.endpoints(), target.endpoints()];
+    let late = LateTarget { endpoints, nowhere: Mutex::new(Some(nowhere.endpoints())) };
+    runtime().block_on(async {
+        kvmirror::Mirror::new(Arc::new(late), 1).fail_over(Side::Source).await.unwrap();
+    });
+    assert_eq!(mirror.roles()[0], "primary");
 }
 
 #[test]

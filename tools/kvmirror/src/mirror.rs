@@ -155,6 +155,17 @@ impl Mirror {
     /// # Errors
     /// As for [`Mirror::switch_over`].
     pub async fn fail_over(&mut self, to: Side) -> Result<Failover, Error> {
+        for _ in 0..FAILURES_MAX {
+            if let Some(failover) = self.try_failover(to).await? {
+                return Ok(failover);
+            }
+        }
+        Err(Error::Outdated)
+    }
+
+    /// Returns `None` if the other cluster has answered late, with a newer timeline. That deposes `to`, so the next
+    /// attempt begins a still newer one.
+    async fn try_failover(&mut self, to: Side) -> Result<Option<Failover>, Error> {
         let goal = Goal::Failover(to);
         let work = async |session: &Session| {
             let before = session.view.lock().clone();
@@ -163,10 +174,11 @@ impl Mirror {
         };
         let (was_primary, synced_ms) = self.command(goal, Priority::Failover, work).await?;
         let obstacle = match self.survey_view(goal).await {
+            Ok((view, _)) if view.must_rejoin(to) => return self.depose(&view).await.map(|()| None),
             Ok((view, errors)) => self.depose(&view).await.err().or(obstacle(&view, errors)),
             Err(error) => Some(error),
         };
-        Ok(Failover { was_primary, synced_ms, obstacle, needs_rejoin: false })
+        Ok(Some(Failover { was_primary, synced_ms, obstacle, needs_rejoin: false }))
     }
 
     /// Saves the lost writes of a deposed cluster, and makes it the secondary. Returns that cluster.

@@ -220,6 +220,13 @@ impl Context {
             format!("{to} is primary; {}", self.loss(to, failover))
         };
         let json = json!({ "primary": to.to_string(), "was_primary": was_primary, "synced_ms": synced_ms, "other_answers": failover.obstacle.is_none() });
+        if was_primary && matches!(failover.obstacle, Some(Error::Call(..))) {
+            let (other, name) = (to.other(), &self.console.config.name);
+            self.console.say(&format!(
+                "warning: if {to} has missed a failover to {other}, {other} takes over when it is back; to keep \
+                 the data of {to}, run `kvmirror failover {name} --to {to} --accept-loss` then, before `rejoin`"
+            ));
+        }
         match failover.obstacle {
             None => self.result_with_warnings(&text, json).await,
             Some(_) => self.console.result(&text, json),
