@@ -3,11 +3,13 @@
 
 pub(super) mod role;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::ports::middleware::{GrpcService, Middleware, ResponseFuture};
 use daemon::refusal::{is_resent, status, unsure};
+use futures_util::future::select_ok;
 use kvstore::mirror::{MirrorAnswer, MirrorQuery};
 use kvstore::query::{Answer, Query};
 use shardmaster::ids::{GroupRef, ShardId};
@@ -50,10 +52,22 @@ pub(crate) async fn follow_role(feeds: Arc<Feeds>) {
     }
 }
 
-/// Updates the cluster's role from the group of the first shard. Returns false if the role may be out of date.
+/// Updates the cluster's role from the group of the first shard, or else from any other group. Returns false if the role
+/// may be out of date.
 pub(crate) async fn read_role_at_leader(feeds: &Feeds) -> bool {
     let Some(owner) = feeds.context.directory.table().owner(ShardId(0)) else { return false };
-    read_role_in_group(feeds, owner.group).await
+    if read_role_in_group(feeds, owner.group).await {
+        return true;
+    }
+    // The other groups still serve, and without a role this node would let in the clients of an older timeline (P15).
+    let mut others: BTreeSet<GroupRef> =
+        feeds.context.directory.table().owners.iter().map(|it| it.group).collect();
+    others.remove(&owner.group);
+    let mut reads = Vec::new();
+    for group in others {
+        reads.push(Box::pin(async move { read_role_in_group(feeds, group).await.then_some(()).ok_or(()) }));
+    }
+    !reads.is_empty() && select_ok(reads).await.is_ok()
 }
 
 /// Updates the cluster's role from the leader of a group. Returns false if that doesn't answer, or has no shard.

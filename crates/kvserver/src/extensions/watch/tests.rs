@@ -157,6 +157,15 @@ async fn p15_a_cursor_names_the_mirror_although_the_node_has_not_seen_the_pairin
     assert_eq!(Cursor::decode(&first.cursor).unwrap().cluster, pair.id);
 }
 
+#[tokio::test(start_paused = true)]
+async fn p15_a_node_learns_its_role_without_the_group_of_the_first_shard() {
+    let world = World::new();
+    // Like a group that is down, one without shards names no role.
+    world.stores.lock().insert(GroupId(1), Store::new(Limits::default(), SHARDS, &[]));
+    assert!(read_role_at_leader(&world.feeds).await);
+    assert!(world.feeds.context.mirror_role.get().is_some());
+}
+
 #[tokio::test]
 async fn a_client_that_reads_late_misses_nothing() {
     let mut world = World::new();
