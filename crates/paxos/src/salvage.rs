@@ -4,7 +4,7 @@
 //! Entries that only the lost replicas had are missing, and entries that were never acknowledged may be
 //! adopted. So the result may be copied to a new cluster, but the group itself must never continue from it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use crate::ids::Slot;
@@ -37,7 +37,7 @@ pub fn remaining<C: Command>(replicas: &[Replica<C>], state_end: Slot) -> Remain
         holes.push(lost..held.range(lost..).next().map_or(chosen_end, |slot| *slot.min(&chosen_end)));
         known.retain(|(slot, _)| *slot < lost);
     }
-    let entries = adopted(state_end, known.iter().map(|(slot, known)| (*slot, known)));
+    let entries = adopt_all(state_end, &known);
     for slot in entries.keys().filter(|slot| !held.contains(slot)) {
         match holes.last_mut() {
             Some(hole) if hole.end == *slot => hole.end = slot.next(),
@@ -45,6 +45,19 @@ pub fn remaining<C: Command>(replicas: &[Replica<C>], state_end: Slot) -> Remain
         }
     }
     Remaining { entries: entries.into_iter().collect(), holes }
+}
+
+/// A leader adopts nothing above a change of the members, and then prepares again. This repeats both steps until the log
+/// ends (P6).
+fn adopt_all<C: Command>(mut start: Slot, known: &[(Slot, Known<C>)]) -> BTreeMap<Slot, Entry<C>> {
+    let mut entries = BTreeMap::new();
+    loop {
+        let rest = known.iter().filter(|(slot, _)| *slot >= start);
+        let part = adopted(start, rest.map(|(slot, known)| (*slot, known)));
+        let Some((last, _)) = part.last_key_value() else { return entries };
+        start = last.next();
+        entries.extend(part);
+    }
 }
 
 #[cfg(test)]
@@ -56,8 +69,20 @@ mod tests {
     use crate::ids::{Ballot, NodeId};
     use crate::io::Write;
     use crate::limits::Limits;
-    use crate::quorum::Voters;
+    use crate::quorum::{Members, MembershipChange, Voters};
     use crate::replica::{Config, Recovered};
+
+    /// The value of a vote that adds a standby.
+    const CHANGE: u8 = u8::MAX;
+
+    fn entry(value: u8) -> Entry<u8> {
+        if value != CHANGE {
+            return Entry::Batch(value);
+        }
+        let mut members = Members { voters: Voters::new([1, 2, 3].map(NodeId)), ..Members::default() };
+        members.standbys.insert(NodeId(4));
+        Entry::Membership(Arc::new(MembershipChange { after: Slot(0), members }))
+    }
 
     /// A replica of three with these votes (slot, round, value), which knows that the slots below
     /// `chosen_end` are chosen. Its state and its log begin at `state_end` and `trimmed_end`.
@@ -65,7 +90,7 @@ mod tests {
         let mut durable = Durable::default();
         for (slot, round, value) in votes {
             let ballot = Ballot { round: *round, node: NodeId(1) };
-            durable.replay(Write::Accepted { slot: Slot(*slot), ballot, entry: Entry::Batch(*value) });
+            durable.replay(Write::Accepted { slot: Slot(*slot), ballot, entry: entry(*value) });
         }
         durable.replay(Write::ChosenEnd(Slot(chosen_end)));
         let voters = Voters::new([1, 2, 3].map(NodeId));
@@ -91,6 +116,16 @@ mod tests {
         let remaining = remaining(&[behind, ahead], Slot(1));
         assert_eq!(values(&remaining), [(1, 10), (2, 21), (3, 31)]);
         assert_eq!(remaining.holes, []);
+    }
+
+    #[test]
+    fn entries_above_changes_of_the_members_are_adopted() {
+        let votes = [(1, 1, 10), (2, 1, CHANGE), (3, 2, 30), (4, 2, CHANGE), (5, 3, 50)];
+        for chosen_end in 1..=6 {
+            let found = remaining(&[replica(&votes, chosen_end, 1, 1)], Slot(1));
+            assert_eq!(values(&found), [(1, 10), (2, 0), (3, 30), (4, 0), (5, 50)]);
+            assert_eq!(found.holes, []);
+        }
     }
 
     #[test]

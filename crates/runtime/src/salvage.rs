@@ -14,7 +14,7 @@ use std::sync::Arc;
 use paxos::ids::{Generation, GroupId, NodeId, Slot};
 use paxos::limits::Limits;
 use paxos::message::{Entry, Payload};
-use paxos::quorum::Membership;
+use paxos::quorum::{Membership, NodeSet};
 use paxos::replica::{Config, FIRST_SLOT, Recovered, Replica};
 use paxos::rsm::assembled::BatchedStateMachine;
 use paxos::rsm::state_machine::StateMachine;
@@ -212,8 +212,8 @@ impl Survivors {
         let replicas: Vec<Replica<Payload>> = replicas.collect();
         let nodes: Vec<NodeId> = replicas.iter().map(Replica::node).collect();
         let newest = replicas.iter().max_by_key(|replica| replica.membership().since);
-        let is_majority =
-            newest.is_some_and(|newest| newest.voters().is_quorum(&nodes.iter().copied().collect()));
+        let present: NodeSet = nodes.iter().copied().collect();
+        let is_majority = newest.is_some_and(|newest| newest.voters().is_quorum(&present));
         let chosen_end = replicas.iter().map(Replica::chosen_end).fold(state_end, Slot::max);
         let has_whole_log = replicas.iter().any(|it| !it.state_lost() && it.chosen_end() > FIRST_SLOT);
         let is_lost = state_end == FIRST_SLOT && !has_whole_log && replicas.iter().any(Replica::state_lost);
@@ -223,6 +223,11 @@ impl Survivors {
         let Remaining { entries, holes } = remaining(&replicas, state_end);
         drop(replicas);
         let end = entries.last().map_or(state_end, |(slot, _)| slot.next());
+        // A change may have been chosen although none of these nodes knows that.
+        let stays_majority = entries.iter().all(|(slot, entry)| match entry {
+            Entry::Membership(change) => *slot < chosen_end || change.members.voters.is_quorum(&present),
+            Entry::Noop | Entry::Batch(_) => true,
+        });
         apply(&mut state, entries);
         if let Some(reason) = state.trouble() {
             return Err(SalvageError::Entries { group, reason });
@@ -230,7 +235,7 @@ impl Survivors {
         let filled = holes.into_iter().filter(|hole| hole.end <= end);
         let missing = filled.chain((end < heard_end).then_some(end..heard_end)).collect();
         let state = (!is_lost).then(|| state.machine().clone());
-        let is_complete = is_majority && end >= chosen_end && !is_outvoted;
+        let is_complete = is_majority && stays_majority && end >= chosen_end && !is_outvoted;
         Ok(SalvagedGroup { state, nodes, end, heard_end, missing, is_complete, is_outvoted })
     }
 }
