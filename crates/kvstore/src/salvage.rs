@@ -12,6 +12,7 @@ use std::sync::Arc;
 use paxos::ids::NodeId;
 use shardmaster::ids::{GroupRef, Owner, ShardId};
 
+use crate::extensions;
 use crate::machine::Machine;
 use crate::query::CopyPhase;
 use crate::shard::Shard;
@@ -92,7 +93,8 @@ impl Salvage {
             self.note_owner(shard, Some(owner));
             let Some(found) = self.copies.get_mut(usize::from(shard.0)) else { continue };
             let is_newest = found.as_ref().is_none_or(|found| found.owner.epoch < owner.epoch);
-            if let Some(copy) = state.copy.filter(|_| is_newest) {
+            if let Some(mut copy) = state.copy.filter(|_| is_newest) {
+                extensions::finish_mirror_round(&mut copy, led_ms);
                 *found = Some(FoundCopy { owner, led_ms, shard: Arc::unwrap_or_clone(copy.shard) });
             }
         }

@@ -32,7 +32,8 @@ pub(crate) use backup::apply as apply_restore;
 
 // A mirror keeps a second cluster up to date. Only the shards of the primary serve.
 pub(crate) use mirror::{
-    apply as apply_mirror, end_pauses as end_mirror_pauses, read_live as read_mirror, staged_items,
+    apply as apply_mirror, end_pauses as end_mirror_pauses, finish_round as finish_mirror_round,
+    read_live as read_mirror, staged_items,
 };
 
 // Quotas limit the storage of tenants.

@@ -1,4 +1,4 @@
-//! Finds the differences between cluster snapshots, with a common base and without one.
+//! Finds the differences between cluster snapshots, with a common base and without one, and salvages a secondary.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,17 +6,25 @@ use kvstore::cluster_snapshot::{
     ClusterSnapshotAnswer, ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotQuery,
 };
 use kvstore::command::{Op, ShardId};
+use kvstore::entry::GroupCommand;
 use kvstore::handoff::Item;
-use kvstore::mirror::{MirrorAnswer, MirrorQuery, RecordKey};
+use kvstore::machine::Machine;
+use kvstore::mirror::{
+    Action, Era, MirrorAnswer, MirrorCommand, MirrorQuery, Pair, Part, RecordKey, RoleChange, Round, Side,
+    pending_write,
+};
 use kvstore::query::{Answer, Query};
-use kvstore::txn::{Txn, TxnOp};
+use kvstore::salvage::Salvage;
+use kvstore::txn::{Decision, Txn, TxnOp};
 use paxos::codec;
+use paxos::ids::{Generation, GroupId, LogTime};
 use paxos::rsm::state_machine::StateMachine;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
+use shardmaster::ids::GroupRef;
 
 use crate::backups::{close, command};
-use crate::common::{SHARDS, apply_bytes, batch, delete, incr, key, put, request};
+use crate::common::{SHARDS, apply_bytes, batch, between_groups, delete, incr, key, put, request};
 use crate::expiry::Group;
 
 const BASE: ClusterSnapshotId = ClusterSnapshotId(0);
@@ -186,4 +194,37 @@ fn a_missing_base_or_shard_is_never_taken_for_an_empty_one() {
     };
     assert_eq!(delta(Some(NEXT), [0, 1]), Answer::InClusterSnapshot(ClusterSnapshotAnswer::Gone));
     assert_eq!([delta(None, [0, 2]), delta(None, [1, 0])], [Answer::Invalid, Answer::Invalid]);
+}
+
+#[test]
+fn a_salvaged_secondary_has_the_time_and_the_pending_writes_of_its_primary() {
+    let (shard, expiring, pending) = (ShardId(0), key(0, 0), key(0, 1));
+    let mut primary = Group::whole();
+    primary.pass(0);
+    primary.ask(0, Op::PutFor { key: expiring.clone(), value: b"v".to_vec(), ttl_ms: 5_000 });
+    primary.pass(1_000);
+    take(&mut primary, BASE);
+    let MirrorAnswer::Reports(reports, _) = read(&primary, BASE, MirrorQuery::Reports) else { panic!() };
+    let (era, contents) = (Era::default(), reports[0].contents);
+    let end = Some(Round { cluster_snapshot: BASE, taken_ms: 0, era, primary_version: 0, contents });
+    let mut items: Vec<Item> = delta(&primary, BASE, None).into_values().collect();
+    // The lock has a number that the secondary's counter has reached, as after a switchover.
+    let decision = Decision::Commit { lock: 0, writes: vec![(pending.clone(), Some(b"w".to_vec()))] };
+    items.push(pending_write(shard, 1, decision));
+
+    let mut secondary = Group::whole();
+    for action in [
+        Action::Change(0, RoleChange::Pair(Pair { id: 1, peer: 1, side: Side::Target }, era)),
+        Action::Stage(Box::new(Part { round: 1, index: 0, items, end })),
+        Action::Install(1),
+    ] {
+        let step = MirrorCommand { peer: 1, ballot: 1, log_time: LogTime(0), actions: vec![(shard, action)] };
+        secondary.log(0, &[between_groups(GroupCommand::Mirror(step))]);
+    }
+    let mut salvage = Salvage::new(SHARDS);
+    let owner = GroupRef { group: GroupId(1), generation: Generation(1) };
+    salvage.add(owner, Machine::Store(Box::new(secondary.store)));
+    assert!(salvage.finish_transactions().is_empty());
+    let expected = [(&expiring[..], &b"v"[..], Some(4_000)), (&pending[..], &b"w"[..], None)];
+    assert_eq!(salvage.records().collect::<BTreeSet<_>>(), BTreeSet::from(expected));
 }

@@ -26,5 +26,5 @@ pub use state::{
 
 pub(crate) use apply::apply;
 pub(crate) use read::{read, read_live, staged_items};
-pub(crate) use roles::end_pauses;
+pub(crate) use roles::{end_pauses, finish_round};
 pub(crate) use staged::{Mirrored, Staged};

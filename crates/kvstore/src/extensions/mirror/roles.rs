@@ -101,18 +101,25 @@ fn promote(copy: &mut ShardCopy, state: &mut MirrorState, era: Era, first_revisi
         shard.set_scalars(revision.max(first_revision), shard.sessions().sweep, shard.txns().tickets());
         shard.take_changelog();
     }
-    if let Some(round) = state.round.filter(|_| state.is_copy) {
-        if !mutants::is_on(Mutant::ShardTimeNotMirrored) {
-            shard.set_offset_ms(round.contents.shard_ms.cast_signed().saturating_sub(led_ms.cast_signed()));
-        }
-        install_pending_writes(copy, led_ms);
-    }
+    finish_round(copy, led_ms);
     if is_fork {
         state.fork =
             Some(Fork { timeline: state.data_timeline, revision, promoted_at: copy.shard.data().revision });
     }
     *state = MirrorState { era, data_timeline: era.timeline, is_copy: false, ..*state };
     serve(copy, state, led_ms);
+}
+
+/// Gives a copy the primary's shard time and pending writes, unless it has served since its last round. Only then are its
+/// records those of the primary (P12, P17).
+pub(crate) fn finish_round(copy: &mut ShardCopy, led_ms: u64) {
+    let state = copy.mirror_state();
+    let Some(round) = state.round.filter(|_| state.is_copy) else { return };
+    if !mutants::is_on(Mutant::ShardTimeNotMirrored) {
+        let offset_ms = round.contents.shard_ms.cast_signed().saturating_sub(led_ms.cast_signed());
+        Arc::make_mut(&mut copy.shard).set_offset_ms(offset_ms);
+    }
+    install_pending_writes(copy, led_ms);
 }
 
 fn install_pending_writes(copy: &mut ShardCopy, led_ms: u64) {
