@@ -17,7 +17,7 @@ use indicatif::ProgressBar;
 use kvstore::genesis::Genesis;
 use kvstore::machine::Machine;
 use kvstore::salvage::{LostShard, Salvage};
-use paxos::ids::{GroupId, NodeId, Slot};
+use paxos::ids::{Generation, GroupId, NodeId, Slot};
 use runtime::salvage::{SalvageError, SalvagedGroup, Survivors};
 use shardmaster::ids::{GroupRef, SHARDMASTER};
 use textfile::Record;
@@ -52,6 +52,7 @@ const LOST: &str = "\
 writes that were acknowledged after these slots are lost; nobody can say how many
 writes that nobody acknowledged may be among the records: if a client repeats one in the new cluster, it takes \
 effect twice
+a transaction over several groups may be in the records only in part, even if none of its keys is listed here
 ";
 
 /// Reported if every group has a majority.
@@ -154,8 +155,9 @@ fn salvage(dirs: &[PathBuf], progress: &ProgressBar) -> anyhow::Result<u64> {
         is_complete &= salvaged.is_complete;
     }
     let locked = found.finish_transactions();
-    report.push_str(if is_complete { NOTHING_LOST } else { LOST });
-    report.push_str(&about_losses(&locked, &found.lost_shards()));
+    let lost = found.lost_shards();
+    report.push_str(about_cluster(is_complete, &groups, &lost));
+    report.push_str(&about_losses(&locked, &lost));
     progress.suspend(|| say(report.trim_end()));
 
     progress.set_message("writing the records");
@@ -192,6 +194,14 @@ fn about_group(group: GroupId, found: &SalvagedGroup<Machine>) -> String {
         line.push_str("; this state differed from the majority's, so it may have wrong values");
     }
     line + "\n"
+}
+
+/// Says whether writes are lost. `is_complete` covers only `groups`, and the lost nodes may have had other ones.
+fn about_cluster(is_complete: bool, groups: &[(GroupId, Generation)], lost: &[LostShard]) -> &'static str {
+    let has_master = groups.iter().any(|(group, _)| *group == SHARDMASTER);
+    let is_here = |owner: GroupRef| groups.contains(&(owner.group, owner.generation));
+    let has_owners = lost.iter().all(|shard| shard.owner.is_some_and(is_here));
+    if is_complete && has_master && has_owners { NOTHING_LOST } else { LOST }
 }
 
 /// Says which keys and shards are uncertain or lost.
@@ -272,7 +282,6 @@ fn quoted(key: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use paxos::ids::Generation;
     use shardmaster::ids::ShardId;
 
     use super::*;
@@ -305,6 +314,17 @@ mod tests {
             about(8, 12, &[(4, 5), (8, 12)]),
             "group 1, from node 3: up to slot 7, of 11 that these nodes had heard of; missing: 4, 8-11\n"
         );
+    }
+
+    #[test]
+    fn a_group_without_any_replica_here_is_a_loss() {
+        let groups = [0, 1, 2].map(|group| (GroupId(group), Generation(1)));
+        let owner = Some(GroupRef { group: GroupId(2), generation: Generation(1) });
+        let lost = [LostShard { shard: ShardId(0), used: None, owner, nodes: Vec::new() }];
+        assert_eq!(about_cluster(true, &groups, &[]), NOTHING_LOST);
+        assert_eq!(about_cluster(true, &groups[..2], &lost), LOST);
+        assert_eq!(about_cluster(true, &groups[1..], &[]), LOST);
+        assert!(about_cluster(false, &groups, &[]).contains("only in part"));
     }
 
     #[test]
