@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use client::Authorized;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -23,6 +24,8 @@ const IN_FLIGHT_MAX: usize = 4;
 const MESSAGE_BYTES: usize = 1 << 20;
 /// Time after which a client whose calls are forwarded looks for the leader again.
 const FORWARDED_TIME: Duration = Duration::from_secs(30);
+/// Time without a response after which a client greets the nodes again. Well below the time for which replies are kept.
+const IDLE_TIME: Duration = Duration::from_secs(60);
 
 pub(super) type Stub = ReplicatedClient<Authorized>;
 type Pending = (Call, oneshot::Sender<JsonResult>);
@@ -40,6 +43,8 @@ struct Node {
     /// Its first response, and the time of it.
     greeting: Results,
     since: Instant,
+    /// The time of its latest response with the replicated time.
+    heard_at: Mutex<Instant>,
     /// Whether the client should search for a node again.
     is_outdated: AtomicBool,
     retrier: Arc<Retrier>,
@@ -52,6 +57,7 @@ impl Link {
             address,
             greeting,
             since: Instant::now(),
+            heard_at: Mutex::new(Instant::now()),
             is_outdated: false.into(),
             retrier,
         });
@@ -63,7 +69,12 @@ impl Link {
 
     /// The queue is closed if the runtime in which the link was made has ended.
     pub(super) fn is_usable(&self) -> bool {
-        !self.node.is_outdated.load(Ordering::Relaxed) && !self.queue.is_closed()
+        !self.node.is_outdated.load(Ordering::Relaxed) && !self.queue.is_closed() && !self.is_idle()
+    }
+
+    /// Whether the client's replicated time is old.
+    pub(super) fn is_idle(&self) -> bool {
+        self.node.heard_at.lock().elapsed() > IDLE_TIME
     }
 
     pub(super) async fn submit(&self, call: Call, deadline: Instant) -> JsonResult {
@@ -149,6 +160,7 @@ impl Node {
             let Results { results, time_ms, cluster, node, leader, addresses, .. } = response.into_inner();
             if cluster == self.greeting.cluster {
                 self.retrier.raise_time(time_ms);
+                *self.heard_at.lock() = Instant::now();
             }
             self.outdate_if(leader != self.greeting.leader || addresses != self.greeting.addresses);
             self.outdate_if(leader != node && self.since.elapsed() > FORWARDED_TIME);

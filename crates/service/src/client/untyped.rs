@@ -40,8 +40,15 @@ impl UntypedClient {
     }
 
     pub(crate) async fn call(&self, kind: Kind, json: Bytes) -> JsonResult {
+        let began = Instant::now();
+        // A command keeps its timestamp once an attempt is unanswered (P9). With an old one, all retries would be refused.
+        let is_idle = self.link.lock().as_ref().is_some_and(|link| link.is_idle());
+        if is_idle {
+            self.repeat(|_, _| async { Ok(Bytes::new()) }).await?;
+        }
+        let timeout = self.timeout.saturating_sub(began.elapsed());
         let attempt = |call, deadline| async move { self.link(deadline).await?.submit(call, deadline).await };
-        self.retrier.call(Request { kind, json, session: None, timeout: self.timeout }, attempt).await
+        self.retrier.call(Request { kind, json, session: None, timeout }, attempt).await
     }
 
     pub(crate) async fn status(&self) -> Result<Status, Error> {

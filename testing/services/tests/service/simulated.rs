@@ -140,6 +140,20 @@ async fn a_client_works_after_its_sessions_have_expired() {
 }
 
 #[tokio::test]
+async fn the_first_command_after_a_quiet_time_outlasts_a_silent_node() {
+    let cluster = TestService::<Counter>::start(1).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    sleep(Duration::from_secs(1210)).await;
+    cluster.world().machine(1).pause();
+    let resume = async {
+        sleep(Duration::from_secs(3)).await;
+        cluster.world().machine(1).resume();
+    };
+    let (sum, ()) = tokio::join!(client.execute(Command::Add(1)), resume);
+    assert_eq!(sum, Ok(1));
+}
+
+#[tokio::test]
 async fn thousands_of_concurrent_commands_get_their_own_replies() {
     let (_cluster, client) = start().await;
     let add = async |client: Client<Counter>| client.execute(Command::Add(1)).await.unwrap();
