@@ -54,6 +54,8 @@ enum Failure {
     Down(Status),
     /// Its group answers, but the shard can't be watched.
     Refused(Status),
+    /// Its group isn't in the routing table, so this node has used an outdated route.
+    UnknownGroup,
 }
 
 impl Locator {
@@ -71,7 +73,7 @@ impl Locator {
                 let result = tokio::select! {
                     biased;
                     () = sender.closed() => return,
-                    result = timeout(STUCK, locator.locate_in_group(shards)) => result,
+                    result = timeout(STUCK, locator.locate_with_retries(shards)) => result,
                 };
                 let result = result.unwrap_or_else(|_| Err(Failure::Refused(not_ready())));
                 // The client may be gone.
@@ -85,12 +87,24 @@ impl Locator {
                 Ok(versions) => positions.versions.extend(versions),
                 Err(Failure::Down(status)) => positions.outage = Some(status),
                 Err(Failure::Refused(status)) => return Err(status),
+                Err(Failure::UnknownGroup) => return Err(not_ready()),
             }
         }
         if positions.outage.is_none() && positions.versions.len() < count {
             return Err(no_leader("the groups of some shards aren't known here"));
         }
         Ok(positions)
+    }
+
+    /// Begins again after an outdated route. A group that has left isn't down, and must not cause a resync.
+    async fn locate_with_retries(&self, shards: Vec<ShardId>) -> Result<BTreeMap<ShardId, u64>, Failure> {
+        loop {
+            let result = self.locate_in_group(shards.clone()).await;
+            if !matches!(result, Err(Failure::UnknownGroup)) {
+                return result;
+            }
+            sleep(RETRY_MAX / 4).await;
+        }
     }
 
     /// Finds the versions of shards that belong to one group, and follows those that have moved.
@@ -178,7 +192,10 @@ impl Locator {
         let answer = async {
             loop {
                 match self.feeds.read_at_leader(owner, query.clone()).await {
-                    Some(answer) => return answer,
+                    Some(answer) => return Ok(answer),
+                    None if self.feeds.context.directory.table().group(owner).is_none() => {
+                        return Err(Failure::UnknownGroup);
+                    }
                     None => sleep(RETRY_MAX / 4).await,
                 }
             }
@@ -188,7 +205,7 @@ impl Locator {
                 Some(old) => Failure::Refused(status_of(&old_release(old))),
                 None => Failure::Down(no_leader(&format!("{} has no leader that answers", owner.group))),
             }
-        })
+        })?
     }
 }
 

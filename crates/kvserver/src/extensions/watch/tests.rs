@@ -20,7 +20,7 @@ use tokio_stream::StreamExt;
 
 use super::*;
 use crate::fake::{CLUSTER, FakeNode};
-use crate::node::directory::{NodeEntry, Table};
+use crate::node::directory::{GroupEntry, NodeEntry, Table};
 use crate::parts::Parts;
 
 const SHARDS: u16 = 256;
@@ -209,6 +209,24 @@ async fn a_watch_returns_to_the_source_of_a_cancelled_move() {
         let response = next(&mut responses).await;
         assert_eq!(Vec::from_iter(response.events.iter().map(|event| &event.value)), ["after"], "{has_left}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_that_begins_with_the_route_to_a_removed_group_needs_no_resync() {
+    let world = World::new();
+    let directory = &world.feeds.context.directory;
+    let present = Table { version: 9, ..(*directory.table()).clone() };
+    // A node has such a table after a restart.
+    let mut outdated = Table { version: 8, ..present.clone() };
+    outdated.groups.insert(GroupId(9), GroupEntry { members: Vec::new(), ..present.groups[&GroupId(1)] });
+    outdated.owners[0].group.group = GroupId(9);
+    directory.replace(outdated);
+    let mut responses = world.watch(prefix("")).await;
+    sleep(Duration::from_millis(300)).await;
+    directory.replace(present);
+    let cursor = Cursor::decode(&next(&mut responses).await.cursor).unwrap();
+    assert_eq!(cursor.versions.len(), usize::from(SHARDS));
+    assert!(next(&mut responses).await.events.is_empty());
 }
 
 #[tokio::test]
