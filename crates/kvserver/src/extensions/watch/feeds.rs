@@ -655,6 +655,10 @@ impl Subscription {
     /// # Errors
     /// A status that sends the client to another node.
     pub(crate) async fn next(&mut self, wait: Duration) -> Result<Vec<(ShardId, Found)>, Status> {
+        // A watcher that always finds changes of one group never waits, but must notice the trouble of another.
+        if !wait.is_zero() && self.began.elapsed() >= STUCK {
+            self.check_leaders()?;
+        }
         let (mut until, mut pause) = (None, RETRY_MIN);
         loop {
             self.take_marks();
@@ -941,5 +945,16 @@ mod tests {
         };
         assert_eq!([0, 1, 499, 500].map(|now_ms| end_ms(now_ms, 5_000)), [5_000, 5_000, 5_000, 5_500]);
         assert_eq!([0, 20].map(|wait_ms| end_ms(499, wait_ms)), [499, 519]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_busy_watcher_leaves_a_node_that_lags_in_another_group() {
+        let feeds = FakeNode::parts(&Arc::default(), |_| {}).feeds;
+        let unread = BTreeMap::from([(ShardId(0), 0)]);
+        let mut watcher = feeds.subscribe(WatchedKeys::Prefix(Vec::new()), false, &unread).unwrap();
+        feeds.state.lock().lagging.insert(GroupId(2));
+        sleep(STUCK).await;
+        let status = timeout(TICK, watcher.next(STUCK)).await.unwrap().unwrap_err();
+        assert_eq!(status.code(), Code::Unavailable);
     }
 }
