@@ -44,8 +44,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 const WAKE_GRID: Duration = Duration::from_millis(500);
 /// How often groups without a replica on this node are asked, and how often leaders are checked.
 pub(crate) const TICK: Duration = Duration::from_millis(200);
-/// Time after which the command to watch a shard is repeated while it has watchers. Its effect lasts twice as long.
-const RENEW: Duration = Duration::from_secs(300);
+/// Time after which the command to watch a shard is repeated while it has watchers. Its effect lasts more than twice
+/// as long, because a frozen shard ignores the command, and may serve again later.
+const RENEW: Duration = Duration::from_secs(240);
 /// Minimum time between two commands to watch the same shard.
 const RECORD_AGAIN: Duration = Duration::from_secs(1);
 /// How long a group may have no leader before its watchers are sent to another node. This node may be cut off.
@@ -900,6 +901,11 @@ mod tests {
 
     fn nothing(through: u64) -> ShardChanges {
         ShardChanges::Changes { through, changes: Vec::new(), more: false }
+    }
+
+    #[test]
+    fn a_changelog_outlasts_one_ignored_renewal() {
+        assert!((RENEW + STUCK) * 2 < Duration::from_millis(kvstore::limits::CHANGELOG_KEEP_MS));
     }
 
     #[tokio::test]
