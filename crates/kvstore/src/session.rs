@@ -321,6 +321,16 @@ impl SessionRow {
         let sequences = std::iter::once(self.ack_through).chain(self.outcomes.iter().map(|o| o.sequence));
         sequences.is_sorted_by(|a, b| a < b)
     }
+
+    /// Drops the outcomes that were recorded after their sequence had been acknowledged or reused. A group without
+    /// bundles does that for a transaction that reads too much. Retries of such a transaction are still refused (P9).
+    pub fn drop_late_outcomes(&mut self) {
+        self.outcomes.retain(|outcome| outcome.sequence > self.ack_through);
+        // The late outcome comes before the other one with its sequence.
+        self.outcomes.reverse();
+        self.outcomes.dedup_by_key(|outcome| outcome.sequence);
+        self.outcomes.reverse();
+    }
 }
 
 impl From<SessionRow> for Row {

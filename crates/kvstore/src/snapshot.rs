@@ -608,7 +608,8 @@ impl StateBuilder {
 
     fn take_row(&mut self, client: ClientId, row: SessionRow) -> Result<(), RestoreError> {
         let in_order = self.sessions.rows.get_max().is_none_or(|(last, _)| *last < client);
-        if in_order && row.is_ordered() {
+        // Late outcomes are part of the state hash, so they stay (P5). See `SessionRow::drop_late_outcomes`.
+        if in_order && row.outcomes.is_sorted_by_key(|outcome| outcome.sequence) {
             self.sessions.rows.insert(client, Arc::new(Row::from(row)));
             Ok(())
         } else {

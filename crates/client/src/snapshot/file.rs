@@ -173,7 +173,7 @@ impl<R: Read> BackupReader<R> {
             return if read_up_to(from, 1)?.is_empty() { Ok(None) } else { Err(damaged) };
         }
         let (body, checksum) = read_frame(from, progress)?;
-        let part = codec::decode(&body).ok().filter(|part| progress.position.accepts(header, part));
+        let part = decode_part(&body).filter(|part| progress.position.accepts(header, part));
         let part = part.ok_or(damaged)?;
         progress.pass(&body, checksum);
         progress.position.advance(&part);
@@ -189,6 +189,15 @@ impl<R: Read> BackupReader<R> {
     pub fn bytes(&self) -> u64 {
         self.progress.bytes
     }
+}
+
+/// Releases up to 0.5.0 wrote late outcomes into backups, but no group loads them.
+fn decode_part(body: &[u8]) -> Option<Part> {
+    let mut part: Part = codec::decode(body).ok()?;
+    for (_, row) in &mut part.sessions {
+        row.drop_late_outcomes();
+    }
+    Some(part)
 }
 
 /// Returns the body of the next frame, and its checksum.
@@ -215,4 +224,25 @@ fn read_up_to(from: &mut impl Read, length: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     from.take(length as u64).read_to_end(&mut bytes)?;
     Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use kvstore::command::Reply;
+    use kvstore::handoff::{Outcome, SessionRow};
+    use kvstore::txn::TxnError;
+    use paxos::ids::{ClientId, LogTime, Sequence};
+
+    use super::*;
+
+    #[test]
+    fn the_late_outcomes_in_an_old_backup_are_dropped() {
+        let part = |outcomes| {
+            let row = SessionRow { ack_through: Sequence(1), newest_sent_at: LogTime(0), outcomes };
+            Part { sessions: vec![(ClientId(9), row)], ..Part::default() }
+        };
+        let reply = Reply::TxnFailed { op: 0, error: TxnError::TooLarge };
+        let late = Outcome { sequence: Sequence(1), sent_at: LogTime(0), request_hash: 0, reply };
+        assert_eq!(decode_part(&codec::encode(&part(vec![late]))), Some(part(Vec::new())));
+    }
 }

@@ -10,7 +10,7 @@ use kvstore::entry::GroupCommand;
 use kvstore::limits::{Limits, VALUE_BYTES_MAX};
 use kvstore::query::{Answer, Query};
 use kvstore::store::Store;
-use kvstore::txn::{Txn, TxnOp};
+use kvstore::txn::{Conflict, Txn, TxnAnswer, TxnOp};
 use paxos::codec;
 use paxos::ids::{Generation, GroupId, LogTime};
 use paxos::rsm::state_machine::StateMachine;
@@ -191,6 +191,30 @@ fn a_restored_shard_remembers_requests_and_ignores_late_parts() {
     assert_eq!(new.store, before);
     assert_eq!(new.store.wakes_in_ms(), Some(600), "time in the file doesn't count");
     assert_eq!(restore(&mut Group::whole(), begin(ID)), RestoreReply::Refused(RestoreRefusal::NotWaiting));
+}
+
+#[test]
+fn a_failure_after_the_client_has_given_up_leaves_checkpoints_and_backups_readable() {
+    let empty = || Store::without_bundles(Limits::default(), SHARDS, &[0, 1].map(ShardId));
+    // The client acknowledges the sequence of its transaction, or uses it again.
+    for sequence in [2, 1] {
+        let mut home = Group::new(empty());
+        let op = txn(vec![TxnOp::Delete { key: key(0, 0) }, TxnOp::Get { key: key(2, 0) }]);
+        home.log(0, &[codec::encode(&request(9, 1, 0, 0, op))]);
+        let prepare = home.store.txn_duties().into_iter().find(|duty| duty.urgent).unwrap();
+        let op = Op::Incr { key: key(0, 1), by: 1 };
+        let next = [codec::encode(&request(9, sequence, sequence - 1, 0, op))];
+        let reply = home.log(0, &next);
+        home.log(0, &[between_groups(prepare.take(TxnAnswer::Refused(Conflict::TooLarge)).unwrap())]);
+        assert!(home.store.copy_sessions(ShardId(0)).any(|(_, row)| !row.is_ordered()), "as in 0.5.0 (P5)");
+
+        let restarted = empty().restore(&mut home.store.pages()).unwrap();
+        assert_eq!(restarted.state_hash(), home.store.state_hash());
+
+        let mut new = waiting();
+        load(&mut new, &Snapshot::of(&mut [home, Group::of(&[2, 3])]).parts(Position::default()));
+        assert_eq!(new.log(0, &next), reply);
+    }
 }
 
 #[test]

@@ -45,6 +45,7 @@ impl Export {
             }
             (None, ClusterSnapshotAnswer::Sessions(mut sessions, last)) => {
                 for (_, row) in &mut sessions {
+                    row.drop_late_outcomes();
                     shrink(row);
                 }
                 let part = self.place(Part { sessions, last, ..Part::default() });
