@@ -36,25 +36,28 @@ const PREFETCHED: usize = 64;
 impl Store {
     /// The answer to a query. If the query reads a large value, returns only the size of the value.
     pub(crate) fn query_size_limited(&self, query: &Query) -> Result<Answer, usize> {
-        match query {
-            Query::Get { shard, key } => scan::get_up_to(LARGE_BYTES, self, *shard, key),
-            Query::Keys(_) | Query::KeysAndRevisions(..) => read_keys::read_up_to(LARGE_BYTES, self, query),
-            _ => Ok(self.query(query)),
+        match (self.visible(), query) {
+            (Some(state), Query::Get { shard, key }) => scan::get_up_to(LARGE_BYTES, state, *shard, key),
+            (Some(state), Query::Keys(_) | Query::KeysAndRevisions(..)) => {
+                read_keys::read_up_to(LARGE_BYTES, state, query)
+            }
+            _ => Ok(self.query_visible(query)),
         }
     }
 
-    /// The answer to a query whose value was too large at first. The group may have closed since.
-    pub(crate) fn query_again(&self, query: &Query) -> Answer {
-        match query {
-            Query::Get { shard, key } => self
-                .visible()
-                .map_or(Answer::Awaiting { shard: *shard }, |state| scan::get(state, *shard, key)),
-            Query::Keys(keys) | Query::KeysAndRevisions(keys, _) if let Some((shard, _)) = keys.first() => {
-                self.visible()
-                    .map_or(Answer::Awaiting { shard: *shard }, |state| read_keys::read(state, query))
+    /// The answer to a query, with keys from the [visible](Store::visible) state (P14). Stale reads don't wait for a
+    /// closed group, nor does the second query for a large value.
+    pub(crate) fn query_visible(&self, query: &Query) -> Answer {
+        let first_shard = match query {
+            Query::Get { shard, .. } | Query::Ttl { shard, .. } => Some(*shard),
+            Query::Keys(keys) | Query::KeysAndRevisions(keys, _) => keys.first().map(|(shard, _)| *shard),
+            Query::Scan { shards, .. } | Query::ScanTtls { shards, .. } => {
+                shards.first().map(|cursor| cursor.shard)
             }
-            _ => self.query(query),
-        }
+            _ => None,
+        };
+        let Some(shard) = first_shard else { return self.query(query) };
+        self.visible().map_or(Answer::Awaiting { shard }, |state| state.query(query))
     }
 
     /// Applies one batch. Passes on each reply as soon as it is known, which for a waiting request is in a

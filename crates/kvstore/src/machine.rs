@@ -295,8 +295,9 @@ impl StateMachine for Machine {
     fn query(&self, query: &Query) -> Answer {
         match (self, query) {
             (Machine::Master(master), Query::Master(query)) => Answer::Master(master.query(query)),
-            (Machine::Store(store), Query::Store(query)) => Answer::Store(store.query(query)),
-            (Machine::Store(store), Query::Large(query)) => Answer::Store(store.query_again(query)),
+            (Machine::Store(store), Query::Store(query) | Query::Large(query)) => {
+                Answer::Store(store.query_visible(query))
+            }
             (Machine::Store(store), Query::SizeLimited(query)) => match store.query_size_limited(query) {
                 Ok(answer) => Answer::Store(answer),
                 Err(bytes) => Answer::Large { query: query.clone(), bytes },

@@ -8,6 +8,7 @@ mod common;
 
 mod backups;
 mod bundles;
+mod closed_groups;
 mod deadlines;
 mod decoders;
 mod draining;
