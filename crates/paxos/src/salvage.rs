@@ -18,6 +18,8 @@ pub struct Remaining<C> {
     pub entries: Vec<(Slot, Entry<C>)>,
     /// The slots that no replica holds, although a replica holds or has applied a later one.
     pub holes: Vec<Range<Slot>>,
+    /// Whether some slot is known to be chosen, but its entry is lost. A vote that fills the slot may have lost.
+    pub lacks_chosen: bool,
 }
 
 /// Returns the entries from `state_end` on, where the newest state of the group ends.
@@ -31,7 +33,9 @@ pub fn remaining<C: Command>(replicas: &[Replica<C>], state_end: Slot) -> Remain
     let chosen_end = replicas.iter().map(Replica::chosen_end).fold(state_end, Slot::max);
     // A snapshot that no checkpoint has saved leaves a gap below later chosen entries.
     let chosen = known.iter().filter(|(_, known)| matches!(known, Known::Chosen(_)));
-    let chosen_end = chosen.map(|(slot, _)| *slot).fold(chosen_end, Slot::max);
+    let chosen: BTreeSet<Slot> = chosen.map(|(slot, _)| *slot).collect();
+    let lacks_chosen = (state_end.0..chosen_end.0).any(|slot| !chosen.contains(&Slot(slot)));
+    let chosen_end = chosen.into_iter().fold(chosen_end, Slot::max);
     let mut holes = Vec::new();
     if let Some(lost) = (state_end.0..chosen_end.0).map(Slot).find(|slot| !held.contains(slot)) {
         holes.push(lost..held.range(lost..).next().map_or(chosen_end, |slot| *slot.min(&chosen_end)));
@@ -44,7 +48,7 @@ pub fn remaining<C: Command>(replicas: &[Replica<C>], state_end: Slot) -> Remain
             _ => holes.push(*slot..slot.next()),
         }
     }
-    Remaining { entries: entries.into_iter().collect(), holes }
+    Remaining { entries: entries.into_iter().collect(), holes, lacks_chosen }
 }
 
 /// A leader adopts nothing above a change of the members, and then prepares again. This repeats both steps until the log
@@ -126,6 +130,13 @@ mod tests {
             assert_eq!(values(&found), [(1, 10), (2, 0), (3, 30), (4, 0), (5, 50)]);
             assert_eq!(found.holes, []);
         }
+    }
+
+    #[test]
+    fn a_vote_is_no_proof_of_an_entry_in_a_lost_checkpoint() {
+        let trimmed = || replica(&[(2, 2, 20)], 3, 1, 2);
+        assert!(remaining(&[trimmed(), replica(&[(1, 1, 10)], 1, 1, 1)], Slot(1)).lacks_chosen);
+        assert!(!remaining(&[trimmed(), replica(&[(1, 1, 10)], 2, 1, 1)], Slot(1)).lacks_chosen);
     }
 
     #[test]

@@ -220,7 +220,7 @@ impl Survivors {
         let reported = self.nodes.iter().filter_map(|survivor| survivor.reported_ends.get(&instance));
         let heard_end = replicas.iter().map(held_end).chain(reported.copied()).fold(state_end, Slot::max);
 
-        let Remaining { entries, holes } = remaining(&replicas, state_end);
+        let Remaining { entries, holes, lacks_chosen } = remaining(&replicas, state_end);
         drop(replicas);
         let end = entries.last().map_or(state_end, |(slot, _)| slot.next());
         // A change may have been chosen although none of these nodes knows that.
@@ -235,7 +235,7 @@ impl Survivors {
         let filled = holes.into_iter().filter(|hole| hole.end <= end);
         let missing = filled.chain((end < heard_end).then_some(end..heard_end)).collect();
         let state = (!is_lost).then(|| state.machine().clone());
-        let is_complete = is_majority && stays_majority && end >= chosen_end && !is_outvoted;
+        let is_complete = is_majority && stays_majority && !lacks_chosen && !is_outvoted;
         Ok(SalvagedGroup { state, nodes, end, heard_end, missing, is_complete, is_outvoted })
     }
 }

@@ -140,6 +140,7 @@ async fn a_client_works_after_its_sessions_have_expired() {
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates twenty minutes"]
 async fn the_first_command_after_a_quiet_time_outlasts_a_silent_node() {
     let cluster = TestService::<Counter>::start(1).await.unwrap();
     let client = cluster.client().await.unwrap();
