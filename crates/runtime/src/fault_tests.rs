@@ -2,8 +2,7 @@
 //! after the loss of a data directory, and groups with several generations. Each test gets a seed, runs the
 //! production code in memory, and stops at the first violated property.
 //!
-//! Each test checks a single rule with a few replicas or one log, not a complete node. This finds bugs that
-//! no other checker can.
+//! `recovery` runs a whole node. The others check a single rule, with a few replicas or one log.
 
 mod log;
 mod recovery;
@@ -20,7 +19,7 @@ mod tests {
 
     #[test]
     fn nothing_breaks_in_a_drill() {
-        for drill in [log, recovery, lives, wiped] {
+        for drill in [log, lives, wiped] {
             let failed: Vec<String> = (0..60).filter_map(|seed| drill(seed).err()).collect();
             assert!(failed.is_empty(), "{}", failed.join("\n"));
         }

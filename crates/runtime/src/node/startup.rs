@@ -6,6 +6,9 @@
 //! node that joins later adopts an existing Genesis that doesn't name it, and votes in the groups that are
 //! assigned to it.
 
+#[cfg(any(test, feature = "mutants"))]
+mod manual;
+
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,6 +24,7 @@ use wire::v1;
 use wire::v1::peer_server::PeerServer;
 
 use crate::checkpoint::{self, CheckpointError};
+use crate::env::Listening;
 use crate::file_format::SealError;
 use crate::fs::{PHYSICAL_SECTOR_BYTES, Space};
 use crate::genesis::Genesis;
@@ -114,14 +118,28 @@ pub async fn start<S: StateMachine>(
 /// # Errors
 /// Like [`start`].
 pub async fn start_with<S: StateMachine>(
-    mut options: NodeOptions,
+    options: NodeOptions,
     machine: impl Fn(&GroupInit<'_>) -> S + Send + Sync + 'static,
     services: Routes,
 ) -> Result<Handle<S>, StartError> {
     let env = options.env.clone();
+    let (node, handle, port) = open(options, Arc::new(machine), services).await?;
+    env.spawn(async move {
+        node.live().await;
+        drop(port);
+    });
+    Ok(handle)
+}
+
+/// Recovers a node from its data directory, and binds its peer port. The node takes no turn yet.
+async fn open<S: StateMachine>(
+    mut options: NodeOptions,
+    factory: Factory<S>,
+    services: Routes,
+) -> Result<(Node<S>, Handle<S>, Listening), StartError> {
+    let env = options.env.clone();
     let started = env.now();
     options.validate().map_err(StartError::Options)?;
-    let factory: Factory<S> = Arc::new(machine);
     let fresh = Incarnation(env.random_u64());
     let identity = Identity::open_on(env.fs(), &options.data_dir, options.node, fresh)?;
     Spool::remove(&*env.fs(), &options.data_dir);
@@ -220,11 +238,7 @@ pub async fn start_with<S: StateMachine>(
         (None, Some(_)) => return Err(StartError::LogLost(node.options.data_dir.join("log"))),
         (None, None) => node.seek_genesis(),
     }
-    env.spawn(async move {
-        node.live().await;
-        drop(port);
-    });
-    Ok(handle)
+    Ok((node, handle, port))
 }
 
 /// The data that this node sends to its peers to identify itself.
