@@ -17,6 +17,10 @@ pub mod deep;
 pub mod members;
 pub mod mirrors;
 pub mod quotas;
+pub mod wide;
+
+/// The names of removed models, each with the name of its successor.
+const ALIASES: &[(&str, &str)] = &[("replaced-leader", "wide-leaders")];
 
 /// A model of the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,8 +47,16 @@ const UNHEEDED: &[&str] = &["Heartbeat", "HeartbeatAck", "Preempted"];
 
 /// The models of `check all`, which take seconds each.
 pub fn all() -> Vec<Named> {
-    [basic(), members::all(), bundles::all(), cluster_snapshots::all(), mirrors::all(), quotas::all()]
-        .concat()
+    [
+        basic(),
+        members::all(),
+        wide::all(),
+        bundles::all(),
+        cluster_snapshots::all(),
+        mirrors::all(),
+        quotas::all(),
+    ]
+    .concat()
 }
 
 /// The models of `check all`, and then those of `check deep`.
@@ -74,19 +86,6 @@ fn basic() -> Vec<Named> {
                 last_slot: Slot(1),
                 timers: &[Timer::Heartbeat, Timer::CatchUp],
                 lost: &["HeartbeatAck", "Preempted"],
-                ..two_values.clone()
-            }),
-        },
-        Named {
-            name: "replaced-leader",
-            about: "three voters and a standby; a replaced leader fetches its successor's entry",
-            kind: Kind::Replicas(Bounds {
-                changes: Changes { standbys: &[4], ..FIXED },
-                last_slot: Slot(1),
-                timers: &[Timer::Heartbeat],
-                lost: &["HeartbeatAck", "Preempted"],
-                fetching: &[0],
-                prompt: true,
                 ..two_values.clone()
             }),
         },
@@ -331,8 +330,9 @@ fn basic() -> Vec<Named> {
     ]
 }
 
-/// Finds a model by its name.
+/// Finds a model by its name, or by that of a model that it has replaced.
 pub fn named(name: &str) -> Option<Named> {
+    let name = ALIASES.iter().find(|(old, _)| *old == name).map_or(name, |(_, new)| new);
     with_deep().into_iter().find(|model| model.name == name)
 }
 

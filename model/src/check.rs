@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
+use crate::coverage::Coverage;
 use crate::search::{RUNNING, Run, Search, World};
 
 /// Interval between two checks of the limits. The smallest searches take about this long.
@@ -81,6 +82,8 @@ pub struct Outcome {
     pub verdicts: Vec<(&'static str, Verdict)>,
     /// A run that violates the first violated property, as trace lines.
     pub counterexample: Option<Vec<String>>,
+    /// The messages that each role has received. Only the wide models record them.
+    pub coverage: Option<Coverage>,
 }
 
 impl Outcome {
@@ -166,6 +169,7 @@ pub(crate) fn search_in<W: World>(world: Arc<W>, options: Options) -> (Outcome, 
         restart: None,
         verdicts,
         counterexample,
+        coverage: None,
     };
     (outcome, violation)
 }

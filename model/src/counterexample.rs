@@ -18,6 +18,7 @@ use crate::reduced::{self, Reductions};
 use crate::replicas::Replicas;
 use crate::replicas::properties::{P4, P6};
 use crate::search::Run;
+use crate::wide;
 pub use recorder::Ending;
 use recorder::Recorder;
 
@@ -32,7 +33,7 @@ pub struct Recording {
 
 /// Whether the actions of a model can be written as a script.
 pub fn is_supported(kind: &Kind) -> bool {
-    matches!(kind, Kind::Replicas(_) | Kind::Reduced(_) | Kind::Lease(_))
+    matches!(kind, Kind::Replicas(_) | Kind::Reduced(_) | Kind::Wide(_) | Kind::Lease(_))
 }
 
 /// Searches all states of a model. Also returns the counterexample, if there is one and the model
@@ -61,6 +62,10 @@ fn search_and_record(model: &Named, bug: Option<Mutant>, options: Options) -> (O
         Kind::Reduced(bounds) => {
             let (outcome, run) = reduced::search(bounds, Reductions::ALL, options);
             (outcome, run.map(|(property, run)| (property, of_replicas(bounds, bug, run))))
+        }
+        Kind::Wide(bounds) => {
+            let (outcome, run) = wide::search(bounds, options);
+            (outcome, run.map(|(property, run)| (property, of_replicas(&bounds.replicas, bug, run))))
         }
         Kind::Lease(bounds) => {
             let (outcome, run) = check::search::<Lease>(bounds, options);

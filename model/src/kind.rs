@@ -18,6 +18,7 @@ use crate::reduced::{self, Reductions};
 use crate::replicas::{self, Replicas};
 use crate::txn::{self, Commit};
 use crate::watch::{self, Watch};
+use crate::wide::{self, Wide};
 
 /// The kind of a model, with its bounds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +27,8 @@ pub enum Kind {
     Replicas(replicas::bounds::Bounds),
     /// The same, searched with [reductions](crate::reduced).
     Reduced(replicas::bounds::Bounds),
+    /// Replicas of one group, with all kinds of messages in fewer orders.
+    Wide(wide::Bounds),
     /// Replicas of one group, with clocks.
     Lease(lease::bounds::Bounds),
     /// One group and its clients.
@@ -60,6 +63,7 @@ impl Kind {
         match self {
             Kind::Replicas(bounds) => check::run::<Replicas>(bounds, options),
             Kind::Reduced(bounds) => reduced::search(bounds, Reductions::ALL, options).0,
+            Kind::Wide(bounds) => wide::search(bounds, options).0,
             Kind::Lease(bounds) => check::run::<Lease>(bounds, options),
             Kind::Once(bounds) => check::run::<Once>(bounds, options),
             Kind::Expiry(bounds) => check::run::<Expiry>(bounds, options),
@@ -80,6 +84,7 @@ impl Kind {
     pub fn explore(&self, address: SocketAddr) {
         match self {
             Kind::Replicas(bounds) | Kind::Reduced(bounds) => explore::<Replicas>(bounds, address),
+            Kind::Wide(bounds) => explore::<Wide>(bounds, address),
             Kind::Lease(bounds) => explore::<Lease>(bounds, address),
             Kind::Once(bounds) => explore::<Once>(bounds, address),
             Kind::Expiry(bounds) => explore::<Expiry>(bounds, address),
@@ -96,11 +101,12 @@ impl Kind {
         }
     }
 
-    /// The bounds of a model of replicas without clocks.
+    /// The bounds of a model of replicas that has no clocks and no rounds.
     pub fn replicas(self) -> Option<replicas::bounds::Bounds> {
         match self {
             Kind::Replicas(bounds) | Kind::Reduced(bounds) => Some(bounds),
-            Kind::Lease(_)
+            Kind::Wide(_)
+            | Kind::Lease(_)
             | Kind::Once(_)
             | Kind::Expiry(_)
             | Kind::Claims(_)

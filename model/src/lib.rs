@@ -2,6 +2,7 @@
 //!
 //! - [`replicas`] has the replicas of one group, and [`lease`] the same with clocks;
 //! - [`reduced`] has the runs of [`replicas`] in far fewer states, which makes five replicas affordable;
+//! - [`wide`] has four or five replicas with all kinds of messages in fewer orders, and measures its [`coverage`];
 //! - [`once`] has one group and its clients, and [`claims`] the same with a lock;
 //! - [`expiry`] has a key that expires, while leaders change and its shard moves;
 //! - [`watch`] has a client that follows the changes of a shard;
@@ -28,6 +29,7 @@ pub mod check;
 pub mod claims;
 pub mod cluster_snapshot;
 pub mod counterexample;
+pub mod coverage;
 pub mod expiry;
 mod explorer;
 pub mod groups;
@@ -50,3 +52,4 @@ pub mod search;
 pub mod steps;
 pub mod txn;
 pub mod watch;
+pub mod wide;

@@ -132,6 +132,21 @@ impl<W: World> Search<W> {
         Search { world, properties, decided, stop: AtomicBool::default() }
     }
 
+    /// Takes these actions from the first state on, and skips those that change nothing. Returns the trace, the run, and
+    /// its last state with the fault.
+    pub(crate) fn replay(&self, actions: Vec<W::Action>) -> (Vec<String>, Run<W>, Reached<W::State>) {
+        let mut lines = Vec::new();
+        let mut steps = self.opening();
+        let mut state = Reached::new(self.start());
+        for action in actions {
+            let Some(next) = self.next_state(&state, action.clone()) else { continue };
+            lines.extend(self.trace(&state, &action));
+            steps.push((state.state, action));
+            state = next;
+        }
+        (lines, Run { steps, end: state.state.clone() }, state)
+    }
+
     /// The lines of an action: what happens, and what changes.
     pub fn trace(&self, state: &Reached<W::State>, action: &W::Action) -> Vec<String> {
         let mut lines = vec![self.describe(action)];

@@ -57,6 +57,7 @@ impl Translation<'_> {
             Event::Deliver(sent) => self.deliver(sent, later.iter().any(|(_, (_, other))| other == event)),
             Event::Expired(timer) => self.recorder.expire(id, *timer),
             Event::Propose => self.recorder.propose(id),
+            Event::Transfer => self.recorder.run(&format!("transfer {id}")),
             Event::Sync => self.sync(id),
             Event::Crash => self.recorder.crash(id),
             Event::Checkpoint => self.recorder.run(&format!("checkpoint {id}")),

@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result};
 use bytesize::ByteSize;
-use model::catalog::Named;
+use model::catalog::{Named, wide};
 use model::check::{Options, Stop};
 use model::counterexample::{self, Ending, Recording};
+use model::coverage::Coverage;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
@@ -53,7 +54,12 @@ pub(crate) fn run(arguments: &Check, models: Vec<Named>) -> Result<u8> {
     let least = if is_cut_short { Status::Interrupted } else { Status::Passed };
     let worst = reports.iter().map(Report::status).fold(least, Status::max);
     let is_updated = arguments.update && update(arguments, &reports, &mut out)?;
-    let status = if is_updated && worst == Status::Changed { Status::Passed } else { worst };
+    let mut status = if is_updated && worst == Status::Changed { Status::Passed } else { worst };
+    // A seeded bug may change which messages are sent.
+    let coverage_errors = if arguments.mutant.is_none() { check_coverage(&reports, &mut out)? } else { None };
+    if coverage_errors.as_ref().is_some_and(|errors| !errors.is_empty()) {
+        status = Status::Violated;
+    }
     match status {
         Status::Changed => {
             writeln!(out, "hint: if your change explains the difference, record it with --update")?
@@ -63,7 +69,13 @@ pub(crate) fn run(arguments: &Check, models: Vec<Named>) -> Result<u8> {
     }
     if arguments.output == Format::Json {
         let models: Vec<_> = reports.iter().map(Report::json).collect();
-        let result = json!({ "v": 1, "status": status.name(), "updated": is_updated, "models": models });
+        let result = json!({
+            "v": 1,
+            "status": status.name(),
+            "updated": is_updated,
+            "models": models,
+            "coverage_errors": coverage_errors,
+        });
         writeln!(io::stdout(), "{result}")?;
     }
     Ok(status.exit_code())
@@ -114,6 +126,41 @@ fn summarize(reports: &[Report], total: usize, out: &mut impl Write) -> io::Resu
         writeln!(out, "  not searched: {}", total - reports.len())?;
     }
     others.iter().try_for_each(|report| writeln!(out, "  {}", report.conclusion()))
+}
+
+/// Checks that each role has received each kind of message. Returns the errors, or `None` unless all wide models were
+/// searched completely.
+fn check_coverage(reports: &[Report], out: &mut impl Write) -> io::Result<Option<Vec<String>>> {
+    let mut all = Coverage::default();
+    for model in wide::all() {
+        let report = reports.iter().find(|report| report.model == model && report.outcome.exhausted);
+        let Some(coverage) = report.and_then(|report| report.outcome.coverage.as_ref()) else {
+            return Ok(None);
+        };
+        all.0.extend(&coverage.0);
+    }
+    writeln!(
+        out,
+        "\ncoverage: the wide models deliver {} pairs of a role and a kind of message",
+        all.0.len()
+    )?;
+    for exemption in wide::EXEMPTIONS {
+        writeln!(
+            out,
+            "  {:?} is exempt from {}: {}",
+            exemption.role,
+            exemption.kinds.join(", "),
+            exemption.reason
+        )?;
+    }
+    let errors = all.errors(wide::EXEMPTIONS);
+    for error in &errors {
+        writeln!(out, "  VIOLATED: {error}")?;
+    }
+    if !errors.is_empty() {
+        writeln!(out, "hint: change the models or the exemptions in model/src/catalog/wide.rs")?;
+    }
+    Ok(Some(errors))
 }
 
 /// Records the changed numbers of complete searches, unless a property is violated. Returns whether it wrote the file.

@@ -83,6 +83,11 @@ impl Report<'_> {
         if let Some(reason) = &outcome.restart {
             writeln!(out, "  the search started again with fewer reductions, because {reason}")?;
         }
+        if let Some(coverage) = &outcome.coverage {
+            let missing = coverage.missing_kinds();
+            let kinds = if missing.is_empty() { "none".to_string() } else { missing.join(", ") };
+            writeln!(out, "  kinds of messages that didn't arrive: {kinds}")?;
+        }
         for (property, verdict) in &outcome.verdicts {
             writeln!(out, "  {:<15} {property}", self.describe(*verdict))?;
         }

@@ -33,7 +33,7 @@ use crate::replicas::bounds::{Bounds, REPLICAS_MAX, node_id};
 use crate::replicas::facts::Facts;
 use crate::replicas::node::{Event, Node};
 use crate::replicas::properties::{self, Observe, View};
-use crate::search::{Reached, Run, Search, World};
+use crate::search::{Run, Search, World};
 use crate::steps::Checked;
 use history::History;
 use machine::{Effect, Machine};
@@ -201,18 +201,10 @@ impl Reduced {
     /// Repeats a run in the plain model. Returns it with its trace, or `None` if it doesn't violate the property there.
     fn replay(&self, property: &str, run: &Run<Reduced>) -> Option<(Vec<String>, Run<Replicas>)> {
         let plain = Search::new(self.plain.clone(), true);
-        let mut lines = Vec::new();
-        let mut steps = plain.opening();
-        let mut state = Reached::new(plain.start());
-        for action in run.steps.iter().flat_map(|(_, action)| self.expand(action)) {
-            // Resending a dropped message changes nothing there, because the plain network still has it.
-            let Some(next) = plain.next_state(&state, action.clone()) else { continue };
-            lines.extend(plain.trace(&state, &action));
-            steps.push(((*state).clone(), action));
-            state = next;
-        }
+        let actions = run.steps.iter().flat_map(|(_, action)| self.expand(action));
+        let (lines, run, state) = plain.replay(actions.collect());
         let holds = plain.properties().iter().find(|it| it.name == property)?.condition;
-        (!holds(&plain, &state)).then(|| (lines, Run { steps, end: (*state).clone() }))
+        (!holds(&plain, &state)).then_some((lines, run))
     }
 }
 

@@ -116,9 +116,11 @@ pub fn voters(nodes: usize) -> Voters {
 pub(crate) const REQUEST: u64 = 1;
 
 impl Changes {
-    /// Number of nodes.
+    /// Number of nodes, including those that join later.
     pub fn nodes(&self) -> usize {
-        REPLICAS.max(self.voters.len() + self.standbys.len())
+        let requested = self.requests.into_iter().flatten().copied().flatten();
+        requested
+            .fold(REPLICAS.max(self.voters.len() + self.standbys.len()), |nodes, id| nodes.max(*id as usize))
     }
 
     /// The membership with which the group begins.

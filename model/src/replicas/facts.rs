@@ -137,6 +137,17 @@ impl Facts {
         facts
     }
 
+    /// Whether the facts depend on a message.
+    pub(crate) fn reads(message: &Message<u8>) -> bool {
+        matches!(
+            message,
+            Message::Prepare { .. }
+                | Message::Promise { .. }
+                | Message::Accept { .. }
+                | Message::Accepted { .. }
+        )
+    }
+
     /// The membership that the entries chosen below `end` have made.
     fn membership(&self, first: &Membership, end: Slot) -> Membership {
         let chosen = self.chosen.range(..end).filter_map(|(slot, chosen)| Some((*slot, &chosen.first()?.1)));

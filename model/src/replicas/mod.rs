@@ -5,6 +5,8 @@
 //!
 //! # Why the bounds are as they are
 //!
+//! These bounds allow every order of messages. The [wide](crate::wide) models lose no kind, and have fewer orders.
+//!
 //! - **Ballots.** The set of messages only grows, so it is finite only if the number of ballots is. A third
 //!   ballot multiplies the number of states by twenty. Two ballots of two nodes are enough for every conflict
 //!   in "Paxos Made Simple". `leader-change-back` has a third.
@@ -177,7 +179,7 @@ impl Replicas {
         State { facts: self.facts(&network), network, ..state }
     }
 
-    fn facts(&self, network: &Network<Envelope<u8>>) -> Shared<Facts> {
+    pub(crate) fn facts(&self, network: &Network<Envelope<u8>>) -> Shared<Facts> {
         self.facts.share(network.hash, || Facts::of(network, self.bounds.changes.first()))
     }
 }
@@ -239,6 +241,7 @@ impl World for Replicas {
             Event::Expired(timer) => trace::input(&Input::<u8>::Expired(*timer)),
             Event::Install(applied) => trace::input(&Input::<u8>::Installed(end_of(applied), None)),
             Event::Propose => "propose".to_string(),
+            Event::Transfer => trace::input(&Input::<u8>::Transfer(None)),
             Event::Sync => "synced".to_string(),
             Event::Crash => "crash, restart".to_string(),
             Event::Checkpoint => "checkpoint".to_string(),

@@ -30,6 +30,8 @@ pub enum Event {
     Expired(Timer),
     /// A client wants a value chosen.
     Propose,
+    /// The leader is asked to hand over to the most advanced voter. Only the wide models have this event.
+    Transfer,
     /// The oldest step that waited for the disk is on it.
     Sync,
     /// The power fails and returns.
@@ -220,6 +222,15 @@ impl Node {
     /// # Errors
     /// A property that the step breaks (P0 to P5).
     pub fn after(&self, bounds: &Bounds, event: &Event) -> Checked<Option<(Node, Vec<Envelope<u8>>)>> {
+        Ok(self.handle(bounds, event)?.filter(|(node, sent)| node != self || !sent.is_empty()))
+    }
+
+    /// Like [`Node::after`], but `None` only if the event leaves the bounds.
+    pub(crate) fn handle(
+        &self,
+        bounds: &Bounds,
+        event: &Event,
+    ) -> Checked<Option<(Node, Vec<Envelope<u8>>)>> {
         let mut node = self.clone();
         let sent = match event {
             Event::Deliver(message) => node.receive(bounds, message.value.clone())?,
@@ -234,6 +245,7 @@ impl Node {
                 let membership = Arc::new(bounds.changes.after(&**applied));
                 node.step(bounds, Input::Installed(end_of(applied), Some(membership)))?
             }
+            Event::Transfer => node.step(bounds, Input::Transfer(None))?,
             Event::Change => node.change(bounds)?,
             Event::Leave(membership) => {
                 node.leave(bounds, membership);
@@ -261,7 +273,7 @@ impl Node {
             simplify(&mut envelope.message);
         }
         sent.retain(|envelope| !bounds.loses(&envelope.message));
-        Ok((node != *self || !sent.is_empty()).then_some((node, sent)))
+        Ok(Some((node, sent)))
     }
 
     fn receive(&mut self, bounds: &Bounds, mut envelope: Envelope<u8>) -> Checked<Option<Vec<Envelope<u8>>>> {

@@ -28,6 +28,8 @@ pub const P4: &str = "P4: one entry chosen per slot, the one handed out";
 pub const P6: &str = "P6: a quorum's disks hold what is chosen";
 /// Only where the members change.
 pub const MEMBERS: &str = "P4: a replica's members are those that its chosen entries have made";
+/// Expected where the members change, and several nodes campaign.
+pub(crate) const REFUSED: &str = "a candidate is refused, since there are other members";
 
 /// The parts of a state that the properties read.
 pub struct View<'a> {
@@ -107,6 +109,8 @@ pub(crate) fn all<W: Observe>(bounds: &Bounds) -> Vec<Property<Search<W>>> {
             let mut unsaved = state.nodes.iter().filter(|node| node.checkpoint.is_empty());
             unsaved.any(|node| !node.applied.is_empty() && !node.written().chosen.contains_key(&FIRST_SLOT))
         }));
+    }
+    if bounds.checkpoints > 0 && bounds.crashing.contains(&true) {
         all.push(property!(
             sometimes,
             "after all crashes more is applied where the log was trimmed",
@@ -132,7 +136,7 @@ fn of_changes<W: Observe>(bounds: &Bounds) -> Vec<Property<Search<W>>> {
         property!(sometimes, "the last members choose a value", last_members_choose),
     ];
     if bounds.campaigns.iter().filter(|ballots| **ballots > 0).count() > 1 {
-        all.push(property!(sometimes, "a candidate is refused, since there are other members", |state| {
+        all.push(property!(sometimes, REFUSED, |state| {
             let mut present = state.nodes.iter().filter(|node| !node.away);
             present.any(|node| state.messages().any(|sent| refuses_as_outdated(&node.replica, sent)))
         }));
@@ -146,14 +150,15 @@ fn of_changes<W: Observe>(bounds: &Bounds) -> Vec<Property<Search<W>>> {
             state.messages().any(|sent| matches!(sent.message, Message::Transfer { .. }))
         }));
     }
-    if bounds.changes.moves > 0 {
+    if bounds.changes.moves == 1 {
+        all.push(property!(sometimes, "a node that joined has a state, and is a voter", |state| {
+            votes_after_moves(state, 1)
+        }));
+    } else if bounds.changes.moves > 1 {
         all.push(property!(
             sometimes,
             "a node that dropped its replica has a state again, and is a voter",
-            |state| {
-                let is_voter = |node: &Node| node.replica.membership().voters().contains(node.replica.node());
-                state.nodes.iter().any(|node| node.moves > 1 && !node.applied.is_empty() && is_voter(node))
-            }
+            |state| votes_after_moves(state, 2)
         ));
     }
     if bounds.crashes > 0 {
@@ -170,6 +175,12 @@ fn of_changes<W: Observe>(bounds: &Bounds) -> Vec<Property<Search<W>>> {
         ));
     }
     all
+}
+
+/// Whether a voter with a state has left or joined at least this number of times.
+fn votes_after_moves(state: &View, moves: u8) -> bool {
+    let is_voter = |node: &Node| node.replica.membership().voters().contains(node.replica.node());
+    state.nodes.iter().any(|node| node.moves >= moves && !node.applied.is_empty() && is_voter(node))
 }
 
 fn members_are_chosen(state: &View) -> bool {

@@ -17,3 +17,8 @@ fn the_catalog_page_describes_every_model() {
         assert!(include_str!("../../catalog.md").contains(&row), "model/catalog.md lacks {}", model.name);
     }
 }
+
+#[test]
+fn the_name_of_a_removed_model_finds_its_successor() {
+    assert_eq!(named("replaced-leader").unwrap().name, "wide-leaders");
+}

@@ -7,6 +7,7 @@ use model::catalog;
 use model::counterexample::{self, Ending};
 use model::kind::Kind;
 use model::search::{Run, World};
+use model::wide::Wide;
 use scripted::prng::Prng;
 
 /// Number of runs of each model.
@@ -39,6 +40,10 @@ fn a_script_ends_in_the_same_states_as_its_run() {
             let recording = match &model.kind {
                 Kind::Replicas(bounds) | Kind::Reduced(bounds) => {
                     counterexample::of_replicas(bounds, None, random_run(bounds, seed))
+                }
+                Kind::Wide(bounds) => {
+                    let (_, run) = Wide::new(bounds.clone()).expand(&random_run(bounds, seed));
+                    counterexample::of_replicas(&bounds.replicas, None, run)
                 }
                 Kind::Lease(bounds) => counterexample::of_lease(bounds, None, random_run(bounds, seed)),
                 other => panic!("no translation of {other:?}"),

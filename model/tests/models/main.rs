@@ -18,3 +18,4 @@ mod replication;
 mod small;
 mod snapshot_history;
 mod transactions;
+mod wide;
