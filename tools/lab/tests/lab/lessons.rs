@@ -61,7 +61,7 @@ fn every_lesson_and_puzzle_passes_its_checks() {
     let mistakes: Vec<String> =
         catalog.lessons.iter().chain(&catalog.puzzles).filter_map(|e| check(&e.name)).collect();
     assert!(mistakes.is_empty(), "{mistakes:#?}");
-    assert_eq!(catalog.lessons.len(), 27);
+    assert_eq!(catalog.lessons.len(), 28);
     assert_eq!(catalog.bugs.len(), catalog.puzzles.len());
 }
 
