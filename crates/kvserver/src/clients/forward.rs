@@ -6,6 +6,7 @@
 
 use std::error::Error;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use daemon::lifecycle::Phase;
@@ -232,6 +233,9 @@ pub(crate) struct Forwarder {
     /// Writes have messages of their own, or their answers would wait behind large values.
     reads: Arc<ForwardQueue>,
     writes: Arc<ForwardQueue>,
+    /// Number of searches among the members of a group. Each begins at another member, because a silent one may take all
+    /// the time of a call.
+    searches: Arc<AtomicUsize>,
 }
 
 impl Forwarder {
@@ -242,6 +246,7 @@ impl Forwarder {
             executor,
             reads: ForwardQueue::shared(),
             writes: ForwardQueue::shared(),
+            searches: Arc::default(),
         }
     }
 
@@ -258,10 +263,12 @@ impl Forwarder {
         let here = self.context.directory.node;
         let call = &admitted.call;
         let began = Instant::now();
-        let (mut node, mut turn, mut pause, mut time_limit) = (self.first_node(to, call), 0, PAUSE_MIN, TRY);
+        let (mut node, mut turn, mut pause, mut time_limit) =
+            (self.first_node(to, call), None, PAUSE_MIN, TRY);
         let mut last_answer = None;
         // The node of the last try at another node, if that try didn't get there.
         let mut unreachable = None;
+        let mut asked = Vec::new();
         loop {
             let group = match to {
                 // The group may be removed meanwhile.
@@ -284,6 +291,7 @@ impl Forwarder {
                 // No node refuses a call and names itself as the leader.
                 let has_failed = matches!(&tried, Tried::Refused(it) if it.code() == v1::Code::NotLeader && it.leader == node.0);
                 unreachable = has_failed.then_some(node);
+                self.update_leader(group, node, &tried);
             }
             match tried {
                 Tried::Answered(answer) if answer.is_elsewhere() && self.context.mirror_role.is_passive() => {
@@ -296,21 +304,43 @@ impl Forwarder {
                 Tried::Refused(ref refused) => budget.unsure |= is_write(call) && may_be_executed(refused),
                 Tried::Silent => {
                     budget.unsure |= is_write(call);
-                    time_limit *= 2;
+                    // A broken connection fails at once, so there may be a hundred such tries.
+                    time_limit = (time_limit * 2).min(CALL_TIMEOUT);
                 }
             }
             let next = match decide(tried, node, self.time_left(budget, began, pause), &mut last_answer) {
                 Next::Return(answer) => return Ok(answer),
-                Next::Fail(refused) => return Err(budget.end(self.final_status(refused, unreachable))),
+                Next::Fail(refused) => {
+                    return Err(budget.end(self.final_status(group, refused, unreachable)));
+                }
                 Next::TimeOut => return Err(budget.end(timed_out(call))),
                 Next::Retry(next) => next,
             };
-            // If this node names another leader, that one is tried without a pause.
-            if node != here || next.is_none_or(|next| next == here) {
+            let is_named_here = node == here && next.is_some_and(|next| next != here);
+            asked.push(node);
+            node = next.unwrap_or_else(|| self.any_of(group, &mut turn));
+            // A node without a replica learns of the leader only by asking, so it pauses only before it asks a node again.
+            let is_news = is_named_here || !(self.has_replica(group) || asked.contains(&node));
+            if !is_news {
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(PAUSE_MAX);
             }
-            node = next.unwrap_or_else(|| self.any_of(group, &mut turn));
+        }
+    }
+
+    fn has_replica(&self, group: GroupId) -> bool {
+        self.context.node.generation(group).is_some()
+    }
+
+    /// Lets the next call begin at `node` if it has answered for the group. A local replica knows the leader itself.
+    fn update_leader(&self, group: GroupId, node: NodeId, tried: &Tried) {
+        if self.has_replica(group) {
+            return;
+        }
+        match tried {
+            Tried::Answered(_) => self.groups.remember_leader(group, node),
+            Tried::Refused(refused) if !is_for_another(refused) => {}
+            Tried::Refused(_) | Tried::Silent => self.groups.forget_leader(group),
         }
     }
 
@@ -318,11 +348,15 @@ impl Forwarder {
     fn first_node(&self, to: Destination, call: &Call<Machine>) -> NodeId {
         let is_stale = matches!(call, Call::Read { consistency: ReadConsistency::Stale, .. });
         let group = match to {
-            _ if is_stale => None,
             Destination::Shard(shard) => self.context.directory.group_of(shard),
             Destination::Group(group) => Some(group),
         };
-        group.and_then(|group| self.context.leader_of(group)).unwrap_or(self.context.directory.node)
+        let leader = match group {
+            Some(group) if !self.has_replica(group) => self.groups.last_leader(group),
+            Some(group) if !is_stale => self.context.leader_of(group),
+            Some(_) | None => None,
+        };
+        leader.unwrap_or(self.context.directory.node)
     }
 
     fn time_left(&self, budget: &CallBudget, began: Instant, pause: Duration) -> TimeLeft {
@@ -336,10 +370,19 @@ impl Forwarder {
     }
 
     /// Returns the status of a refused call. If no leader was found, its message says why.
-    fn final_status(&self, refused: v1::Refusal, unreachable: Option<NodeId>) -> Status {
+    fn final_status(&self, group: GroupId, refused: v1::Refusal, unreachable: Option<NodeId>) -> Status {
         let is_first_start = refused.code() == v1::Code::NoLeader && self.context.node.cluster().is_none();
         let message = match refused.code() {
             _ if is_first_start => FIRST_START.to_string(),
+            // The node may only have been the next member in turn.
+            v1::Code::NotLeader
+                if unreachable == Some(NodeId(refused.leader)) && !self.has_replica(group) =>
+            {
+                format!(
+                    "{} can't reach a leader of group {}; it last tried n{}",
+                    self.context.directory.node, group.0, refused.leader
+                )
+            }
             v1::Code::NotLeader if unreachable == Some(NodeId(refused.leader)) => {
                 format!(
                     "n{} leads the group, but {} can't reach it",
@@ -360,11 +403,12 @@ impl Forwarder {
     /// Returns the node to try if no leader is known. This is the local node if it has a replica of the
     /// group, since that replica will learn of the new leader. Otherwise, or if the local node is stopping,
     /// the members of the group are tried in turn.
-    fn any_of(&self, group: GroupId, turn: &mut usize) -> NodeId {
+    fn any_of(&self, group: GroupId, turn: &mut Option<usize>) -> NodeId {
         let here = self.context.directory.node;
-        if self.context.lifecycle.phase() <= Phase::Serving && self.context.node.generation(group).is_some() {
+        if self.context.lifecycle.phase() <= Phase::Serving && self.has_replica(group) {
             return here;
         }
+        let turn = turn.get_or_insert_with(|| self.searches.fetch_add(1, Ordering::Relaxed));
         *turn += 1;
         let table = self.context.directory.table();
         let members = table.groups.get(&group).map_or(&[][..], |group| &group.members);

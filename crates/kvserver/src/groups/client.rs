@@ -328,7 +328,7 @@ impl GroupClient {
             let Some(node) = search.next_node() else { break };
             match self.call_node(node, to, call).await {
                 Ok(answers) => {
-                    self.leaders.lock().insert(to.group, node);
+                    self.remember_leader(to.group, node);
                     return Ok(answers);
                 }
                 Err(failure) => {
@@ -339,7 +339,7 @@ impl GroupClient {
                     if refusal.as_ref().is_some_and(|refusal| refusal.code() == v1::Code::TooLarge) {
                         break;
                     }
-                    self.leaders.lock().remove(&to.group);
+                    self.forget_leader(to.group);
                     search.redirect(failure.leader).await;
                 }
             }
@@ -373,6 +373,14 @@ impl GroupClient {
     /// The node that answered the last call to a group.
     pub(crate) fn last_leader(&self, group: GroupId) -> Option<NodeId> {
         self.leaders.lock().get(&group).copied()
+    }
+
+    pub(crate) fn remember_leader(&self, group: GroupId, node: NodeId) {
+        self.leaders.lock().insert(group, node);
+    }
+
+    pub(crate) fn forget_leader(&self, group: GroupId) {
+        self.leaders.lock().remove(&group);
     }
 
     /// Begins a search for the leader of a group, at the node that most likely leads it.
