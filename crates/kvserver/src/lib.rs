@@ -70,6 +70,7 @@ use crate::cluster::hosting::GroupHosting;
 use crate::cluster::leaders::LeaderBalancer;
 use crate::cluster::members::MemberChanges;
 use crate::cluster::placement::ReplicaPlacer;
+use crate::cluster::saved_routing::SavedRouting;
 use crate::extensions::ChangelogTrimmer;
 use crate::groups::duties::Duties;
 use crate::ops::pages;
@@ -200,6 +201,14 @@ async fn start_node(
     let options = NodeOptions { other_genesis, ..config.node_options(env.clone(), wanted) };
     let handle = runtime::node::start_with(options, machine, on_peer_port).await?;
     let parts = Parts::new(env.clone(), Arc::new(handle.clone()), &config, starting.security.clone());
+    let saved = SavedRouting::new(handle.clone());
+    let hosting = GroupHosting::new(
+        parts.groups.clone(),
+        handle.clone(),
+        own_addresses(&config, &handle),
+        saved.clone(),
+    );
+    hosting.restore().await;
     between.begin(parts.peer_handlers());
 
     let probe = ReadinessProbe::new(parts.context.clone(), &config);
@@ -216,12 +225,14 @@ async fn start_node(
     if env.platform().is_none() {
         host.spawn(parts.gate.stamps.clone().run());
     }
-    spawn_background_work(&mut host, parts, &config, &handle);
+    spawn_background_work(&mut host, parts, &config);
+    host.spawn(hosting.run());
+    host.spawn(saved.run());
     Ok(Running { client_addr, http_addr, handle, host })
 }
 
 /// Starts the loops that work for the groups, the watchers and the cluster.
-fn spawn_background_work(host: &mut Host, parts: Parts, config: &Config, handle: &Handle<Machine>) {
+fn spawn_background_work(host: &mut Host, parts: Parts, config: &Config) {
     let Parts { groups, crash, reporter, balancer, feeds, .. } = parts;
     let duties = Duties::new(groups.clone(), crash, &config.serving);
     host.spawn(duties.clone().send_new());
@@ -236,8 +247,7 @@ fn spawn_background_work(host: &mut Host, parts: Parts, config: &Config, handle:
     host.spawn(extensions::coordinate_quotas(groups.clone()));
     host.spawn(groups.limiter().clone().run());
     host.spawn(ChangelogTrimmer::new(groups.clone()).run());
-    host.spawn(MemberChanges::new(groups.clone()).run());
-    host.spawn(GroupHosting::new(groups, handle.clone(), own_addresses(config, handle)).run());
+    host.spawn(MemberChanges::new(groups).run());
 }
 
 /// Returns the configuration that the cluster replicates: the first assignment of the shards, and the limits

@@ -22,6 +22,7 @@ pub mod observe;
 pub mod options;
 mod peers;
 mod record;
+mod routing_file;
 pub mod salvage;
 mod system;
 pub mod transport;

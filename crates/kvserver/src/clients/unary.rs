@@ -16,7 +16,7 @@ use daemon::ports::backlog::{BacklogPermit, Unfinished};
 use daemon::ports::connections::Connection;
 use daemon::refusal::{Rejected, refusal_of, retry_after, status, status_denied, status_invalid, status_of};
 use kvstore::command::{BusyReason, Op, Refusal, Reply, Request as Write, ShardId};
-use kvstore::key::shard_of;
+use kvstore::key::{shard_of, shard_of_prefix};
 use kvstore::machine;
 use kvstore::query::{Answer, LARGE_BYTES, Pair, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, ShardCursor, Ttl};
 use kvstore::routing::SHARDS_MAX;
@@ -450,7 +450,7 @@ impl Unary {
         }
     }
 
-    /// Reads the pairs after a key from all groups. Returns the refusal if one of the groups refuses.
+    /// Reads the pairs after a key from all groups that may have some. Returns the refusal if one of them refuses.
     async fn merged(
         &self,
         scan: &v1::ScanRequest,
@@ -459,10 +459,19 @@ impl Unary {
         budget: &mut CallBudget,
     ) -> Result<Result<Merge, Refusal>, Status> {
         let table = self.context.directory.table();
+        if table.shards() == 0 {
+            return Err(self.rejected(&Rejected::UnknownGroup));
+        }
+        debug_assert!(
+            table.owners.iter().all(|owner| table.groups.contains_key(&owner.group.group)),
+            "P7: a scan reads every shard"
+        );
+        let tagged = shard_of_prefix(&scan.prefix, table.shards());
+        let may_match = |shard: &ShardId| tagged.is_none_or(|tagged| tagged == *shard);
         let (mut merge, mut has_paid) = (Merge::default(), false);
         for group in table.groups.keys().copied() {
             let cursor = |shard| ShardCursor { shard, after: after.map(<[u8]>::to_vec) };
-            let shards: Vec<ShardCursor> = table.shards_of(group).map(cursor).collect();
+            let shards: Vec<ShardCursor> = table.shards_of(group).filter(may_match).map(cursor).collect();
             if shards.is_empty() {
                 continue;
             }

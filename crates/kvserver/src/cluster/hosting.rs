@@ -21,6 +21,7 @@ use shardmaster::members::GroupMembers;
 use shardmaster::query::{Answer, Query, RoutingTable};
 use tokio::time::{Instant, timeout};
 
+use crate::cluster::saved_routing::SavedRouting;
 use crate::groups::client::GroupClient;
 use crate::groups::members::LeaderReport;
 use crate::node::context::NodeContext;
@@ -53,10 +54,18 @@ pub(crate) struct GroupHosting {
     dismissed: BTreeMap<GroupId, Instant>,
     /// Whether the local replica of the shardmaster was outvoted at the last check.
     was_outvoted: bool,
+    saved: Arc<SavedRouting>,
+    /// The newest table, until it is saved.
+    unsaved: Option<RoutingTable>,
 }
 
 impl GroupHosting {
-    pub(crate) fn new(groups: Arc<GroupClient>, handle: Handle<Machine>, own: NodeInfo) -> GroupHosting {
+    pub(crate) fn new(
+        groups: Arc<GroupClient>,
+        handle: Handle<Machine>,
+        own: NodeInfo,
+        saved: Arc<SavedRouting>,
+    ) -> GroupHosting {
         GroupHosting {
             context: groups.context.clone(),
             groups,
@@ -67,7 +76,22 @@ impl GroupHosting {
             members_version: 0,
             dismissed: BTreeMap::new(),
             was_outvoted: false,
+            saved,
+            unsaved: None,
         }
+    }
+
+    /// Routes by the saved table until the shardmaster answers. Replicas are neither created nor dropped by it.
+    pub(crate) async fn restore(&self) {
+        let Some((routing, members)) = self.saved.load().await else { return };
+        let table = table_of(routing);
+        let mut unknown = peers(&table);
+        unknown.retain(|peer| self.handle.address_of(peer.node).is_none());
+        self.handle.set_peers(unknown);
+        self.handle.set_group_count(table.groups.len());
+        self.handle.set_replaced(members.replaced.clone());
+        self.context.directory.restore(table);
+        self.context.directory.set_members(members);
     }
 
     /// Follows the shardmaster until the process stops.
@@ -126,6 +150,7 @@ impl GroupHosting {
         let query = Query::Routing { newer_than: self.context.directory.version() };
         let Some(answer) = self.ask_master(query, here).await else { return false };
         if let Answer::Routing(routing) = answer {
+            self.unsaved = Some(routing.clone());
             let table = table_of(routing);
             self.handle.set_peers(peers(&table));
             self.handle.set_group_count(table.groups.len());
@@ -142,6 +167,12 @@ impl GroupHosting {
             self.handle.set_replaced(replaced.clone());
             self.context.directory.set_members(AllMembers { groups, replaced });
             self.members_version = version;
+        }
+        let directory = &self.context.directory;
+        if let Some(routing) = self.unsaved.take_if(|_| self.members_version == version)
+            && !directory.masters().contains(&directory.node)
+        {
+            self.saved.save(&routing, &directory.members());
         }
         true
     }
@@ -163,6 +194,10 @@ impl GroupHosting {
 
     /// Joins groups whose members have changed, and leaves them. Returns whether all replicas match the members.
     async fn change_memberships(&mut self) -> bool {
+        if self.members_version == 0 {
+            // The members are unknown, saved, or from an outvoted replica.
+            return false;
+        }
         let (members, me) = (self.context.directory.members(), self.context.directory.node);
         let hosted = self.handle.hosted();
         let mut all = true;

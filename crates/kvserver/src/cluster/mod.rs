@@ -7,4 +7,5 @@ pub(crate) mod leaders;
 mod member_requests;
 pub(crate) mod members;
 pub(crate) mod placement;
+pub(crate) mod saved_routing;
 pub(crate) mod shardmaster;

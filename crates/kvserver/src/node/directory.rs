@@ -1,6 +1,6 @@
 //! The routing table of this node: which group serves which shard, the members of each group, and the
-//! addresses of the nodes. It is initialised from the configuration, and later follows the state of the
-//! shardmaster.
+//! addresses of the nodes. It is initialised from the configuration or a saved table, and later follows the
+//! state of the shardmaster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use wire::v1;
 /// The routing table. It is always replaced as a whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Table {
-    /// The shardmaster's version; 0 for the table of the configuration.
+    /// The shardmaster's version; 0 for the table of the configuration, and for a saved one.
     pub(crate) version: u64,
     /// Number of the newest ShardMap.
     pub(crate) config: u64,
@@ -104,7 +104,8 @@ impl Table {
         }
     }
 
-    fn shards(&self) -> u16 {
+    /// Number of shards; 0 until a joined node has its first table.
+    pub(crate) fn shards(&self) -> u16 {
         u16::try_from(self.owners.len()).unwrap_or(u16::MAX)
     }
 
@@ -219,6 +220,19 @@ impl Directory {
         *held = Arc::new(table);
         drop(held);
         self.replaced.notify_waiters();
+    }
+
+    /// Takes a saved table, which any table of the shardmaster replaces. The configured addresses may be newer, and stay.
+    pub(crate) fn restore(&self, mut table: Table) {
+        let mut held = self.table.write();
+        assert_eq!(held.version, 0, "a saved table is loaded before the shardmaster is asked");
+        for (node, entry) in &held.nodes {
+            if !table.nodes.get(node).is_some_and(NodeEntry::is_gone) {
+                table.nodes.insert(*node, entry.clone());
+            }
+        }
+        self.shards.store(table.shards(), Ordering::Relaxed);
+        *held = Arc::new(Table { version: 0, ..table });
     }
 
     /// Lets any table replace the present one.

@@ -58,6 +58,8 @@ pub(crate) struct Network {
     pub(crate) memory: Mutex<Memory>,
     /// Locked while the file is written.
     pub(crate) memory_file: Mutex<()>,
+    /// Locked while the file with the routing table is in use.
+    pub(crate) routing_file: Arc<tokio::sync::Mutex<()>>,
     /// The durable votes of this node, as reported to peers.
     pub(crate) held: Mutex<BTreeMap<GroupInstance, Vouched>>,
     /// The state of the upgrade. The node saves it a little later.
@@ -139,6 +141,7 @@ impl Network {
             faults: Mutex::default(),
             memory: Mutex::new(memory),
             memory_file: Mutex::default(),
+            routing_file: Arc::default(),
             held: Mutex::default(),
             upgrade: Mutex::new(upgrade),
             upgrade_changed: Notify::new(),

@@ -10,6 +10,7 @@ use paxos::rsm::state_machine::StateMachine;
 use tokio::sync::{Notify, oneshot};
 use wire::ordered_watch;
 
+use crate::file_format::SealError;
 use crate::genesis::Genesis;
 use crate::hosting::{
     Dismissal, HostError, HostSpec, JoinSpec, MembersError, MembersReport, Peer, TransferError,
@@ -20,6 +21,7 @@ use crate::node::api::trace::{Trace, TraceReader};
 use crate::node::api::{Call, Sink};
 use crate::peers::{LinkFaults, Network};
 use crate::record::GroupInstance;
+use crate::routing_file::RoutingFile;
 use crate::upgrade::{Hold, Upgrade};
 
 /// Queue of tasks that state machines created in groups led by this node.
@@ -192,6 +194,8 @@ impl<S: StateMachine> Handle<S> {
         let (answer, wait) = oneshot::channel();
         self.inbox.run(|node| node.begin_stop(answer));
         let _stopped = wait.await;
+        // A write in progress keeps the data directory locked.
+        drop(self.shared.network.routing_file.lock().await);
     }
 
     /// Creates a replica with an empty log and the initial state of the group. The node keeps it across
@@ -267,6 +271,42 @@ impl<S: StateMachine> Handle<S> {
     /// memory, so it must be set again after a restart.
     pub fn set_peers(&self, peers: Vec<Peer>) {
         self.inbox.run(|node| node.set_peers(peers));
+    }
+
+    /// Reads the bytes of the last [`Handle::save_routing`] in this data directory.
+    ///
+    /// # Errors
+    /// The reason why the file can't be read.
+    pub async fn load_routing(&self) -> Result<Option<Vec<u8>>, String> {
+        self.with_routing_file(RoutingFile::load).await
+    }
+
+    /// Stores the program's routing table for the next start. It is durable on return.
+    ///
+    /// # Errors
+    /// The reason why the file can't be written.
+    pub async fn save_routing(&self, table: Vec<u8>) -> Result<(), String> {
+        self.with_routing_file(move |file| file.replace(&table)).await
+    }
+
+    async fn with_routing_file<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(RoutingFile) -> Result<T, SealError> + Send + 'static,
+    ) -> Result<T, String> {
+        let network = &self.shared.network;
+        let turn = network.routing_file.clone().lock_owned().await;
+        let file = self.inbox.ask(|node| RoutingFile {
+            fs: node.options.env.fs(),
+            dir: node.options.data_dir.clone(),
+            incarnation: node.identity.incarnation(),
+            _lock: node.identity.lock(),
+        });
+        let file = file.await.ok_or("the node has stopped")?;
+        let in_turn = move || {
+            let _turn = turn;
+            work(file).map_err(|error| error.to_string())
+        };
+        network.env.run_blocking(in_turn).await?
     }
 
     /// Sets the number of groups in the cluster. Their leaders may all use the room of the same node.
