@@ -86,6 +86,14 @@ pub struct Figures {
     pub large_values: u64,
     /// Number of operations that succeeded in calls of `Kv.Batch`.
     pub batched_operations: u64,
+    /// Number of unary calls that succeeded.
+    pub unary_calls: u64,
+    /// Number of those that repeated an answered write.
+    pub repeated_calls: u64,
+    /// Number of checked scans.
+    pub scans: u64,
+    /// Time that all clocks have skipped, in ms.
+    pub skipped_ms: u64,
     /// Number of loads whose cost was checked.
     pub loads: u64,
     /// Number of rounds of a mirror.
@@ -189,6 +197,10 @@ impl Figures {
         self.batches += other.batches;
         self.large_values += other.large_values;
         self.batched_operations += other.batched_operations;
+        self.unary_calls += other.unary_calls;
+        self.repeated_calls += other.repeated_calls;
+        self.scans += other.scans;
+        self.skipped_ms += other.skipped_ms;
         self.loads += other.loads;
         self.pairs.add(&other.pairs);
         self.mirror_kills += other.mirror_kills;
@@ -237,6 +249,14 @@ impl fmt::Display for Figures {
             f,
             "{quota_refusals} writes of full tenants refused, {throttled} attempts throttled, {batches} batches"
         )?;
+        let Figures { unary_calls, repeated_calls, scans, .. } = self;
+        if *unary_calls > 0 {
+            writeln!(
+                f,
+                "{unary_calls} unary calls, {repeated_calls} of them repeated writes, {scans} scans"
+            )?;
+            writeln!(f, "{} quiet hours", self.skipped_ms / 3_600_000)?;
+        }
         if self.large_transactions > 0 {
             writeln!(f, "{} large transactions", self.large_transactions)?;
         }

@@ -125,6 +125,18 @@ pub enum Observation<'a> {
         /// The length of the jump.
         by: Duration,
     },
+    /// Time passed at once on all nodes.
+    Skipped {
+        /// The length of the skip.
+        by: Duration,
+    },
+    /// A fault is in force, or the layout begins to change.
+    Disturbed,
+    /// A caller sends the first try of a write without a timestamp. Its session has no other write.
+    SentUnstamped {
+        /// The request.
+        id: RequestId,
+    },
     /// An event of a client's watch.
     Watched {
         /// The number of the client in the plan.

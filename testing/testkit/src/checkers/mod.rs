@@ -5,6 +5,7 @@
 //! and `reference` their effect on the state of the group.
 
 mod canary;
+mod log_time;
 mod p0;
 mod p1;
 mod p10;
@@ -30,6 +31,7 @@ mod fixture;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kvstore::command::ShardId;
 use kvstore::genesis::Genesis;
@@ -42,10 +44,11 @@ use paxos::invariants::Violation;
 use paxos::message::Entry;
 use paxos::replica::FIRST_SLOT;
 use paxos::rsm::batch::BatchView;
-use paxos::rsm::state_machine::StateMachine;
+use paxos::rsm::state_machine::{RequestId, StateMachine};
 use shardmaster::ids::{Epoch, GroupRef};
 
 pub use canary::Canary;
+pub use log_time::LogTimeRules;
 pub use p0::P0;
 pub use p1::P1;
 pub use p2::P2;
@@ -102,6 +105,8 @@ pub struct Checkers {
     pair: Arc<Mutex<PairCheckers>>,
     others: Vec<Box<dyn Checker>>,
     reference: Reference,
+    /// Only in plans with calls.
+    pub(crate) log_time: Option<LogTimeRules>,
     /// Number of chosen slots.
     pub chosen: u64,
     /// Number of those that only count time.
@@ -133,6 +138,7 @@ impl Checkers {
             pair: Arc::default(),
             others,
             reference: Reference::new(genesis),
+            log_time: None,
             chosen: 0,
             ticks: 0,
             moves: 0,
@@ -198,6 +204,11 @@ impl Checkers {
         self.pair.lock().p11.lacks().is_some()
     }
 
+    /// The part of its time for retries that a write has lost through faults.
+    pub fn shortfall(&self, id: RequestId) -> Duration {
+        self.log_time.as_ref().map_or(Duration::ZERO, |rules| rules.shortfall(id))
+    }
+
     /// Sets the figures that follow from the logs.
     pub fn count(&self, figures: &mut Figures) {
         figures.chosen += self.chosen;
@@ -215,6 +226,9 @@ impl Checkers {
     fn notify_all(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
         self.p6.observe(seen)?;
         self.pair.lock().observe(seen)?;
+        if let Some(rules) = &mut self.log_time {
+            rules.observe(seen)?;
+        }
         self.others.iter_mut().try_for_each(|checker| checker.observe(seen))
     }
 }

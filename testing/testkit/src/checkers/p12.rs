@@ -52,7 +52,7 @@ impl Checker for P12 {
             Observation::Chosen { group, entry: Entry::Batch(Payload(batch)), .. } => {
                 self.proposed = self.proposals.get(&(group, xxh3_64(batch))).copied();
             }
-            Observation::Jumped { by } => {
+            Observation::Jumped { by } | Observation::Skipped { by } => {
                 self.jumps.push((Instant::now(), by.min(Duration::from_millis(STEP_MS_MAX.into()))));
             }
             Observation::Executed { op, reply, .. } => self.on_executed(op, reply),

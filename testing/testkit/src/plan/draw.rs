@@ -3,6 +3,7 @@
 
 mod combine;
 mod constrain;
+mod extend;
 
 use std::collections::BTreeMap;
 
@@ -73,6 +74,7 @@ const KINDS: [fn(&mut Drawing<'_>) -> Action; 20] = [
 pub fn draw(seed: u64) -> Plan {
     let mut plan = draw_cluster(seed);
     plan.target = plan.is_mirrored.then(|| Box::new(draw_target(seed)));
+    extend::extend(&mut plan);
     plan
 }
 
@@ -174,14 +176,7 @@ fn add_older_copy(plan: &mut Plan, rng: &mut Prng) {
 fn add_event(plan: &mut Plan, rng: &mut Prng, kind: impl FnOnce(&mut Drawing<'_>) -> Action) {
     let action = kind(&mut Drawing { rng, shape: plan.shape });
     let lasts = match &action {
-        Action::Move { .. }
-        | Action::Join(_)
-        | Action::Leave(_)
-        | Action::Members(..)
-        | Action::Replace { .. }
-        | Action::Jump(..)
-        | Action::Restore(_)
-        | Action::Heal => None,
+        _ if !action.lasts() => None,
         Action::Drift(..) => rng.chance(300).then_some((500, 4_000)),
         Action::Crash(_) | Action::CrashAt(..) | Action::FailSync(_) => Some((10, 2_500)),
         // Some faults last until the calm.
@@ -341,6 +336,7 @@ mod tests {
             "pause",
             "replace",
             "restore",
+            "skip",
             "slow",
             "stall",
         ];
@@ -402,7 +398,11 @@ mod tests {
             for event in &plan.events {
                 assert!(event.at_ms < plan.calm_ms);
                 if let Action::Cut(a, b) = &event.action {
-                    assert!(a.iter().chain(b).all(|node| (1..=plan.shape.nodes).contains(node)));
+                    assert!(
+                        a.iter()
+                            .chain(b)
+                            .all(|node| (1..=plan.shape.nodes + plan.shape.spares).contains(node))
+                    );
                     assert!(a.iter().all(|node| !b.contains(node)) && !a.is_empty() && !b.is_empty());
                 }
             }

@@ -2,18 +2,26 @@
 //! operations of each client. A plan has a text form with one event per line (`text`), or is generated from a
 //! seed ([`draw`]).
 
+mod call;
 mod draw;
 mod resources;
 mod text;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use kvstore::query::WatchedKeys;
 
+pub use call::{Call, CallOp, Caller};
 pub use draw::draw;
 pub(crate) use draw::draw_target;
 pub use resources::{Load, Resources, STATE_LIMIT, Speeds, StateLimit};
 pub use text::PlanError;
+
+/// Time between two skips of [`Action::Skip`], in ms. An idle leader notices a skip and logs it in this time.
+pub const SKIP_INTERVAL_MS: u64 = 150;
+/// Maximum time after a fault until its nodes and groups serve again, in ms.
+const RECOVERY_MS: u64 = 2_000;
 
 /// A run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,6 +31,9 @@ pub struct Plan {
     pub seed: u64,
     /// The initial cluster.
     pub shape: Shape,
+    /// The members that groups get before the first event, or with which they join. Other groups keep their members, or
+    /// join on all nodes.
+    pub places: BTreeMap<u32, Vec<u32>>,
     /// The network until the calm.
     pub network: Network,
     /// When nodes trim their logs.
@@ -52,12 +63,14 @@ pub struct Plan {
     pub events: Vec<Event>,
     /// The steps of each client, in order.
     pub clients: BTreeMap<u32, Vec<Step>>,
+    /// The calls of programs without the Rust client.
+    pub calls: Vec<Call>,
 }
 
 /// The initial cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Shape {
-    /// Number of nodes. Each has a replica of every group.
+    /// Number of nodes. Each begins with a replica of every group.
     pub nodes: u32,
     /// Number of groups of shards.
     pub groups: u16,
@@ -155,6 +168,8 @@ pub enum Action {
     Drift(Target, i64),
     /// A node's clock jumps forward by this time, in ms. Reads by lease may then be stale.
     Jump(Target, u64),
+    /// The clocks of all nodes skip this time, in ms. With a duration, they do so every [`SKIP_INTERVAL_MS`].
+    Skip(u64),
     /// A shard moves to a group.
     Move {
         /// The shard.
@@ -179,6 +194,26 @@ pub enum Action {
     Heal,
     /// A node's disk is copied now. After the last fault, the node is started from this copy.
     Restore(Target),
+}
+
+impl Action {
+    /// Whether the action is a request to the shardmaster.
+    fn is_order(&self) -> bool {
+        matches!(
+            self,
+            Action::Move { .. }
+                | Action::Join(_)
+                | Action::Leave(_)
+                | Action::Members(..)
+                | Action::Replace { .. }
+        )
+    }
+
+    /// Whether the action is a fault that stays in force.
+    fn lasts(&self) -> bool {
+        !(self.is_order()
+            || matches!(self, Action::Jump(..) | Action::Skip(_) | Action::Restore(_) | Action::Heal))
+    }
 }
 
 /// A step of a client. Each written value is unique, so that the history shows which operation wrote it.
@@ -278,7 +313,11 @@ impl Plan {
 
     /// Whether the members of a group may change.
     pub fn changes_members(&self) -> bool {
-        self.events.iter().any(|event| matches!(event.action, Action::Members(..) | Action::Replace { .. }))
+        !self.places.is_empty()
+            || self
+                .events
+                .iter()
+                .any(|event| matches!(event.action, Action::Members(..) | Action::Replace { .. }))
     }
 
     /// Whether the plan has none of the features that make a run slow.
@@ -286,13 +325,20 @@ impl Plan {
         let has_tenants = self.keys_max.or(self.rate).is_some();
         let has_bursts = self.has_step(|step| matches!(step, Step::Burst(..) | Step::ReadBurst(..)));
         let is_constrained = self.resources != Resources::default();
-        !(self.is_mirrored || self.has_large_transactions || has_tenants || has_bursts || is_constrained)
+        let is_extended = !self.calls.is_empty();
+        !(self.is_mirrored
+            || self.has_large_transactions
+            || is_extended
+            || has_tenants
+            || has_bursts
+            || is_constrained)
     }
 
     /// Adds a mirror, and tenants with small limits, if they are wanted.
     #[must_use]
     pub fn with(mut self, mirror: bool, tenants: bool) -> Plan {
         if mirror {
+            self.remove_calls_and_skips();
             self.is_mirrored = true;
             self.target.get_or_insert_with(|| Box::new(draw_target(self.seed)));
         }
@@ -303,17 +349,82 @@ impl Plan {
         self
     }
 
+    /// Removes the calls, and lets the calm begin in place of the first skip.
+    pub(crate) fn remove_calls_and_skips(&mut self) {
+        self.calls.clear();
+        if let Some((first_ms, _)) = self.skips().first() {
+            self.calm_ms = *first_ms;
+            self.events.retain(|event| event.at_ms < *first_ms);
+        }
+    }
+
+    /// The time and the length of each skip, in ms and in order.
+    pub(crate) fn skips(&self) -> Vec<(u64, u64)> {
+        let mut skips = Vec::new();
+        for Event { at_ms, action, lasts_ms } in &self.events {
+            if let Action::Skip(by_ms) = action {
+                let times = (*at_ms..at_ms + lasts_ms.unwrap_or(1)).step_by(SKIP_INTERVAL_MS as usize);
+                skips.extend(times.map(|at_ms| (at_ms, *by_ms)));
+            }
+        }
+        skips.sort_unstable();
+        skips
+    }
+
+    /// The time that clocks skip in a period, including its end, in ms.
+    pub(crate) fn skipped_ms(&self, period: &Range<u64>) -> u64 {
+        let skips = self.skips().into_iter().filter(|(at_ms, _)| (period.start..=period.end).contains(at_ms));
+        skips.map(|(_, by_ms)| by_ms).sum()
+    }
+
+    /// Whether all nodes run and can reach each other throughout a period.
+    pub(crate) fn is_connected(&self, period: &Range<u64>) -> bool {
+        let disturbs = |Event { at_ms, action, lasts_ms }: &Event| match action {
+            Action::Restore(_) => self.calm_ms <= period.end,
+            Action::Replace { .. } => *at_ms <= period.end,
+            _ => {
+                let end_ms = lasts_ms.map_or(self.calm_ms, |ms| at_ms + ms) + RECOVERY_MS;
+                action.lasts() && *at_ms <= period.end && period.start <= end_ms
+            }
+        };
+        self.network.lost == 0 && !self.events.iter().any(disturbs)
+    }
+
+    /// Whether a node must serve all keys in a period, even before the calm. It must if the only faults are outages of
+    /// other nodes that leave each data group a majority. The shardmaster needs none while the layout stays the same.
+    pub(crate) fn must_serve(&self, node: u32, period: &Range<u64>) -> bool {
+        let mut absent = Vec::new();
+        for Event { at_ms, action, lasts_ms } in self.events.iter().filter(|event| event.at_ms <= period.end)
+        {
+            match action {
+                _ if action.is_order() || matches!(action, Action::Restore(_)) => return false,
+                _ if lasts_ms.map_or(self.calm_ms, |ms| at_ms + ms) + RECOVERY_MS < period.start => {}
+                Action::Crash(targets) => absent.extend(targets.iter().copied()),
+                Action::Cut(side, _) => absent.extend(side.iter().copied().map(Target::Node)),
+                _ => return false,
+            }
+        }
+        let is_present =
+            |node: &u32| absent.iter().all(|it| matches!(it, Target::Node(other) if other != node));
+        let founders = (1..=self.shape.nodes).collect();
+        let has_majority = |group| {
+            let members = self.places.get(&group).unwrap_or(&founders);
+            2 * members.iter().filter(|node| is_present(node)).count() > members.len()
+        };
+        self.network.lost == 0 && is_present(&node) && (1..=self.shape.groups.into()).all(has_majority)
+    }
+
     /// Whether any client has such a step.
     pub fn has_step(&self, is_wanted: impl Fn(&Step) -> bool) -> bool {
         self.clients.values().flatten().any(is_wanted)
     }
 
-    /// Number of events and steps. Each of them can be removed.
+    /// Number of events, calls and steps. Each of them can be removed.
     pub fn parts(&self) -> usize {
-        self.events.len() + self.clients.values().map(Vec::len).sum::<usize>()
+        self.events.len() + self.calls.len() + self.clients.values().map(Vec::len).sum::<usize>()
     }
 
-    /// Returns a plan with only some of the parts. The events come first, then the steps of each client.
+    /// Returns a plan with only some of the parts. The events come first, then the calls, then the steps of each client.
     #[must_use]
     pub fn with_parts(&self, mut stays: impl FnMut(usize) -> bool) -> Plan {
         let mut plan = self.clone();
@@ -323,6 +434,7 @@ impl Plan {
             stays(number - 1)
         };
         plan.events.retain(|_| next());
+        plan.calls.retain(|_| next());
         for steps in plan.clients.values_mut() {
             steps.retain(|_| next());
         }

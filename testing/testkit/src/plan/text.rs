@@ -20,6 +20,8 @@
 //! adds clients that write into tenants with small storage limits. With `rate 20`, tenants throttle all clients
 //! at this number of reads and of writes per second. The line `hold-upgrade` keeps the formats of the previous release.
 //!
+//! `place 1 4,5,6` moves group 1 to these nodes before the first event. A group that doesn't exist yet joins on them.
+//!
 //! Lines that begin with `target` describe the second cluster of a mirror: its six required lines, and its events.
 //! Without them, the seed decides these. The second cluster always has the shards and the resources of the first.
 //!
@@ -50,6 +52,8 @@
 //! - `drift 1 9000ppm`: the clock runs fast, or slow if the number is negative.
 //! - `jump 1 5000ms`: the clock jumps forward. Leases don't tolerate this, so the plan should have no
 //!   `get-leased`.
+//! - `skip 60000ms`: a minute passes at once on all nodes. With `for`, that repeats every 150 ms. The clocks of clients
+//!   don't skip, so the plan should have no locks.
 //! - `members 1 2,3,4`, `replace 1 4`: group 1 gets these members, or node 4 replaces node 1.
 //! - `join 3`, `leave 1`, `move 0 2`: a group joins or leaves, or shard 0 moves to group 2.
 //! - `heal`: all current faults end.
@@ -77,7 +81,14 @@
 //! - `snapshot 50ms`: takes a cluster snapshot, and reads it after this time.
 //! - `backup`: takes a backup. After the run, it is restored into a cluster with one more group, under the
 //!   same faults.
+//!
+//! # Calls
+//!
+//! `call 900ms via 4 session again 50ms incr n0 1` is a unary gRPC call at this time, through node 4. The
+//! [caller](Caller) is `plain`, `session`, `stamped` or `unix-time`. With `again`, it misses the first answer, and
+//! retries after this time. The operation is one that `together` takes, or `scan P 2`: a prefix in pages of two keys.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroU64;
 use std::str::FromStr;
@@ -86,7 +97,8 @@ use kvstore::query::WatchedKeys;
 use testcluster::TXN_STEPS;
 
 use super::{
-    Action, Event, Load, Log, Network, Plan, Resources, Shape, Speeds, Step, Target, Watching, resources,
+    Action, Call, CallOp, Caller, Event, Load, Log, Network, Plan, Resources, Shape, Speeds, Step, Target,
+    Watching, resources,
 };
 
 /// A syntax error in a plan.
@@ -132,6 +144,7 @@ impl fmt::Display for Action {
             Action::Leave(group) => write!(f, "leave {group}"),
             Action::Members(group, nodes) => write!(f, "members {group} {}", list(nodes)),
             Action::Replace { old, new } => write!(f, "replace {old} {new}"),
+            Action::Skip(ms) => write!(f, "skip {ms}ms"),
             Action::Heal => f.write_str("heal"),
             Action::Restore(target) => write!(f, "restore {target}"),
         }
@@ -180,6 +193,19 @@ impl fmt::Display for Step {
     }
 }
 
+impl fmt::Display for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "call {}ms via {} {}", self.at_ms, self.node, self.caller.name())?;
+        if let Some(ms) = self.again_ms {
+            write!(f, " again {ms}ms")?;
+        }
+        match &self.op {
+            CallOp::Step(step) => write!(f, " {step}"),
+            CallOp::Scan(prefix, limit) => write!(f, " scan {prefix} {limit}"),
+        }
+    }
+}
+
 impl fmt::Display for Watching {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let star = if matches!(self.keys, WatchedKeys::Prefix(_)) { "*" } else { "" };
@@ -215,6 +241,9 @@ impl fmt::Display for Plan {
         let Log { keep_bytes, checkpoint_bytes } = self.log;
         writeln!(f, "log keep={keep_bytes} checkpoint={checkpoint_bytes}")?;
         writeln!(f, "patience {}ms\ncalm {}ms", self.timeout_ms, self.calm_ms)?;
+        for (group, nodes) in &self.places {
+            writeln!(f, "place {group} {}", list(nodes))?;
+        }
         if let Some(keys) = self.keys_max {
             writeln!(f, "tenants keys={keys}")?;
         }
@@ -236,6 +265,7 @@ impl fmt::Display for Plan {
             writeln!(f, "load writers={writers} puts={puts} bytes={bytes}{away}")?;
         }
         self.events.iter().try_for_each(|event| writeln!(f, "{event}"))?;
+        self.calls.iter().try_for_each(|call| writeln!(f, "{call}"))?;
         for (client, steps) in &self.clients {
             steps.iter().try_for_each(|step| writeln!(f, "client {client}: {step}"))?;
         }
@@ -351,6 +381,7 @@ fn action(words: &mut Words<'_>) -> Read<Action> {
             Action::Members(group, words.word()?.split(',').map(number).collect::<Read<_>>()?)
         }
         "replace" => Action::Replace { old: words.number()?, new: words.number()? },
+        "skip" => Action::Skip(words.with_unit("ms")?),
         "heal" => Action::Heal,
         "restore" => Action::Restore(target(words.word()?)?),
         other => return Err(format!("`{other}` is nothing that happens")),
@@ -425,6 +456,34 @@ fn step(mut words: Words<'_>) -> Read<Step> {
     Ok(step)
 }
 
+fn call(mut words: Words<'_>) -> Read<Call> {
+    let at_ms = words.with_unit("ms")?;
+    words.exactly("via")?;
+    let node = words.number()?;
+    let name = words.word()?;
+    let caller = Caller::ALL.into_iter().find(|caller| caller.name() == name);
+    let caller = caller.ok_or_else(|| format!("`{name}` is no kind of caller"))?;
+    let again_ms = words.flag("again").then(|| words.with_unit("ms")).transpose()?;
+    let op = if words.flag("scan") {
+        let scan = CallOp::Scan(words.key()?, words.number()?);
+        words.end()?;
+        scan
+    } else {
+        match step(words)? {
+            step if step.fits_into_batch() => CallOp::Step(step),
+            step => return Err(format!("`{step}` can't be a call")),
+        }
+    };
+    Ok(Call { at_ms, node, caller, again_ms, op })
+}
+
+fn place(mut words: Words<'_>) -> Read<(u32, Vec<u32>)> {
+    let group = words.number()?;
+    let nodes = words.word()?.split(',').map(number).collect::<Read<_>>()?;
+    words.end()?;
+    Ok((group, nodes))
+}
+
 fn shape(mut words: Words<'_>) -> Read<Shape> {
     let nodes = number(words.field("nodes")?)?;
     let (groups, shards) = (number(words.field("groups")?)?, number(words.field("shards")?)?);
@@ -493,7 +552,9 @@ struct Draft {
     resources: Resources,
     load: Option<Load>,
     events: Vec<Event>,
-    clients: std::collections::BTreeMap<u32, Vec<Step>>,
+    places: BTreeMap<u32, Vec<u32>>,
+    calls: Vec<Call>,
+    clients: BTreeMap<u32, Vec<Step>>,
 }
 
 impl Draft {
@@ -518,6 +579,8 @@ impl Draft {
             "set" => self.resources.settings.extend([setting(words)?]),
             "grace" => self.resources.grace_ms = words.with_unit("ms")?,
             "load" => self.load = Some(load(words)?),
+            "place" => self.places.extend([place(words)?]),
+            "call" => self.calls.push(call(words)?),
             "at" => self.events.push(event(words)?),
             "client" => {
                 let client = with_unit(words.word()?, ":")?;
@@ -550,6 +613,8 @@ impl Draft {
             resources: self.resources,
             load: self.load,
             events: self.events,
+            places: self.places,
+            calls: self.calls,
             clients: self.clients,
         })
     }

@@ -112,7 +112,7 @@ async fn attempt(
 }
 
 /// Returns the request of a step, and its equivalent for the history.
-fn encode(step: &Step, value: String, session: Option<v1::Session>) -> (Request, Transaction) {
+pub(super) fn encode(step: &Step, value: String, session: Option<v1::Session>) -> (Request, Transaction) {
     let txn = Transaction::new();
     let bytes = |text: &String| text.clone().into();
     match step {
@@ -143,7 +143,7 @@ fn encode(step: &Step, value: String, session: Option<v1::Session>) -> (Request,
     }
 }
 
-fn decode(response: Response) -> Result<Vec<TxnResult>, v1::BatchFailure> {
+pub(super) fn decode(response: Response) -> Result<Vec<TxnResult>, v1::BatchFailure> {
     let number = |result: v1::TxnResult| match result.result {
         Some(v1::txn_result::Result::Number(value)) => TxnResult::Number { value },
         other => panic!("an increment has the result {other:?}"),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Client, ClientId, Consistency, Error, ErrorKind, KeyExpiry, Outcome, Transaction};
+use history::Operation;
 use parking_lot::Mutex;
 use paxos::invariants::Violation;
 use testcluster::{Recorded, Recorder};
@@ -13,6 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::batches;
 use super::bursts;
+use super::callers::Callers;
 use super::cluster::Cluster;
 use super::filling;
 use super::holders::{self, Holders};
@@ -22,7 +24,7 @@ use super::tenants;
 use super::upgrade;
 use super::watchers::Watchers;
 use crate::observation::CallRecord;
-use crate::plan::{Plan, Step};
+use crate::plan::{CallOp, Plan, Step};
 
 /// Maximum time for which a key may outlive its time to live if there is no fault, in µs.
 const LATE_US_MAX: u64 = 10_000_000;
@@ -45,6 +47,8 @@ pub(super) struct Clients {
     pub(super) keys: BTreeSet<String>,
     pub(super) snapshots: Snapshots,
     pub(super) watchers: Watchers,
+    /// The reads that stand for scans in the history.
+    pub(super) scanned: Arc<Mutex<Vec<Operation>>>,
     working: JoinSet<()>,
 }
 
@@ -131,8 +135,7 @@ impl Clients {
         let calls = Calls::default();
         let mut working = JoinSet::new();
         let (holders, watchers) = (Holders::default(), Watchers::default());
-        let keys: BTreeSet<String> =
-            plan.clients.values().flatten().flat_map(keys_of).map(str::to_string).collect();
+        let keys = keys_in(plan);
         let snapshots = Snapshots::new(recorder.clone(), keys.clone());
         for (number, steps) in &plan.clients {
             let cluster = cluster.clone();
@@ -200,7 +203,24 @@ impl Clients {
         if plan.has_large_transactions {
             working.spawn(large::work(cluster.clone(), plan.clone()));
         }
-        Clients { recorder, calls, keys, snapshots, watchers, working }
+        let mut clients =
+            Clients { recorder, calls, keys, snapshots, watchers, scanned: Arc::default(), working };
+        clients.begin_calls(plan, cluster);
+        clients
+    }
+
+    fn begin_calls(&mut self, plan: &Plan, cluster: &Arc<Cluster>) {
+        let callers = Arc::new(Callers {
+            plan: plan.clone(),
+            cluster: cluster.clone(),
+            recorder: self.recorder.clone(),
+            keys: self.keys.clone(),
+            scanned: self.scanned.clone(),
+            log_time: 0.into(),
+        });
+        for index in 0..plan.calls.len() {
+            self.working.spawn(callers.clone().run(index));
+        }
     }
 
     /// No clients.
@@ -212,6 +232,7 @@ impl Clients {
             keys,
             snapshots: Snapshots::new(Recorder::default(), BTreeSet::new()),
             watchers,
+            scanned: Arc::default(),
             working,
         }
     }
@@ -312,6 +333,14 @@ async fn until_gone(cluster: &Cluster, client: &Client, key: &str, ttl_ms: u64) 
             Ok(Some(_)) | Err(_) => sleep(POLL_INTERVAL).await,
         }
     }
+}
+
+fn keys_in(plan: &Plan) -> BTreeSet<String> {
+    let of_calls = plan.calls.iter().filter_map(|call| match &call.op {
+        CallOp::Step(step) => Some(step),
+        CallOp::Scan(..) => None,
+    });
+    plan.clients.values().flatten().chain(of_calls).flat_map(keys_of).map(str::to_string).collect()
 }
 
 fn keys_of(step: &Step) -> Vec<&str> {

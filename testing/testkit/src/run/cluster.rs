@@ -28,6 +28,10 @@ const BOUND: Duration = Duration::from_secs(10);
 const PIECE_BYTES: usize = 24;
 /// A limit that the keys of a plan never reach, although they spend allowances.
 const UNREACHED_KEYS: u64 = 1_000;
+/// Maximum number of voters in a group.
+const VOTERS_MAX: usize = 7;
+/// Time in which all nodes receive a new routing table.
+const ROUTING_TIME: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(20);
 
 /// Returns the configurations of the nodes.
@@ -93,6 +97,7 @@ pub(super) struct Cluster {
     call_timeout: Duration,
     /// Whether the plan changes the members of groups.
     pub(super) changes_members: bool,
+    places: BTreeMap<u32, Vec<u32>>,
     is_held: bool,
     /// Whether the store may be full.
     pub(super) has_state_limit: bool,
@@ -114,6 +119,7 @@ impl Cluster {
             seed: plan.seed,
             call_timeout: Duration::from_millis(plan.timeout_ms),
             changes_members: plan.changes_members(),
+            places: plan.places.clone(),
             is_held: plan.is_held,
             has_state_limit: plan.resources.state_limit().is_some(),
             tenants: tenants_of(plan),
@@ -136,21 +142,53 @@ impl Cluster {
         served.ok().map(|()| Arc::new(self))
     }
 
-    async fn serve(&self) -> Result<(), Error> {
+    async fn serve(&self) -> anyhow::Result<()> {
         let deadline = Instant::now() + READY_WITHIN;
         let client = self.client_within(READY_WITHIN).await?;
         // The shardmaster must know every node before the first fault. Then it accepts a new group on all of
         // them.
-        while let Err(error) = client.shardmaster().join(u32::from(u16::MAX), &self.nodes(), true).await {
-            if Instant::now() > deadline {
-                return Err(error);
+        for nodes in self.nodes().chunks(VOTERS_MAX) {
+            while let Err(error) = client.shardmaster().join(u32::from(u16::MAX), nodes, true).await {
+                anyhow::ensure!(Instant::now() <= deadline, error);
+                sleep(POLL).await;
             }
-            sleep(POLL).await;
         }
         if !self.tenants.is_empty() {
             self.create_tenants(&client.shardmaster(), deadline).await?;
         }
+        if !self.places.is_empty() {
+            self.place_groups(&client.shardmaster()).await?;
+        }
         Ok(())
+    }
+
+    async fn place_groups(&self, master: &Shardmaster) -> anyhow::Result<()> {
+        let deadline = Instant::now() + READY_WITHIN;
+        for group in master.members().await?.groups.iter().rev() {
+            let Some(nodes) = self.places.get(&group.group) else { continue };
+            // A node counts as an old release until it has connected.
+            while let Err(error) = self.set_members(master, group.group, nodes).await {
+                anyhow::ensure!(Instant::now() <= deadline, error);
+                sleep(POLL).await;
+            }
+        }
+        while let Some(group) = master.members().await?.groups.iter().find(|group| !group.settled) {
+            anyhow::ensure!(
+                Instant::now() <= deadline,
+                "group {} isn't placed: {}",
+                group.group,
+                group.progress
+            );
+            sleep(10 * POLL).await;
+        }
+        sleep(ROUTING_TIME).await;
+        Ok(())
+    }
+
+    async fn set_members(&self, master: &Shardmaster, group: u32, nodes: &[u32]) -> Result<(), Error> {
+        let mut others = self.nodes();
+        others.retain(|node| !nodes.contains(node));
+        master.change_members(group, nodes, &others, false).await.map(drop)
     }
 
     async fn create_tenants(&self, master: &Shardmaster, deadline: Instant) -> Result<(), Error> {
@@ -167,7 +205,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn nodes(&self) -> Vec<u32> {
+    pub(super) fn nodes(&self) -> Vec<u32> {
         (1..).zip(&self.endpoints).map(|(node, _)| node).collect()
     }
 
@@ -221,16 +259,15 @@ impl Cluster {
             let Ok(client) = cluster.client().await else { return };
             let master = client.shardmaster();
             let answer = match &change {
-                Action::Join(group) => master.join(*group, &cluster.nodes(), false).await.map(drop),
+                Action::Join(group) => {
+                    let nodes = cluster.places.get(group).cloned().unwrap_or_else(|| cluster.nodes());
+                    master.join(*group, &nodes, false).await.map(drop)
+                }
                 Action::Leave(group) => master.leave(*group, false).await.map(drop),
                 Action::Move { shard, to } => {
                     master.move_shards(&[u32::from(*shard)], *to, false).await.map(drop)
                 }
-                Action::Members(group, nodes) => {
-                    let mut others = cluster.nodes();
-                    others.retain(|node| !nodes.contains(node));
-                    master.change_members(*group, nodes, &others, false).await.map(drop)
-                }
+                Action::Members(group, nodes) => cluster.set_members(&master, *group, nodes).await,
                 Action::Replace { old, new } => master.replace_node(*old, *new, false).await.map(drop),
                 _ => return,
             };

@@ -34,7 +34,9 @@ pub(super) async fn reach(cluster: &Arc<Cluster>, mut clients: Clients, healed_u
         Ok(rest_us) => caught_up(cluster).await.map(|()| rest_us),
         Err(pending_work) => Err(pending_work),
     };
-    let history = clients.recorder.history();
+    let mut history = clients.recorder.history();
+    history.operations.append(&mut clients.scanned.lock());
+    history.operations.sort_by_key(|operation| operation.invoked);
     let calls = clients.calls.taken();
     let groups = cluster.observer.groups();
     let snapshots = clients.snapshots.reads();

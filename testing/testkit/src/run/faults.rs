@@ -71,6 +71,7 @@ impl<'a> Faults<'a> {
     /// Runs until all faults are over, or until a violation. Returns the time of the end, in µs.
     pub(super) async fn run(mut self) -> u64 {
         let mut events = self.plan.events.iter().peekable();
+        let mut skips = self.plan.skips().into_iter().peekable();
         let mut next_poll = Instant::now();
         let calm_ms = self.plan.calm_ms;
         while self.now_ms() < calm_ms && self.cluster.observer.violation().is_none() {
@@ -78,10 +79,21 @@ impl<'a> Faults<'a> {
                 self.begin(event);
             }
             let now_ms = self.now_ms();
+            if self.plan.network.lost > 0 || self.in_force.range(FIRST_EVENT..).next().is_some() {
+                self.cluster.observer.observe(&Observation::Disturbed);
+            }
+            let has_skipped = skips.peek().is_some_and(|(at_ms, _)| *at_ms <= now_ms);
+            while let Some((_, by_ms)) = skips.next_if(|(at_ms, _)| *at_ms <= now_ms) {
+                self.skip(by_ms);
+            }
             self.end(|number, ends_ms| ends_ms.get(&number).is_some_and(|ends_ms| *ends_ms <= now_ms));
             self.restart_ended();
-            next_poll += POLL_INTERVAL;
+            // The interval would grow with each skip otherwise.
+            if !has_skipped {
+                next_poll += POLL_INTERVAL;
+            }
             let next_event = events.peek().map_or(calm_ms, |event| event.at_ms.min(calm_ms));
+            let next_event = skips.peek().map_or(next_event, |(at_ms, _)| next_event.min(*at_ms));
             let next_event = self.cluster.began + Duration::from_millis(next_event);
             sleep_until(next_poll.min(next_event)).await;
         }
@@ -91,6 +103,15 @@ impl<'a> Faults<'a> {
 
     fn now_ms(&self) -> u64 {
         self.cluster.now_us() / 1_000
+    }
+
+    fn skip(&self, by_ms: u64) {
+        let by = Duration::from_millis(by_ms);
+        for node in self.cluster.nodes() {
+            self.world.machine(node).jump_clock(by);
+        }
+        self.cluster.observer.count(|figures| figures.skipped_ms += by_ms);
+        self.cluster.observer.observe(&Observation::Skipped { by });
     }
 
     fn begin(&mut self, event: &Event) {
@@ -124,6 +145,7 @@ impl<'a> Faults<'a> {
             | Action::Leave(_)
             | Action::Members(..)
             | Action::Replace { .. } => {
+                self.cluster.observer.observe(&Observation::Disturbed);
                 return self.cluster.order(action);
             }
             Action::Jump(target, ms) => {
@@ -132,6 +154,8 @@ impl<'a> Faults<'a> {
                 self.cluster.observer.count(|figures| figures.jumps += 1);
                 return self.cluster.observer.observe(&Observation::Jumped { by });
             }
+            // `run` has the times of all skips.
+            Action::Skip(_) => return,
             Action::Heal => return self.end(|number, _| number >= FIRST_EVENT),
             Action::Restore(target) => {
                 let node = node(target);

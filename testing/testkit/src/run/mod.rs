@@ -3,6 +3,7 @@
 
 mod batches;
 mod bursts;
+mod callers;
 mod clients;
 mod cluster;
 mod ending;
@@ -32,7 +33,7 @@ use testcluster::Supervisor;
 
 pub use panics::note as note_panics;
 
-use crate::checkers::{Canary, Checkers, P16, P18, P19};
+use crate::checkers::{Canary, Checkers, LogTimeRules, P16, P18, P19};
 use crate::features::Pairs;
 use crate::figures::Figures;
 use crate::observation::Observation;
@@ -83,6 +84,7 @@ pub fn run(plan: &Plan, options: &Options) -> Report {
     if backup.is_some() && report.violation.is_none() {
         let mut plan = plan.clone();
         plan.clients.clear();
+        plan.remove_calls_and_skips();
         plan.has_large_transactions = false;
         plan.is_mirrored = false;
         plan.load = None;
@@ -151,6 +153,7 @@ fn checkers(plan: &Plan, options: &Options, awaits_backup: bool) -> Checkers {
     let genesis = Genesis::spread(Limits::default(), plan.shape.shards, &groups);
     let genesis = genesis.expect("a plan has at least one shard a group");
     let mut checkers = Checkers::new(if awaits_backup { genesis.awaiting_backup() } else { genesis });
+    checkers.log_time = (!plan.is_mirrored && !plan.calls.is_empty()).then(LogTimeRules::default);
     if plan.keys_max.is_some() {
         checkers.push(Box::new(P16::new(if plan.is_mirrored || awaits_backup { GROUPS_MAX } else { 0 })));
     }

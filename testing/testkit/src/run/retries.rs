@@ -1,6 +1,6 @@
 //! Scenarios in which gRPC callers without timestamps retry writes around quiet hours and outages (P9).
 //!
-//! Plans last seconds, so no session expires in them. Here the clocks of all machines skip a minute at a time.
+//! Each scenario pins one rule, which generated plans meet only by chance. The clocks of all machines skip a minute at a time.
 
 use std::pin::Pin;
 use std::time::Duration;

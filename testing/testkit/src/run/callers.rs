@@ -1,0 +1,293 @@
+//! Runs the calls of a plan through the unary service, as Python and plain gRPC do, and records them for P7 and P9.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use client::{Channel, TxnReply, TxnResult};
+use history::{Operation, Outcome};
+use parking_lot::Mutex;
+use paxos::ids::{ClientId, Sequence};
+use paxos::rsm::state_machine::RequestId;
+use testcluster::Recorder;
+use tokio::time::{sleep, sleep_until, timeout};
+use tonic::Status;
+use wire::v1;
+use wire::v1::batch_operation::Request;
+use wire::v1::batch_result::Response;
+use wire::v1::kv_client::KvClient;
+
+use super::batches::{decode, encode};
+use super::cluster::Cluster;
+use crate::observation::Observation;
+use crate::plan::{Call, CallOp, Caller, Plan, Step};
+
+/// Timeout of a caller that tries once.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout of each try of the other callers.
+const TRY_TIMEOUT: Duration = Duration::from_secs(2);
+const PAUSE: Duration = Duration::from_millis(200);
+/// Time for which a write without a timestamp may be retried.
+const RETRY_WINDOW: Duration = Duration::from_secs(50 * 60);
+/// Maximum time until a node stamps a try, in ms. The node may be paused, and clocks may skip meanwhile.
+const ARRIVAL_MS_MAX: u64 = 3_000;
+const UNIX_TIME_MS: u64 = 1_750_000_000_001;
+
+/// The state that all callers share.
+pub(super) struct Callers {
+    pub(super) plan: Plan,
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) recorder: Recorder,
+    /// The keys whose writes are all in the history.
+    pub(super) keys: BTreeSet<String>,
+    /// A read of each such key that a scan has covered, whether it has returned the key or not.
+    pub(super) scanned: Arc<Mutex<Vec<Operation>>>,
+    /// The log time of the last answer.
+    pub(super) log_time: AtomicU64,
+}
+
+impl Callers {
+    /// Runs the call with this index.
+    pub(super) async fn run(self: Arc<Self>, index: usize) {
+        let call = &self.plan.calls[index];
+        sleep_until(self.cluster.began + Duration::from_millis(call.at_ms)).await;
+        let mut tries = Tries { callers: &self, call, node: call.node, unstamped: None, may_have_run: false };
+        match &call.op {
+            CallOp::Step(step) => self.run_step(&mut tries, step, index).await,
+            CallOp::Scan(prefix, limit) => self.scan(&mut tries, prefix, *limit).await,
+        }
+    }
+
+    async fn run_step(&self, tries: &mut Tries<'_>, step: &Step, index: usize) {
+        let call = tries.call;
+        let id = RequestId { client: ClientId(index as u128 + 1), sequence: Sequence(1) };
+        let sent_at = match call.caller {
+            Caller::Plain => None,
+            Caller::Session => Some(0),
+            Caller::Stamped => Some(self.log_time.load(Ordering::Relaxed)),
+            Caller::UnixTime => Some(UNIX_TIME_MS),
+        };
+        if sent_at == Some(0) && !call.op.is_read() {
+            tries.unstamped = Some(id);
+            self.cluster.observer.observe(&Observation::SentUnstamped { id });
+        }
+        let client = id.client.0.to_be_bytes().to_vec().into();
+        let session = sent_at.map(|sent_at| v1::Session { client, sequence: 1, ack_through: 0, sent_at });
+        let (request, txn) = encode(step, format!("<{index}>"), session);
+        let send = |node, limit| self.send(node, request.clone(), limit);
+        let mut again = call.again_ms.filter(|_| sent_at.is_some()).map(Duration::from_millis);
+        let answer = async {
+            match tries.until_answered(&send, &mut again).await {
+                Some(results) => Outcome::Replied(TxnReply { held: true, results }),
+                None => Outcome::of_error(None, !tries.may_have_run),
+            }
+        };
+        let outcome =
+            self.recorder.record(self.recorder.new_client(), txn.into(), answer, Outcome::clone).await;
+        let (Outcome::Replied(first), Some(pause)) = (outcome, again) else { return };
+        sleep(pause).await;
+        tries.choose_next_node();
+        if let Some(second) = tries.until_answered(&send, &mut None).await {
+            self.cluster.observer.count(|figures| figures.repeated_calls += 1);
+            if second != first.results && !call.op.is_read() {
+                self.cluster
+                    .violated("P9", format!("{call} returns {:?}, and then {second:?}", first.results));
+            }
+        }
+    }
+
+    async fn send(
+        &self,
+        mut node: KvClient<Channel>,
+        request: Request,
+        limit: Duration,
+    ) -> Result<Vec<TxnResult>, Status> {
+        let response = match request {
+            Request::Get(it) => Response::Get(node.get(limited(it, limit)).await?.into_inner()),
+            Request::Put(it) => Response::Put(node.put(limited(it, limit)).await?.into_inner()),
+            Request::Append(it) => Response::Append(node.append(limited(it, limit)).await?.into_inner()),
+            Request::Delete(it) => Response::Delete(node.delete(limited(it, limit)).await?.into_inner()),
+            Request::Incr(it) => Response::Incr(node.incr(limited(it, limit)).await?.into_inner()),
+            Request::Txn(it) => Response::Txn(node.txn(limited(it, limit)).await?.into_inner()),
+            Request::Cas(_) | Request::Expire(_) | Request::Ttl(_) => {
+                unreachable!("no step sends {request:?}")
+            }
+        };
+        if let Response::Put(written) | Response::Append(written) = &response {
+            self.log_time.store(written.log_time, Ordering::Relaxed);
+        }
+        Ok(decode(response).expect("only a batch has failures as responses"))
+    }
+
+    /// A scan isn't one moment of the history, but the state of each key must have held at some time during it.
+    async fn scan(&self, tries: &mut Tries<'_>, prefix: &str, limit: u32) {
+        let invoked = self.recorder.now();
+        let mut request = v1::ScanRequest { prefix: prefix.to_owned().into(), limit, ..Default::default() };
+        let mut pairs = Vec::new();
+        loop {
+            let send = |mut node: KvClient<Channel>, limit| {
+                let request = limited(request.clone(), limit);
+                async move { Ok(node.scan(request).await?.into_inner()) }
+            };
+            let Some(page) = tries.until_answered(&send, &mut None).await else { return };
+            if !fits(&page, &request) {
+                return self.cluster.violated("P7", format!("{request:?} returns {page:?}"));
+            }
+            pairs.extend(page.pairs);
+            match pairs.last() {
+                Some(last) if !page.done => request.after = last.key.clone(),
+                Some(_) | None => break,
+            }
+        }
+        let returned = self.recorder.now();
+        for key in self.keys.iter().filter(|key| key.starts_with(prefix)) {
+            let value = pairs.iter().find(|pair| pair.key == key.as_bytes()).map(|pair| pair.value.to_vec());
+            let read = Operation::get(self.recorder.new_client(), invoked, returned, key.as_bytes(), value);
+            self.scanned.lock().push(read);
+        }
+        self.cluster.observer.count(|figures| figures.scans += 1);
+    }
+}
+
+/// The tries of one call.
+struct Tries<'a> {
+    callers: &'a Callers,
+    call: &'a Call,
+    node: u32,
+    /// The id of a write that nodes stamp.
+    unstamped: Option<RequestId>,
+    may_have_run: bool,
+}
+
+impl Tries<'_> {
+    /// Returns `None` if the caller gives up. The first failure takes `delay`, and waits that long.
+    async fn until_answered<T, F: Future<Output = Result<T, Status>>>(
+        &mut self,
+        send: &impl Fn(KvClient<Channel>, Duration) -> F,
+        delay: &mut Option<Duration>,
+    ) -> Option<T> {
+        let mut began_ms = self.now_ms();
+        while self.may_send() {
+            let tried_ms = self.now_ms();
+            let status = match self.try_once(send).await {
+                Ok(answer) => return Some(answer),
+                Err(status) => status,
+            };
+            self.check_failure(&status, began_ms, tried_ms);
+            let is_final = matches!(detail(&status, "synod-code"), "SESSION_EXPIRED" | "FROM_THE_FUTURE");
+            if is_final || self.call.caller == Caller::Plain {
+                break;
+            }
+            if let Some(delay) = delay.take() {
+                sleep(delay).await;
+                began_ms = self.now_ms();
+            } else if self.now_ms() - began_ms < self.callers.plan.timeout_ms {
+                sleep(PAUSE).await;
+                self.choose_next_node();
+            } else {
+                break;
+            }
+        }
+        None
+    }
+
+    async fn try_once<T, F: Future<Output = Result<T, Status>>>(
+        &mut self,
+        send: &impl Fn(KvClient<Channel>, Duration) -> F,
+    ) -> Result<T, Status> {
+        let cluster = &self.callers.cluster;
+        let limit = if self.call.caller == Caller::Plain { CALL_TIMEOUT } else { TRY_TIMEOUT };
+        let channel = cluster.access.channel(&cluster.endpoints[self.node as usize - 1], limit).await;
+        let node = KvClient::new(channel.map_err(|error| Status::unavailable(error.to_string()))?);
+        let result = timeout(limit, send(node, limit))
+            .await
+            .unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
+        self.may_have_run |=
+            !result.as_ref().is_err_and(|status| detail(status, "synod-outcome") == "not executed");
+        cluster.observer.count(|figures| figures.unary_calls += u64::from(result.is_ok()));
+        cluster.observer.trace_line(|| {
+            format!(
+                "{} at n{}: {}",
+                self.call,
+                self.node,
+                result.as_ref().map_or_else(Status::message, |_| "done")
+            )
+        });
+        result
+    }
+
+    /// Whether another try is safe by the documented rules.
+    fn may_send(&self) -> bool {
+        let Some(id) = self.unstamped.filter(|_| self.may_have_run) else { return true };
+        let period = self.call.at_ms..self.now_ms() + ARRIVAL_MS_MAX;
+        let age_ms = period.end - period.start + self.callers.plan.skipped_ms(&period);
+        Duration::from_millis(age_ms) + self.callers.cluster.observer.shortfall(id) < RETRY_WINDOW
+    }
+
+    /// Reports a failed try that no fault explains (P10).
+    fn check_failure(&self, status: &Status, began_ms: u64, tried_ms: u64) {
+        let Callers { plan, cluster, .. } = self.callers;
+        let period = tried_ms..self.now_ms();
+        let is_wrong = match detail(status, "synod-code") {
+            "SESSION_EXPIRED" => self.unstamped.is_some() && plan.skipped_ms(&period) == 0,
+            "FROM_THE_FUTURE" => self.call.caller != Caller::UnixTime && plan.is_connected(&period),
+            // A rate serves its callers in no order, so one of them may wait for any time.
+            _ if plan.rate.is_some() => false,
+            _ if self.call.caller == Caller::Plain => {
+                self.call.op.is_read() && plan.must_serve(self.node, &period)
+            }
+            _ => Duration::from_millis(tried_ms.saturating_sub(began_ms.max(plan.calm_ms))) > cluster.bound(),
+        };
+        if is_wrong {
+            cluster.violated("P10", format!("{} fails at n{}: {}", self.call, self.node, status.message()));
+        }
+    }
+
+    fn choose_next_node(&mut self) {
+        self.node = self.node % self.callers.cluster.endpoints.len() as u32 + 1;
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.callers.cluster.now_us() / 1_000
+    }
+}
+
+fn limited<T>(message: T, limit: Duration) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.set_timeout(limit);
+    request
+}
+
+fn detail<'a>(status: &'a Status, key: &str) -> &'a str {
+    status.metadata().get(key).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+/// Whether a page has only wanted keys, in order, and lets the scan go on.
+fn fits(page: &v1::ScanResponse, request: &v1::ScanRequest) -> bool {
+    let keys = || page.pairs.iter().map(|pair| &pair.key);
+    keys().all(|key| key.starts_with(&request.prefix) && *key > request.after)
+        && keys().is_sorted_by(|a, b| a < b)
+        && (request.limit == 0 || page.pairs.len() <= request.limit as usize)
+        && (page.done || !page.pairs.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_with_wrong_keys_or_without_progress_is_noticed() {
+        let request =
+            v1::ScanRequest { prefix: "k".into(), after: "k1".into(), limit: 2, ..Default::default() };
+        let accepts = |keys: &[&'static str]| {
+            let pairs =
+                keys.iter().map(|key| v1::Pair { key: (*key).into(), ..Default::default() }).collect();
+            fits(&v1::ScanResponse { pairs, ..Default::default() }, &request)
+        };
+        assert!(accepts(&["k2", "k3"]));
+        for wrong in [&[][..], &["k1"], &["x"], &["k3", "k2"], &["k2", "k2"], &["k2", "k3", "k4"]] {
+            assert!(!accepts(wrong), "{wrong:?}");
+        }
+    }
+}
