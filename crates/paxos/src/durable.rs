@@ -97,6 +97,30 @@ mod tests {
             });
         }
         assert_eq!(durable.votes[&Slot(4)], (ballot(3), Entry::Batch(30)));
+        durable.replay(Write::Promised(ballot(2)));
         assert_eq!(durable.promised, ballot(3));
+    }
+
+    fn vote(slot: u64) -> Write<u8> {
+        Write::Accepted { slot: Slot(slot), ballot: Ballot::ZERO, entry: Entry::Batch(7) }
+    }
+
+    #[test]
+    fn a_copy_of_a_lost_vote_does_not_replace_the_chosen_entry() {
+        let mut durable = Durable::default();
+        durable.replay(Write::Chosen { slot: Slot(1), entry: Entry::Noop });
+        durable.replay(vote(1));
+        durable.replay(Write::ChosenEnd(Slot(2)));
+        assert_eq!(durable.chosen[&Slot(1)], Entry::Noop);
+    }
+
+    #[test]
+    fn trimmed_slots_leave_nothing_behind() {
+        let mut durable = Durable::default();
+        for write in [vote(1), vote(2), Write::ChosenEnd(Slot(2))] {
+            durable.replay(write);
+        }
+        durable.trim(Slot(3));
+        assert_eq!(durable, Durable::default());
     }
 }

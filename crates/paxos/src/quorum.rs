@@ -471,6 +471,15 @@ mod tests {
         assert_eq!(third.members.directories[&NodeId(2)], Incarnation(7));
         let gone = second.next(Slot(6), &second.change(first.voters().clone(), &desired(2, &[1]))).unwrap();
         assert!(!gone.members.directories.contains_key(&NodeId(2)));
+        assert!(gone.members.directories.contains_key(&NodeId(1)));
+    }
+
+    #[test]
+    fn no_voters_are_left_after_clearing() {
+        let mut voters = Voters(set(&[1]));
+        assert!(!voters.is_empty());
+        voters.0.clear();
+        assert!(voters.is_empty());
     }
 
     #[test]
@@ -498,6 +507,7 @@ mod tests {
         let steps: &[Step] = &[
             ("standbys come first", group(&[1, 2, 3]), &[1, 2, 3, 4, 5], &[1, 2, 3], "{n1,n2,n3}+{n4,n5}"),
             ("the number is recorded", group(&[1, 2, 3]), &[1, 2, 3], &[1, 2, 3], "{n1,n2,n3}"),
+            ("a missing standby is added", towards(&[1], &[]), &[1, 2], &[1], "{n1}+{n2}"),
             ("all is done", towards(&[1, 2, 3], &[]), &[1, 2, 3], &[1, 2, 3], "done"),
             ("a standby catches up", towards(&[1, 2, 3], &[4]), &[1, 2, 4], &[1, 2, 3], "wait {n4}"),
             ("the dead go first", towards(&[1, 2, 3], &[4]), &[1, 2, 4], &[1, 2, 4], "{n1,n2}+{n4}"),
