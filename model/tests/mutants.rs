@@ -333,3 +333,45 @@ fn a_name_that_is_none_is_refused() {
     let output = Command::new(env!("CARGO_BIN_EXE_model")).args(["mutants", "no-such-bug"]).output();
     assert_eq!(output.expect("the binary starts").status.code(), Some(2));
 }
+
+/// These bugs need different kinds of moves, so the test also notices if one kind stops working.
+#[test]
+fn walks_find_bugs_and_shrink_them_to_scripts_that_replay() {
+    let _alone = alone();
+    let bugs = [
+        Mutant::LowestBallotAdopted,
+        Mutant::PrepareBeforeSync,
+        Mutant::OldMembershipElected,
+        Mutant::NewbornJoins,
+        Mutant::ReadsBesideChange,
+        Mutant::SkippedProposalAnnounced,
+        Mutant::GrantForgotten,
+        Mutant::CopiedVoteConfirmed,
+    ];
+    for bug in bugs {
+        let script = script_of_walk(bug);
+        assert!(script.lines().last().is_some_and(|line| line.starts_with("violated ")), "{script}");
+        assert_eq!(replay::<Script>(&script), script);
+        let without_bug = replay::<Script>(&script.replace(&format!("> bug {bug}\n"), ""));
+        assert!(!without_bug.contains("\nviolated "), "{without_bug}");
+    }
+}
+
+#[test]
+fn a_walk_reports_a_failed_assertion_as_a_script() {
+    let _alone = alone();
+    let script = script_of_walk(Mutant::AcceptsBelowPromise);
+    assert!(script.matches("\n> ").count() < 50, "it isn't shrunk: {script}");
+    assert!(std::panic::catch_unwind(|| replay::<Script>(&script)).is_err(), "{script}");
+}
+
+fn script_of_walk(bug: Mutant) -> String {
+    let file = tempfile::NamedTempFile::new().expect("a temporary file");
+    let output = Command::new(env!("CARGO_BIN_EXE_model"))
+        .args(["walk", "--seed", "1", "--runs", "50000", "--mutant", bug.name(), "--script"])
+        .arg(file.path())
+        .output()
+        .expect("the binary starts");
+    assert_eq!(output.status.code(), Some(9), "{bug}");
+    std::fs::read_to_string(file.path()).expect("the script is written")
+}

@@ -367,6 +367,11 @@ impl Group {
         self.nodes.iter().filter_map(timers).min()
     }
 
+    /// Returns the true time at which a timer is due, if it is set.
+    pub fn due(&self, id: NodeId, timer: Timer) -> Option<u64> {
+        self.nodes.get(&id)?.life.as_ref()?.timers.get(&timer).copied()
+    }
+
     /// Fires a timer, even if it isn't due yet, and removes it.
     ///
     /// # Errors
@@ -444,6 +449,18 @@ impl Group {
         if trim {
             node.disk.trim();
         }
+    }
+
+    /// Appends copies of the votes and chosen entries above the checkpoint, as a node does to free an old segment.
+    pub fn copy_log(&mut self, id: NodeId) {
+        let node = self.node_mut(id);
+        let Some(life) = &node.life else { return };
+        let mut writes = Vec::new();
+        for (slot, held) in life.replica.log().from(node.disk.checkpoint().end) {
+            writes.extend(held.vote.clone().map(|(ballot, entry)| Write::Accepted { slot, ballot, entry }));
+            writes.extend(held.chosen.clone().map(|entry| Write::Chosen { slot, entry }));
+        }
+        node.disk.append(writes, Vec::new());
     }
 
     /// Fetches and installs the requested snapshot, if the other node can still provide it.

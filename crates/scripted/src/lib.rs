@@ -5,6 +5,7 @@
 //! - [`net`] carries their messages one by one, for [`script`], the language of the golden scripts about
 //!   consensus;
 //! - [`random`] generates whole runs of a group from a seed: faults, clients, clocks;
+//! - [`walk`] searches for scripts that violate a property, with short runs that resume from rare situations;
 //! - [`shard`] does all this for groups whose shards move, with a language of its own, and checks P7 to P10;
 //! - [`replication`] is the language of scripts about the two small protocols of the package `replication`;
 //! - [`violation`] is the result of a failed check, with its evidence;
@@ -28,6 +29,7 @@ pub mod replication;
 pub mod script;
 pub mod shard;
 pub mod violation;
+pub mod walk;
 mod words;
 
 // Re-exported for programs outside this repository.

@@ -20,6 +20,7 @@ use crate::violation::Violation;
 const REST_MAX: usize = 10_000;
 
 /// A group and its network.
+#[derive(Clone)]
 pub struct Net {
     /// The replicas.
     pub group: Group,

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use paxos::ids::{Ballot, Incarnation, NodeId, Slot};
 use paxos::io::{Input, Timer};
 use paxos::limits::Limits;
-use paxos::message::{Command, Entry, Envelope, Message};
+use paxos::message::{Entry, Envelope, Message};
 use paxos::quorum::{DesiredMembers, Members, Membership, Voters};
-use paxos::trace::{self, Writer};
+use paxos::trace;
 
 use crate::command::{State, Text};
 use crate::disk::Disk;
@@ -48,14 +48,17 @@ crash n1 [survive=1]                  n1 dies; some unsynced writes may have rea
 restart n1                            it starts from its disk
 checkpoint n1, trim n1                its state is on disk; and its log below that is cut
 trim-log n1                           its log is cut below its last checkpoint
+copy-log n1                           it writes its votes and chosen entries again, as if to free a segment
 lose-checkpoint n1                    a node that is down loses its checkpoint
 wipe n1                               it loses its whole disk; unlike a real node, it can restart and vote
 expire n1 Election                    a timer fires now
+timeout n1 Election                   time passes until this timer fires; all other timers are late
 tick 300ms, run 300ms                 time passes, timers fire; with run, messages arrive at once
 drift n1 -10000                       n1's clock runs so many parts per million fast
 advance n1 75ms                       only n1's clock advances, and no timer fires
 forge n9->n1 Accepted b1.1 s1         a message that nobody sent
 status, log n1, queue                 what replicas, a log and the network hold
+timers n1                             its timers, with the time until they are due
 bug NAME, bug off                     switches a seeded bug on or off, in builds that have them
 quiet COMMAND                         without its trace";
 
@@ -63,7 +66,7 @@ quiet COMMAND                         without its trace";
 const ADVANCE_US_MAX: u64 = 3_600_000_000;
 
 /// A running script.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Script {
     net: Option<Net>,
     state: RunState,
@@ -85,11 +88,12 @@ impl Language for Script {
             ["cluster", settings @ ..] => return self.cluster(settings),
             _ => {}
         }
-        let net = self.net.as_mut().ok_or("there is no cluster yet".to_string())?;
+        let net = self.net.as_mut().ok_or_else(|| "there is no cluster yet".to_string())?;
         net.group.checker.step = Some(self.state.step);
         match words {
             ["status"] => lines.extend(status(&net.group)),
             ["log", id] => lines.extend(log(&net.group, words::node(id)?)),
+            ["timers", id] => lines.extend(timers(&net.group, up(net, id)?)),
             ["queue"] => lines.extend(
                 net.queue
                     .messages
@@ -98,6 +102,7 @@ impl Language for Script {
             ),
             ["campaign", id] => net.group.expire(up(net, id)?, Timer::Election)?,
             ["expire", id, timer] => net.group.expire(up(net, id)?, words::timer(timer)?)?,
+            ["timeout", id, timer] => time_out(net, id, timer)?,
             ["propose", id, name] => propose(net, id, name, 1)?,
             ["propose", id, name, size] => {
                 let (_, bytes) = words::setting(size)?;
@@ -180,6 +185,7 @@ impl Language for Script {
                 let id = up(net, id)?;
                 net.group.nodes.entry(id).and_modify(|node| node.disk.trim());
             }
+            ["copy-log", id] => net.group.copy_log(up(net, id)?),
             ["lose-checkpoint", id] => {
                 let id = down(net, id)?;
                 net.group.nodes.entry(id).and_modify(|node| node.disk.lose_checkpoint());
@@ -229,6 +235,18 @@ impl Script {
     /// Returns the snapshots that were taken and haven't arrived.
     pub fn snapshots(&self) -> &[(Fetch, State)] {
         &self.snapshots
+    }
+
+    /// Returns the members that were requested last, and the number of this request.
+    pub(crate) fn desired(&self) -> &(BTreeSet<NodeId>, u64) {
+        &self.desired
+    }
+
+    /// Stops writing a trace, which takes most of the time of a command.
+    pub(crate) fn mute(&mut self) {
+        if let Some(net) = &mut self.net {
+            net.group.tracing = false;
+        }
     }
 
     fn cluster(&mut self, settings: &[&str]) -> Result<(), ScriptError> {
@@ -321,7 +339,7 @@ fn any(count: usize) -> Result<(), ScriptError> {
 
 fn up(net: &Net, word: &str) -> Result<NodeId, String> {
     let id = known(net, word)?;
-    net.group.replica(id).map(|_| id).ok_or(format!("{id} is down"))
+    net.group.replica(id).map(|_| id).ok_or_else(|| format!("{id} is down"))
 }
 
 fn down(net: &Net, word: &str) -> Result<NodeId, String> {
@@ -343,6 +361,15 @@ fn older_snapshot(group: &Group, end: Slot) -> Result<State, String> {
         .ok_or(format!("no node has applied the slots below {end}"))
 }
 
+/// Fires a timer, but not before it is due. So no order of these commands breaks the assumptions of leases.
+fn time_out(net: &mut Net, id: &str, timer: &str) -> Result<(), ScriptError> {
+    let id = up(net, id)?;
+    let timer = words::timer(timer)?;
+    let due = net.group.due(id, timer).ok_or_else(|| format!("{id} hasn't set the timer {timer:?}"))?;
+    net.group.now = net.group.now.max(due);
+    Ok(net.group.expire(id, timer)?)
+}
+
 fn propose(net: &mut Net, id: &str, name: &str, bytes: u64) -> Result<(), ScriptError> {
     let id = up(net, id)?;
     Ok(net.group.step(id, Input::Propose(Text::new(name, bytes)))?)
@@ -357,11 +384,17 @@ fn selector(words: &[&str]) -> Result<impl FnMut(&Envelope<Text>) -> bool, Strin
             left = number(most)?;
         } else if let Some(nth) = word.strip_prefix('#') {
             position = Some(number(nth)?);
-        } else if let Ok(found) = words::link(word) {
+        } else if word.starts_with('n')
+            && let Ok(found) = words::link(word)
+        {
             link = Some(found);
-        } else if let Ok(found) = words::slot(word) {
+        } else if word.starts_with('s')
+            && let Ok(found) = words::slot(word)
+        {
             slot = Some(found);
-        } else if let Ok(found) = words::ballot(word) {
+        } else if word.starts_with('b')
+            && let Ok(found) = words::ballot(word)
+        {
             ballot = Some(found);
         } else {
             kind = Some((*word).to_string());
@@ -373,11 +406,39 @@ fn selector(words: &[&str]) -> Result<impl FnMut(&Envelope<Text>) -> bool, Strin
             && link.is_none_or(|link| link == (envelope.from, envelope.to))
             && kind.as_ref().is_none_or(|word| word == trace::kind(&envelope.message))
             && (slot.is_none() || slot == slot_of(&envelope.message))
-            && (ballot.is_none() || ballot == Writer(&Text::summary).message(&envelope.message).ballot)
+            && (ballot.is_none() || ballot == ballot_of(&envelope.message))
             && left > 0;
         left -= usize::from(fits);
         fits
     })
+}
+
+/// Returns the words that select a message, and all others with the same link, kind, ballot and slot.
+pub(crate) fn selecting_words(envelope: &Envelope<Text>) -> String {
+    let Envelope { from, to, message } = envelope;
+    let kind = trace::kind(message);
+    match (ballot_of(message), slot_of(message)) {
+        (Some(ballot), Some(slot)) => format!("{from}->{to} {kind} {ballot} {slot}"),
+        (Some(ballot), None) => format!("{from}->{to} {kind} {ballot}"),
+        (None, _) => format!("{from}->{to} {kind}"),
+    }
+}
+
+fn ballot_of(message: &Message<Text>) -> Option<Ballot> {
+    match message {
+        Message::PreVote { ballot, .. }
+        | Message::PreVoteResponse { ballot, .. }
+        | Message::Prepare { ballot, .. }
+        | Message::Promise { ballot, .. }
+        | Message::Accept { ballot, .. }
+        | Message::Accepted { ballot, .. }
+        | Message::Preempted { ballot, .. }
+        | Message::AlreadyChosen { ballot, .. }
+        | Message::Heartbeat { ballot, .. }
+        | Message::HeartbeatAck { ballot, .. }
+        | Message::Transfer { ballot } => Some(*ballot),
+        Message::CatchUp { .. } | Message::CatchUpResponse { .. } => None,
+    }
 }
 
 fn slot_of(message: &Message<Text>) -> Option<Slot> {
@@ -463,4 +524,9 @@ fn log(group: &Group, id: NodeId) -> Vec<String> {
         format!("{slot}{vote}{chosen}")
     });
     held.collect()
+}
+
+fn timers(group: &Group, id: NodeId) -> Vec<String> {
+    let timers = group.node(id).life.iter().flat_map(|life| life.timers());
+    timers.map(|(timer, due)| format!("{timer:?} in {}ms", due.saturating_sub(group.now) / 1_000)).collect()
 }

@@ -46,6 +46,9 @@ pub(crate) enum Command {
     },
     /// Switches seeded bugs on, one after the other, and tells which layer of the suite catches each.
     Mutants(Mutants),
+    /// Searches the consensus core at random, beyond the bounds of the models.
+    #[command(after_help = "Exit codes:\n  0  no violation was found\n  9  a property is violated")]
+    Walk(Walk),
 }
 
 #[derive(clap::Args)]
@@ -100,6 +103,25 @@ pub(crate) struct Mutants {
     /// Runs one layer, with the bug named if there is one, in this process, which the bug may end.
     #[arg(long, hide = true)]
     pub(crate) layer: Option<String>,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Walk {
+    /// Maximum time, such as 500ms, 5m or 2h [default: 60s, and no limit with --runs]
+    #[arg(long, value_parser = scripted::budget::duration)]
+    pub(crate) budget: Option<Duration>,
+    /// Maximum number of runs. With --seed, the result is the same on every machine.
+    #[arg(long, value_name = "N")]
+    pub(crate) runs: Option<u64>,
+    /// Decides all random choices [default: a new one]
+    #[arg(long, value_name = "N")]
+    pub(crate) seed: Option<u64>,
+    /// Switches a seeded bug on.
+    #[arg(long, value_name = "BUG", value_parser = scripted::mutants::named)]
+    pub(crate) mutant: Option<Mutant>,
+    /// Also writes the counterexample to this file, which the laboratory opens.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) script: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -5,6 +5,7 @@ mod check;
 mod counts;
 mod progress;
 mod report;
+mod walk;
 
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -30,6 +31,7 @@ fn main() -> ExitCode {
         Command::Check(which) => check(&which),
         Command::Explore { name, address } => explore(&name, address),
         Command::Mutants(which) => mutants(&which),
+        Command::Walk(which) => walk::run(&which),
     };
     match done {
         Ok(code) => ExitCode::from(code),

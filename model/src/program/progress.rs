@@ -20,7 +20,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// `recorded` is the number of states that the search will probably have.
+    /// `recorded` is the length of the bar, such as the number of states that the search will probably have.
     pub(crate) fn new(name: &'static str, recorded: Option<usize>) -> Progress {
         let template = if recorded.is_some() { "{bar:16} {wide_msg}" } else { "{spinner} {wide_msg}" };
         let style = ProgressStyle::with_template(template).expect("the template is valid");
@@ -30,12 +30,17 @@ impl Progress {
     }
 
     pub(crate) fn show(&self, states: usize, memory: ByteSize) {
+        self.show_line(states, self.line(states, memory));
+    }
+
+    /// Moves the bar to `position`, and shows any text beside it.
+    pub(crate) fn show_line(&self, position: usize, line: String) {
         if !self.bar.is_hidden() {
-            self.bar.set_position(states as u64);
-            self.bar.set_message(self.line(states, memory));
+            self.bar.set_position(position as u64);
+            self.bar.set_message(line);
         } else if self.last_line.get().elapsed() >= LINE_INTERVAL {
             self.last_line.set(Instant::now());
-            let _closed = writeln!(io::stderr(), "{}", self.line(states, memory));
+            let _closed = writeln!(io::stderr(), "{line}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! `model check` as scripts use it: exit codes, JSON, limits, and the file with the numbers of states.
+//! `model check` and `model walk` as scripts use them: exit codes, JSON, limits, and the numbers of states.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -100,4 +100,18 @@ fn every_listed_model_has_a_recorded_number() {
     for model in models {
         assert!(model["states"].is_u64(), "run `model check {} --update`", model["name"]);
     }
+}
+
+#[test]
+fn a_walk_repeats_with_its_seed_and_ends_at_either_limit() {
+    let walk = |arguments: &str| {
+        let output = Command::new(env!("CARGO_BIN_EXE_model")).args(arguments.split(' ')).output().unwrap();
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(output.status.code(), Some(0), "{text}");
+        text
+    };
+    let first = walk("walk --seed 1 --runs 30");
+    assert!(first.contains("walk: 30 runs"), "{first}");
+    assert_eq!(walk("walk --seed 1 --runs 30"), first);
+    assert!(walk("walk --budget 0s").contains("walk: 0 runs"));
 }
