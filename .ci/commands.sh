@@ -150,7 +150,7 @@ fresh_runs() {
   EXERCISE_OPTIONS="--runs 20000 --seed $(date +%s)" cargo test "${LAB[@]}" --test exercise the_references -- --nocapture
 }
 
-# Shows that each deep model finds a seeded bug that all models of `check all` miss. The arguments are for that check.
+# Shows that each deep model finds a seeded bug, and that `check all` misses all but the first. The arguments are for that check.
 deep_bugs() {
   local pair code
   for pair in five:votes-of-other-slots candidates:rounds-compared members:last-change-recovered groups:first-vote-decides; do
@@ -158,7 +158,7 @@ deep_bugs() {
     "$FAST/model" check "deep-${pair%:*}" --mutant "${pair#*:}" >"$scratch/deep-bug" || code=$?
     [ "$code" = 9 ]
     grep VIOLATED "$scratch/deep-bug"
-    "$FAST/model" check all --mutant "${pair#*:}" "$@"
+    [ "${pair%:*}" = five ] || "$FAST/model" check all --mutant "${pair#*:}" "$@"
   done
 }
 
