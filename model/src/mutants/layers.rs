@@ -73,7 +73,7 @@ pub const LAYERS: &[Layer] = &[
     Layer {
         name: "recovery",
         unit: "seeds",
-        about: "two replicas replay a log with lost votes, snapshots, copied votes and many segments",
+        about: "a node crashes often, with lost votes, snapshots, copied votes and dropped replicas",
         run: |at| seeds(FAULT_TEST_SEEDS, at, runtime::fault_tests::recovery),
     },
     Layer {
