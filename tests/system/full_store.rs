@@ -128,7 +128,12 @@ async fn a_coordinator_with_room_cannot_fill_the_node_of_another_group() {
     while client.shardmaster().change_members(2, &[2], &[1], false).await.is_err() {
         sleep(Duration::from_millis(100)).await;
     }
-    cluster.wait().settled().await.unwrap();
+    // Until node 1 has dropped its replica of group 2, that group's data fills it too.
+    let has_left = |view: &testcluster::View| {
+        let replicas = view.nodes[&1].status.as_ref().map(|status| status.replicas.len());
+        if replicas == Ok(2) { Ok(()) } else { Err("node 1 still has group 2".to_owned()) }
+    };
+    cluster.wait().until("end of the change", has_left).await.unwrap();
     let routing = client.routing().await;
     let mut refusals = 0;
     for number in 0..64 {
