@@ -53,7 +53,7 @@ async fn overwrite(client: &Client, keys: usize, value_bytes: usize) {
 }
 
 async fn back_up(client: &Client) -> Result<usize, client::Error> {
-    let snapshot = client.snapshot(SnapshotOptions { watch: true }).await.unwrap();
+    let snapshot = client.snapshot(SnapshotOptions { watch: true }).await?;
     let (mut backup, mut keys) = (snapshot.backup(Default::default()), 0);
     while let Some(part) = backup.next_part().await? {
         keys += part.entries.len();
