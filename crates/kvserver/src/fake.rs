@@ -49,6 +49,8 @@ pub(crate) struct FakeNode {
     pub(crate) leader: Mutex<Option<NodeId>>,
     /// Whether the node restarted less than a lease ago.
     pub(crate) restarted: Mutex<bool>,
+    /// The group whose replica differs from a peer.
+    pub(crate) disputed: Mutex<Option<GroupId>>,
     pub(crate) catch_up: Mutex<Option<wire::v1::CatchUp>>,
     /// The peer address of all other nodes.
     pub(crate) address: Option<String>,
@@ -68,6 +70,7 @@ impl Default for FakeNode {
             health: Mutex::new((Health::Ok, "ok")),
             leader: Mutex::new(Some(NodeId(2))),
             restarted: Mutex::default(),
+            disputed: Mutex::default(),
             catch_up: Mutex::default(),
             address: None,
             updates: ordered_watch::Sender::default(),
@@ -177,6 +180,10 @@ impl Node for FakeNode {
 
     fn generation(&self, group: GroupId) -> Option<Generation> {
         (1..=2).contains(&group.0).then_some(Generation(1))
+    }
+
+    fn may_supply(&self, group: GroupId) -> bool {
+        *self.disputed.lock() != Some(group)
     }
 
     fn cluster(&self) -> Option<u128> {

@@ -193,6 +193,13 @@ fn about_group(group: GroupId, found: &SalvagedGroup<Machine>) -> String {
     if found.is_outvoted {
         line.push_str("; this state differed from the majority's, so it may have wrong values");
     }
+    if !found.skipped.is_empty() && !found.is_complete {
+        let _written = write!(
+            line,
+            "; left out: {}, whose state differed from the majority's but may be newer, so also salvage it by itself",
+            nodes(&found.skipped)
+        );
+    }
     line + "\n"
 }
 
@@ -301,6 +308,7 @@ mod tests {
                 missing,
                 is_complete,
                 is_outvoted: false,
+                skipped: Vec::new(),
             };
             about_group(GroupId(1), &found)
         };
@@ -314,6 +322,21 @@ mod tests {
             about(8, 12, &[(4, 5), (8, 12)]),
             "group 1, from node 3: up to slot 7, of 11 that these nodes had heard of; missing: 4, 8-11\n"
         );
+    }
+
+    #[test]
+    fn an_outvoted_replica_that_was_left_out_is_named() {
+        let found = SalvagedGroup {
+            state: None,
+            nodes: vec![NodeId(5)],
+            end: Slot(10),
+            heard_end: Slot(10),
+            missing: Vec::new(),
+            is_complete: false,
+            is_outvoted: false,
+            skipped: vec![NodeId(1)],
+        };
+        assert!(about_group(GroupId(1), &found).contains("left out: node 1,"));
     }
 
     #[test]

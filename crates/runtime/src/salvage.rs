@@ -122,6 +122,8 @@ pub struct SalvagedGroup<S> {
     pub is_complete: bool,
     /// Whether the state comes from a replica that differed from the majority.
     pub is_outvoted: bool,
+    /// The nodes whose replicas were left out, because they differed from the majority. They may have later entries.
+    pub skipped: Vec<NodeId>,
 }
 
 impl Survivors {
@@ -201,7 +203,9 @@ impl Survivors {
         let fresh = BatchedStateMachine::new(machine(&init));
         // An outvoted replica counts only if no other one has a state.
         let has_sound = self.nodes.iter().any(|node| node.has_state(instance) && !node.is_outvoted(instance));
-        let sources = self.nodes.iter_mut().filter(|node| !has_sound || !node.is_outvoted(instance));
+        let outvoted = self.nodes.iter().filter(|node| has_sound && node.is_outvoted(instance));
+        let skipped: Vec<NodeId> = outvoted.map(|survivor| survivor.node).collect();
+        let sources = self.nodes.iter_mut().filter(|survivor| !skipped.contains(&survivor.node));
         let mut sources: Vec<&mut Survivor> = sources.collect();
         let is_outvoted = sources.iter().any(|node| node.is_outvoted(instance));
         let (state_end, mut state) = newest_state(&mut sources, instance, fresh)?;
@@ -236,7 +240,7 @@ impl Survivors {
         let missing = filled.chain((end < heard_end).then_some(end..heard_end)).collect();
         let state = (!is_lost).then(|| state.machine().clone());
         let is_complete = is_majority && stays_majority && !lacks_chosen && !is_outvoted;
-        Ok(SalvagedGroup { state, nodes, end, heard_end, missing, is_complete, is_outvoted })
+        Ok(SalvagedGroup { state, nodes, end, heard_end, missing, is_complete, is_outvoted, skipped })
     }
 }
 

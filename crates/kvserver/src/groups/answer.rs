@@ -155,6 +155,10 @@ fn admit(context: &NodeContext, call: v1::GroupCall) -> Result<(GroupId, Call<Ma
         }
         Some(Kind::Read(query)) => {
             let query = machine::Query::decode(group, &query).ok_or(Rejected::Invalid("not a query"))?;
+            // The end of the move would delete the shard on all replicas, including the one that is right (P5).
+            if matches!(query, machine::Query::Store(Query::Pull { .. })) && !context.node.may_supply(group) {
+                return Err(Rejected::Busy);
+            }
             Call::Read { consistency: consistency_of(&query), query }
         }
         None => return Err(Rejected::Invalid("neither a write nor a read")),
@@ -223,8 +227,10 @@ mod tests {
     use std::sync::atomic::Ordering;
 
     use kvstore::command::{Op, Reply, Request as Write, ShardId};
+    use kvstore::handoff::Position;
     use kvstore::txn::{Age, Attempt, TxnAnswer};
     use paxos::ids::{ClientId, LogTime, Sequence};
+    use shardmaster::ids::Epoch;
 
     use super::*;
     use crate::fake::{FakeNode, run};
@@ -292,6 +298,21 @@ mod tests {
         let older = v1::GroupCalls { generation: 0, ..calls(1, vec![prepare(1), prepare(2)]) };
         assert_eq!(codes(&answers_to(older).0), [wrong, wrong]);
         assert!(answers_to(calls(1, Vec::new())).0.is_empty());
+    }
+
+    #[test]
+    fn a_disputed_replica_supplies_no_shard_to_a_move() {
+        let node = Arc::new(FakeNode::default());
+        *node.disputed.lock() = Some(GroupId(1));
+        let context = FakeNode::parts(&node, |_| {}).responder.context;
+        let is_admitted = |group, query| {
+            let kind = Some(Kind::Read(machine::Query::Store(query).encode().into()));
+            admit(&context, v1::GroupCall { group, generation: 1, kind, ..Default::default() }).is_ok()
+        };
+        let pull = || Query::Pull { shard: ShardId(0), epoch: Epoch(1), at: Position::default() };
+        assert!(!is_admitted(1, pull()));
+        assert!(is_admitted(1, Query::Copies));
+        assert!(is_admitted(2, pull()));
     }
 
     #[test]

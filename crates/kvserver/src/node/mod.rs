@@ -62,6 +62,11 @@ pub(crate) trait Node: Send + Sync {
         self.handle().generation(group)
     }
 
+    /// Whether the comparison of states allows a copy from the group's replica on this node.
+    fn may_supply(&self, group: GroupId) -> bool {
+        self.handle().may_supply(group)
+    }
+
     /// Returns the cluster's id, once it is known.
     fn cluster(&self) -> Option<u128> {
         self.handle().genesis().map(|genesis| genesis.cluster)

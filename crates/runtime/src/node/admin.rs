@@ -32,11 +32,7 @@ impl<S: StateMachine> Node<S> {
         {
             return Err(TransferError::InvalidSuccessor { group, to });
         }
-        if let Some(to) = to
-            && self.hosted[index].digests.differs_from(to)
-        {
-            return Err(TransferError::Diverged { group, to });
-        }
+        let to = self.agreeing_successor(index, to)?;
         self.hand_over(index, to);
         Ok(())
     }
@@ -47,7 +43,6 @@ impl<S: StateMachine> Node<S> {
         if self.stop_reason.is_none() && self.hosted[index].wakes_at().is_some() && self.may_propose(index) {
             self.propose_batch(index, 0, self.env().now());
         }
-        let to = to.or_else(|| self.agreeing_successor(index));
         self.step(index, Input::Transfer(to));
     }
 
@@ -118,8 +113,10 @@ impl<S: StateMachine> Node<S> {
                 self.stopping =
                     Some(Shutdown { deadline: self.env().now().plus(STOP_US), waiting: vec![answer] });
                 for index in 0..self.hosted.len() {
-                    if self.hosted[index].can_hand_over() {
-                        self.hand_over(index, None);
+                    if self.hosted[index].can_hand_over()
+                        && let Ok(to) = self.agreeing_successor(index, None)
+                    {
+                        self.hand_over(index, to);
                     }
                 }
             }

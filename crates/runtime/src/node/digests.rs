@@ -309,6 +309,10 @@ impl Digests {
         members: &Membership,
         now: MonotonicTime,
     ) -> bool {
+        if self.is_disputed() {
+            // The standby may have been confirmed before it received the same damage as this replica.
+            return true;
+        }
         let has_hashes = |node| {
             self.is_reporting(node, now)
                 && !matches!(self.relation(node), Relation::Stateless | Relation::Stopped)

@@ -13,6 +13,7 @@ use paxos::quorum::DesiredMembers;
 use paxos::replica::{Recovered, Replica};
 use paxos::rsm::state_machine::StateMachine;
 
+use crate::hosting::TransferError;
 use crate::node::Node;
 use crate::node::api::{Call, Divergence, RefusedReason, Submitted};
 use crate::node::calls::caller::Caller;
@@ -210,10 +211,14 @@ impl<S: StateMachine> Node<S> {
 
     /// Whether the comparisons allow a snapshot for the node `to`.
     pub(super) fn may_supply(&self, instance: GroupInstance, to: NodeId) -> bool {
-        let Some(index) = self.index_of_running(instance) else { return false };
-        let GroupReplica { replica, digests, .. } = &self.hosted[index];
-        let witnesses = replica.voters().iter().filter(|node| *node != to && self.is_connected(*node));
-        digests.may_supply(witnesses, self.env().now())
+        self.index_of_running(instance).is_some_and(|index| self.may_be_copied(&self.hosted[index], Some(to)))
+    }
+
+    /// Whether the comparisons allow a copy of the state. A member that receives it isn't waited for.
+    pub(super) fn may_be_copied(&self, hosted: &GroupReplica<S>, to: Option<NodeId>) -> bool {
+        let voters = hosted.replica.voters().iter();
+        let witnesses = voters.filter(|node| Some(*node) != to && self.is_connected(*node));
+        hosted.digests.may_supply(witnesses, self.env().now())
     }
 
     /// Whether a disputed replica ignores a message, because it would give the group a bad leader.
@@ -229,15 +234,21 @@ impl<S: StateMachine> Node<S> {
         is_harmful && digests.is_dispute_unknown_to(envelope.from, self.env().now())
     }
 
-    /// Chooses a successor with the leader's state, if some voters have another one. Otherwise the replica chooses.
-    pub(super) fn agreeing_successor(&self, index: usize) -> Option<NodeId> {
-        let GroupReplica { replica, digests, .. } = &self.hosted[index];
-        if !replica.voters().iter().any(|node| digests.differs_from(node)) {
-            return None;
-        }
+    /// Checks or chooses the successor of a leader, which must not have another state. With `None`, the replica chooses.
+    pub(super) fn agreeing_successor(
+        &self,
+        index: usize,
+        requested: Option<NodeId>,
+    ) -> Result<Option<NodeId>, TransferError> {
+        let GroupReplica { instance: (group, _), replica, digests, .. } = &self.hosted[index];
+        let candidates = || replica.voters().iter().filter(|node| requested.is_none_or(|to| to == *node));
+        let Some(differing) = candidates().find(|node| digests.differs_from(*node)) else {
+            return Ok(requested);
+        };
         let able = replica.able_members();
-        let mut candidates = replica.voters().iter().filter(|node| able.contains(*node));
-        candidates.find(|node| self.is_connected(*node) && !digests.differs_from(*node))
+        let agreeing = candidates().filter(|node| self.is_connected(*node) && !digests.differs_from(*node));
+        let best = agreeing.max_by_key(|node| able.contains(*node));
+        best.map(Some).ok_or(TransferError::Diverged { group: *group, to: differing })
     }
 
     /// Notes the standbys that the next step towards `desired` could promote. Returns one whose state isn't confirmed.

@@ -702,6 +702,7 @@ impl<S: StateMachine> Node<S> {
             instance: hosted.instance,
             leader: hosted.replica.leader_hint(),
             is_outvoted: self.is_outvoted(hosted),
+            may_supply: self.may_be_copied(hosted, None),
         });
         let mut published = self.shared.leaders.lock();
         if !leaders.clone().eq(published.iter().copied()) {

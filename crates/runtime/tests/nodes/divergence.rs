@@ -54,6 +54,7 @@ impl Cluster {
             let is_named = nodes.contains(&status.node.0);
             assert_eq!(self.is_outvoted(status.node.0).await, is_named, "{status:#?}");
             assert_eq!(status.health, if is_named { Health::Diverged } else { Health::Ok });
+            assert!(is_named || self.handle(status.node.0).may_supply(GROUP));
         }
     }
 
@@ -62,6 +63,7 @@ impl Cluster {
         for node in nodes {
             let divergence = self.replica(*node, GROUP).await.unwrap().divergence;
             assert!(matches!(divergence, Some(Divergence::Disputed { .. })), "n{node}: {divergence:?}");
+            assert!(!self.handle(*node).may_supply(GROUP));
         }
     }
 
@@ -216,12 +218,26 @@ async fn leadership_isnt_transferred_to_a_replica_that_differs() {
     cluster.damage(&[(follower, 99)]).await;
     cluster.expect_dispute(&[leader, follower]).await;
     assert_eq!(cluster.handle(leader).transfer(GROUP, Some(NodeId(follower))).await, refusal);
+    assert_eq!(cluster.handle(leader).transfer(GROUP, None).await, refusal);
 
     cluster.start_node(absent).await;
     cluster.expect_outvoted(&[follower]).await;
     assert_eq!(cluster.handle(leader).transfer(GROUP, Some(NodeId(follower))).await, refusal);
     cluster.handle(leader).transfer(GROUP, None).await.unwrap();
     cluster.until("no handover", async || cluster.replica(absent, GROUP).await.unwrap().leads).await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_stopping_leader_doesnt_hand_over_to_a_replica_that_differs() {
+    let mut cluster = start().await;
+    let [leader, follower, absent] = cluster.roles().await;
+    cluster.stop_node(absent).await;
+    cluster.damage(&[(follower, 99)]).await;
+    cluster.expect_dispute(&[leader, follower]).await;
+    let before = cluster.replica(follower, GROUP).await.unwrap().promised;
+    cluster.stop_node(leader).await;
+    assert_eq!(cluster.replica(follower, GROUP).await.unwrap().promised, before);
     cluster.finish().await;
 }
 
@@ -272,6 +288,22 @@ async fn a_copy_from_before_the_comparison_gets_no_vote() {
     cluster.fail_to_change_members(2, &[1, 2, 3]).await;
     assert!(cluster.replica(3, GROUP).await.unwrap().state_bytes > 0, "the test missed its moment");
     assert_eq!(cluster.replica(1, GROUP).await.unwrap().voters.len(), 2);
+    cluster.expect_dispute(&[1, 2]).await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_standby_that_was_confirmed_before_a_dispute_gets_no_vote() {
+    let cluster = start().await;
+    cluster.change_members(1, &[1, 2]).await;
+    let leader = cluster.leader().await;
+    cluster.step_members(Some(cluster.desired(2, &[1, 2, 3]))).await.unwrap();
+    sleep(COMPARED).await;
+    cluster.join(NodeId(3), &cluster.step_members(None).await.unwrap()).await;
+    sleep(COMPARED).await;
+    cluster.damage(&[(leader, 99), (3, 99)]).await;
+    cluster.expect_dispute(&[1, 2]).await;
+    cluster.fail_to_change_members(2, &[1, 2, 3]).await;
     cluster.expect_dispute(&[1, 2]).await;
     cluster.finish().await;
 }
@@ -366,6 +398,7 @@ async fn salvage_beside_an_empty_replica(mut cluster: Cluster) {
         assert_eq!(group.nodes, [NodeId(source)]);
         assert!(!group.is_complete);
         assert_eq!(group.is_outvoted, source == 1);
+        assert_eq!(group.skipped.contains(&NodeId(1)), source == 2);
     }
     let group = salvage(&cluster, &[1, empty]).await;
     assert_eq!(group.nodes, [NodeId(1), NodeId(empty)]);

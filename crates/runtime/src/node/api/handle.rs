@@ -76,6 +76,7 @@ pub(crate) struct PublishedReplica {
     pub(crate) instance: GroupInstance,
     pub(crate) leader: Option<NodeId>,
     pub(crate) is_outvoted: bool,
+    pub(crate) may_supply: bool,
 }
 
 impl<S: StateMachine> Clone for Handle<S> {
@@ -153,6 +154,12 @@ impl<S: StateMachine> Handle<S> {
     /// Whether the group's replica on this node has stopped, because a majority has another state.
     pub fn is_outvoted(&self, group: GroupId) -> bool {
         self.shared.leaders.lock().iter().any(|it| it.instance.0 == group && it.is_outvoted)
+    }
+
+    /// Whether data may be copied from the group's replica on this node. False in a dispute with a peer, and until the
+    /// first comparison of a state that was just loaded.
+    pub fn may_supply(&self, group: GroupId) -> bool {
+        self.shared.leaders.lock().iter().any(|it| it.instance.0 == group && it.may_supply)
     }
 
     /// Notifies when a state on this node changed, or when a group's known leader changed.
