@@ -32,16 +32,19 @@ fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-R").args([from, to]).status().unwrap().success());
 }
 
+fn remove_n1_from_g0(nodes: &Nodes) {
+    kvctl(nodes, &["member", "remove", "--group", "g0", "n1", "--wait"]);
+    until("n1 leaves g0", TIMEOUT, || nodes.status(1)?.replicas.iter().all(|it| it.group != 0).then_some(()));
+}
+
 /// Returns a stopped cluster in which `color` is green. Only n1 has a checkpoint of another history, in which it is red.
-fn damaged_cluster(prepare: impl FnOnce(&Nodes)) -> Nodes {
+/// `prepare` happens in both histories, and `deviate` only in that of n1.
+fn damaged_cluster(prepare: impl FnOnce(&Nodes), deviate: impl FnOnce(&Nodes)) -> Nodes {
     let mut nodes = Nodes::start(Plan { groups: 1, ..Plan::new(3) }.with("--limits.checkpoint-log=1MiB"));
     let root = nodes.dir().to_owned();
     let place = |name: &str, id: u32| root.join(format!("{name}-{id}"));
     let replica = |nodes: &Nodes| until("n1 answers", TIMEOUT, || nodes.replica(1, 1));
     prepare(&nodes);
-    // Both histories must have the same shardmaster.
-    kvctl(&nodes, &["member", "remove", "--group", "g0", "n1", "--wait"]);
-    until("n1 leaves g0", TIMEOUT, || (nodes.status(1)?.replicas.len() == 1).then_some(()));
     kvctl(&nodes, &["put", "color", "white"]);
     nodes.kill(&ALL);
     for id in ALL {
@@ -49,12 +52,14 @@ fn damaged_cluster(prepare: impl FnOnce(&Nodes)) -> Nodes {
     }
 
     nodes.start_all();
+    deviate(&nodes);
     kvctl(&nodes, &["put", "color", "red"]);
-    let red_end = ALL.iter().filter_map(|id| Some(nodes.replica(*id, 1)?.applied_end)).max().unwrap();
+    let red_end = applied_end(&nodes, 1);
     while replica(&nodes).durable_end < red_end {
         kvctl(&nodes, &["put", "padding", &"x".repeat(100_000)]);
     }
-    let other_end = ALL.iter().filter_map(|id| Some(nodes.replica(*id, 1)?.applied_end)).max().unwrap();
+    let other_end = applied_end(&nodes, 1);
+    let other_g0_end = applied_end(&nodes, 0);
     nodes.kill(&ALL);
     for id in ALL {
         fs::rename(nodes.node(id).data(), place("red", id)).unwrap();
@@ -66,9 +71,19 @@ fn damaged_cluster(prepare: impl FnOnce(&Nodes)) -> Nodes {
     while replica(&nodes).applied_end <= other_end {
         kvctl(&nodes, &["put", "padding", "x"]);
     }
+    for keys in (1..1000).take_while(|_| nodes.replica(1, 0).is_some_and(|it| it.applied_end <= other_g0_end))
+    {
+        kvctl(&nodes, &["tenant", "set", "padding", "--prefix", "padding/", "--keys", &keys.to_string()]);
+    }
     nodes.kill(&ALL);
     replace_checkpoint(&place("red", 1), &nodes.node(1).data());
     nodes
+}
+
+/// The highest `applied_end` in a group.
+fn applied_end(nodes: &Nodes, group: u32) -> u64 {
+    let ends = || ALL.iter().filter_map(|id| Some(nodes.replica(*id, group)?.applied_end));
+    until("a replica answers", TIMEOUT, || ends().max())
 }
 
 fn replace_checkpoint(from: &Path, to: &Path) {
@@ -90,7 +105,7 @@ fn expect_repaired(nodes: &Nodes) {
 #[test]
 #[ignore = "slow: starts a cluster four times"]
 fn the_manual_repairs_an_outvoted_replica() {
-    let mut nodes = damaged_cluster(|_| {});
+    let mut nodes = damaged_cluster(remove_n1_from_g0, |_| {});
     nodes.start_all();
     nodes.await_condition(1, "differs from that of the majority");
     for command in ["status", "health"] {
@@ -104,11 +119,34 @@ fn the_manual_repairs_an_outvoted_replica() {
 #[test]
 #[ignore = "slow: starts a cluster four times"]
 fn the_manual_repairs_a_group_without_a_majority() {
-    let mut nodes = damaged_cluster(|nodes| {
+    let prepare = |nodes: &Nodes| {
         kvctl(nodes, &["member", "remove", "--group", "g1", "n3", "--wait"]);
-    });
+        remove_n1_from_g0(nodes);
+    };
+    let mut nodes = damaged_cluster(prepare, |_| {});
     nodes.start_all();
     nodes.await_condition(2, "there is no majority");
     follow(&nodes, "### If there is no majority");
     expect_repaired(&nodes);
+}
+
+#[test]
+#[ignore = "slow: starts a cluster four times"]
+fn a_shardmaster_whose_routing_version_is_ahead_is_repaired() {
+    let prepare = |nodes: &Nodes| {
+        kvctl(nodes, &["member", "remove", "--group", "g0", "n3", "--wait"]);
+    };
+    let raise_routing_version = |nodes: &Nodes| {
+        for change in ["remove", "add", "remove", "add"] {
+            kvctl(nodes, &["member", change, "--group", "g1", "n3", "--wait"]);
+        }
+    };
+    let mut nodes = damaged_cluster(prepare, raise_routing_version);
+    nodes.start_all();
+    nodes.await_condition(2, "there is no majority");
+    remove_n1_from_g0(&nodes);
+    kvctl(&nodes, &["member", "add", "--group", "g0", "n1"]);
+    until("equal replicas of g0", TIMEOUT, || {
+        (nodes.replica(1, 0)?.state_hash == nodes.replica(2, 0)?.state_hash).then_some(())
+    });
 }

@@ -36,6 +36,8 @@ const ASK: Duration = Duration::from_millis(200);
 const LEADERLESS: Duration = Duration::from_secs(2);
 /// How often this node registers its addresses, until it sees them in the table.
 const REGISTER: Duration = Duration::from_millis(500);
+/// How often a node checks that its table isn't ahead of the shardmaster's.
+const CHECK_VERSION: Duration = Duration::from_secs(10);
 
 /// Makes this node follow the shardmaster.
 pub(crate) struct GroupHosting {
@@ -54,6 +56,8 @@ pub(crate) struct GroupHosting {
     dismissed: BTreeMap<GroupId, Instant>,
     /// Whether the local replica of the shardmaster was outvoted at the last check.
     was_outvoted: bool,
+    /// When the version of the table was last checked.
+    version_checked: Instant,
     saved: Arc<SavedRouting>,
     /// The newest table, until it is saved.
     unsaved: Option<RoutingTable>,
@@ -76,6 +80,7 @@ impl GroupHosting {
             members_version: 0,
             dismissed: BTreeMap::new(),
             was_outvoted: false,
+            version_checked: Instant::now(),
             saved,
             unsaved: None,
         }
@@ -98,8 +103,8 @@ impl GroupHosting {
     pub(crate) async fn run(mut self) {
         let mut updates = self.context.node.updates();
         while self.context.lifecycle.phase() == Phase::Serving {
-            self.discard_outvoted_table();
             let here = self.follows_master();
+            self.discard_diverged_table(here).await;
             if !here {
                 tokio::time::sleep(ASK).await;
             }
@@ -126,14 +131,31 @@ impl GroupHosting {
         }
     }
 
-    /// The table of an outvoted replica may be wrong, and its version may be ahead of the shardmaster's.
-    fn discard_outvoted_table(&mut self) {
+    /// The table of a diverged replica may be wrong, and its version may be ahead of the shardmaster's. That replica may
+    /// be the local one, or a former leader.
+    async fn discard_diverged_table(&mut self, here: bool) {
         let is_outvoted = self.handle.is_outvoted(SHARDMASTER);
-        if is_outvoted && !self.was_outvoted {
+        let is_new_verdict = is_outvoted && !self.was_outvoted;
+        self.was_outvoted = is_outvoted;
+        if is_new_verdict || self.check_for_higher_version(here).await {
             self.context.directory.reset_version();
             self.members_version = 0;
         }
-        self.was_outvoted = is_outvoted;
+    }
+
+    /// Asks the shardmaster's leader, if that is due. Returns whether its table has a lower version than the local one.
+    async fn check_for_higher_version(&mut self, here: bool) -> bool {
+        if self.version_checked.elapsed() < CHECK_VERSION {
+            return false;
+        }
+        self.version_checked = Instant::now();
+        let Some(newer_than) = self.context.directory.version().checked_sub(1) else { return false };
+        let query = Query::Routing { newer_than };
+        if here && !matches!(self.ask_master(query.clone(), here).await, Some(Answer::Unchanged)) {
+            return false;
+        }
+        // The local replica may lag, so only the leader's answer decides.
+        matches!(self.groups.query(query, Duration::ZERO).await, Ok(Answer::Unchanged))
     }
 
     /// Whether this node has a replica of the shardmaster that follows a leader, or did so a moment ago.
