@@ -6,7 +6,7 @@ use daemon::ports::backlog::{BacklogPermit, Unfinished};
 use daemon::refusal::{Rejected, leader_in, refusal_of, transfer_response};
 use kvstore::machine;
 use paxos::ids::{Generation, GroupId, NodeId};
-use runtime::api::CallResult;
+use runtime::api::{CallResult, Refused, RefusedReason};
 use runtime::transport::Sender;
 use shardmaster::ids::SHARDMASTER;
 use tonic::{Request, Response, Status};
@@ -61,6 +61,10 @@ impl Handlers {
                 return Ok((v1::GroupAnswer { result, ..Default::default() }, None));
             }
         };
+        let leader = context.leader_of(group);
+        if leader.is_none_or(|leader| leader == context.directory.node) {
+            self.executor.time.prepare_probe(&call).await;
+        }
         let span = traceparent.and_then(|header| self.stats.spans.begin(&context.env, op, header));
         let result = CallSpan::scope(span.clone(), self.executor.execute(group, call, cost)).await;
         if let Some(span) = span {
@@ -70,6 +74,9 @@ impl Handlers {
             Some(CallResult::Found(machine::Answer::Large { query, bytes })) => {
                 let (result, held) = self.large.fetch(group, (query, bytes), None).await?;
                 (result, Some(held))
+            }
+            Some(CallResult::Refused(refused)) if leader != Some(context.directory.node) => {
+                (Some(CallResult::Refused(as_follower(refused, leader))), None)
             }
             result => (result, None),
         };
@@ -229,6 +236,16 @@ fn check_cluster(context: &NodeContext, from: u32, cluster: &[u8]) -> Result<(),
         .ok_or_else(|| Status::failed_precondition(format!("{caller} belongs to another cluster")))
 }
 
+/// Returns the refusal of a node that doesn't lead. A former leader that is cut off finds other groups unreachable, so it
+/// redirects the call instead. Otherwise the caller would keep asking it.
+fn as_follower(refused: Refused, leader: Option<NodeId>) -> Refused {
+    if matches!(refused.reason, RefusedReason::Unreachable(_)) {
+        Refused { reason: RefusedReason::NotLeader, leader, ..refused }
+    } else {
+        refused
+    }
+}
+
 /// Validates a client's call that another node has forwarded, as if it had arrived here.
 fn admit(
     context: &NodeContext,
@@ -294,6 +311,14 @@ mod tests {
             }
         };
         tokio::time::timeout(Duration::from_secs(60), confirmed).await.unwrap();
+    }
+
+    #[test]
+    fn only_a_leader_calls_another_group_unreachable() {
+        let reason_of =
+            |reason| as_follower(Refused { reason, leader: None, outcome_unknown: false }, None).reason;
+        assert_eq!(reason_of(RefusedReason::Unreachable(GroupId(2))), RefusedReason::NotLeader);
+        assert_eq!(reason_of(RefusedReason::Busy), RefusedReason::Busy);
     }
 
     #[test]

@@ -12,7 +12,8 @@ use std::time::Duration;
 use futures_util::future::select_all;
 use kvstore::command::ShardId;
 use kvstore::limits::Limits;
-use kvstore::machine::Machine;
+use kvstore::machine::{self, Machine};
+use kvstore::query::{Query, ShardCursor};
 use paxos::ids::{GroupId, MonotonicTime, NodeId};
 use paxos::mutants::{self, Mutant};
 use runtime::api::Call;
@@ -31,6 +32,8 @@ const SHARED_US: u64 = 1_000_000;
 /// Maximum amount by which a client's timestamp may raise log time, in ms. One wrong timestamp is too small to end the
 /// sessions of other clients.
 const RAISE_MS_MAX: u64 = 60_000;
+/// Prefix of the scan that confirms the log time. It is unlikely to match a key or a tenant.
+const PROBE_PREFIX: [u8; 16] = [0xff; 16];
 
 /// Learns the cluster time from other nodes. The result is the log time of the node's context.
 pub(crate) struct ClusterTime {
@@ -120,6 +123,14 @@ impl ClusterTime {
         *sent_at = if is_wrong || is_rounded(*sent_at) { known } else { batch_time(*sent_at, known) };
     }
 
+    /// Polls before this node answers the [`probe`] of another node, which may reach fewer nodes than this one. Otherwise
+    /// this group could catch up only with the write, which already has an old timestamp.
+    pub(crate) async fn prepare_probe(self: &Arc<Self>, call: &Call<Machine>) {
+        if is_probe(call) && !self.polled.holds(self.now()) {
+            let _stopping = self.begin_poll(0, None).await;
+        }
+    }
+
     /// Starts a poll, or joins one. It has a task of its own, so it also ends if all callers time out.
     fn begin_poll(self: &Arc<Self>, time_min: u64, read_at: Option<MonotonicTime>) -> oneshot::Receiver<()> {
         let this = self.clone();
@@ -185,6 +196,20 @@ impl ClusterTime {
     fn now(&self) -> MonotonicTime {
         self.groups.context.env.now()
     }
+}
+
+/// Returns the query with which a node reads the log time of a shard's group.
+pub(super) fn probe(shard: ShardId) -> Query {
+    let shards = vec![ShardCursor { shard, after: None }];
+    Query::Scan { shards, prefix: PROBE_PREFIX.to_vec(), limit: 1, keys_only: true }
+}
+
+fn is_probe(call: &Call<Machine>) -> bool {
+    let Call::Read { query: machine::Query::Store(query) | machine::Query::SizeLimited(query), .. } = call
+    else {
+        return false;
+    };
+    matches!(query, Query::Scan { prefix, .. } if *prefix == PROBE_PREFIX)
 }
 
 /// Returns the log time that a write with a client's timestamp asks of its batch. `known` is this node's log time.

@@ -18,7 +18,7 @@ use crate::stats::cost::Cost;
 pub(crate) struct Executor {
     gate: Gate,
     pub(super) dates: Dates,
-    pub(super) time: Arc<ClusterTime>,
+    pub(crate) time: Arc<ClusterTime>,
 }
 
 impl Executor {

@@ -35,6 +35,7 @@ use wire::v1;
 use wire::v1::kv_server::Kv;
 
 use crate::clients::admission::{admit_query, admit_write, check_txn, consistency};
+use crate::clients::cluster_time;
 use crate::clients::faults;
 use crate::clients::forward::{CallBudget, Destination, Forwarder, GroupAnswer};
 use crate::clients::large::{LargeAnswers, bytes_of, connection_of, with_room};
@@ -63,8 +64,6 @@ const CHUNK_BYTES: usize = 1 << 20;
 const ACK_TIMEOUT: Duration = Duration::from_millis(100);
 /// Timeout of a write that waits for a new allowance of its tenant.
 const GRANT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Prefix of the scan that confirms the log time. It is unlikely to match a key or a tenant.
-const PROBE_PREFIX: [u8; 16] = [0xff; 16];
 /// Maximum number of unary calls in progress. Further calls are refused as busy.
 const CALLS_MAX: usize = 4096;
 
@@ -323,10 +322,7 @@ impl Unary {
     async fn confirm_time(&self, shard: ShardId, budget: &mut CallBudget) -> Result<(), Status> {
         let shards = self.context.directory.shards();
         let read_at = self.context.env.now();
-        let cursor = ShardCursor { shard, after: None };
-        let probe =
-            Query::Scan { shards: vec![cursor], prefix: PROBE_PREFIX.to_vec(), limit: 1, keys_only: true };
-        let mut probe = admit_query(shards, probe, ReadConsistency::Quorum)
+        let mut probe = admit_query(shards, cluster_time::probe(shard), ReadConsistency::Quorum)
             .map_err(|rejected| self.rejected(&rejected))?;
         probe.cost = Cost::FREE;
         let refusal = match self.forwarder.ask(Destination::Shard(shard), &probe, budget).await? {

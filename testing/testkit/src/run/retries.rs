@@ -54,7 +54,8 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     transaction_after_a_quiet_hour,
     reply_lost_for_an_hour,
     shardmaster_ahead_of_all_groups,
-    steady_writes_beside_a_silent_group
+    steady_writes_beside_a_silent_group,
+    stamping_node_cut_off_from_the_cluster_time
 ];
 
 impl Scenario {
@@ -147,6 +148,19 @@ async fn shardmaster_ahead_of_all_groups() -> Result<()> {
     cluster.write(2).await?;
     cluster.incr(1, NEIGHBOUR, Some(session(9))).await?;
     cluster.retry(2).await
+}
+
+/// A group returns from an outage. It reaches the node that has kept the time, but the node that stamps doesn't.
+async fn stamping_node_cut_off_from_the_cluster_time() -> Result<()> {
+    let cluster = Cluster::start(1, 2).await?.separate_groups().await?;
+    let crash = cluster.0.crash(2).await?;
+    let _cut = cluster.0.sever(1, 3).await?;
+    cluster.pass(50, MINUTE).await?;
+    crash.heal().await?;
+    sleep(SETTLE).await;
+    cluster.write(3).await?;
+    cluster.pass(49, MINUTE).await?;
+    cluster.retry(3).await
 }
 
 /// Each poll times out. Only the first write may wait for that.
@@ -272,15 +286,19 @@ impl Cluster {
         Ok(Cluster(builder.replicas(replicas).spares(spares).start().await?))
     }
 
-    /// Starts g1 on n1 and g2 on n2. The counter's shard is in g2, and the other one in g1.
+    /// Starts g1 on n1 and g2 on n2.
     async fn with_separate_groups() -> Result<Cluster> {
-        let cluster = Cluster::start(1, 1).await?;
-        cluster.0.client().await?.shardmaster().join(2, &[2], false).await?;
+        Cluster::start(1, 1).await?.separate_groups().await
+    }
+
+    /// Adds g2 on n2. The counter's shard moves to g2, and the other one stays in g1.
+    async fn separate_groups(self) -> Result<Cluster> {
+        self.0.client().await?.shardmaster().join(2, &[2], false).await?;
         sleep(SETTLE).await;
-        cluster.0.move_shards(&[0, 1], 1).await?;
-        cluster.move_counter(2).await?;
+        self.0.move_shards(&[0, 1], 1).await?;
+        self.move_counter(2).await?;
         sleep(SETTLE).await;
-        Ok(cluster)
+        Ok(self)
     }
 
     async fn move_counter(&self, group: u32) -> Result<()> {
