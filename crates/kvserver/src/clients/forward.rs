@@ -194,6 +194,10 @@ impl CallBudget {
     }
 }
 
+fn is_stale_read(call: &Call<Machine>) -> bool {
+    matches!(call, Call::Read { consistency: ReadConsistency::Stale, .. })
+}
+
 /// Parses a duration in the format of gRPC: a number and a unit.
 fn duration(text: &str) -> Option<Duration> {
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
@@ -291,7 +295,7 @@ impl Forwarder {
                 // No node refuses a call and names itself as the leader.
                 let has_failed = matches!(&tried, Tried::Refused(it) if it.code() == v1::Code::NotLeader && it.leader == node.0);
                 unreachable = has_failed.then_some(node);
-                self.update_leader(group, node, &tried);
+                self.update_leader(group, node, call, &tried);
             }
             match tried {
                 Tried::Answered(answer) if answer.is_elsewhere() && self.context.mirror_role.is_passive() => {
@@ -314,7 +318,8 @@ impl Forwarder {
                     return Err(budget.end(self.final_status(group, refused, unreachable)));
                 }
                 Next::TimeOut => return Err(budget.end(timed_out(call))),
-                Next::Retry(next) => next,
+                // A replica that lags may never receive the shard.
+                Next::Retry(next) => next.filter(|next| *next != node || !is_stale_read(call)),
             };
             let is_named_here = node == here && next.is_some_and(|next| next != here);
             asked.push(node);
@@ -332,12 +337,20 @@ impl Forwarder {
         self.context.node.generation(group).is_some()
     }
 
+    fn is_member(&self, group: GroupId, node: NodeId) -> bool {
+        let table = self.context.directory.table();
+        table.groups.get(&group).is_some_and(|group| group.members.iter().any(|(member, _)| *member == node))
+    }
+
     /// Lets the next call begin at `node` if it has answered for the group. A local replica knows the leader itself.
-    fn update_leader(&self, group: GroupId, node: NodeId, tried: &Tried) {
+    fn update_leader(&self, group: GroupId, node: NodeId, call: &Call<Machine>, tried: &Tried) {
         if self.has_replica(group) {
             return;
         }
         match tried {
+            Tried::Answered(it) if it.is_elsewhere() && is_stale_read(call) => {
+                self.groups.forget_leader(group)
+            }
             Tried::Answered(_) => self.groups.remember_leader(group, node),
             Tried::Refused(refused) if !is_for_another(refused) => {}
             Tried::Refused(_) | Tried::Silent => self.groups.forget_leader(group),
@@ -346,14 +359,17 @@ impl Forwarder {
 
     /// A call begins at the known leader. Otherwise the replica here would have to redirect it.
     fn first_node(&self, to: Destination, call: &Call<Machine>) -> NodeId {
-        let is_stale = matches!(call, Call::Read { consistency: ReadConsistency::Stale, .. });
         let group = match to {
             Destination::Shard(shard) => self.context.directory.group_of(shard),
             Destination::Group(group) => Some(group),
         };
         let leader = match group {
-            Some(group) if !self.has_replica(group) => self.groups.last_leader(group),
-            Some(group) if !is_stale => self.context.leader_of(group),
+            // A former member would answer stale reads with the same old data forever.
+            Some(group) if !self.has_replica(group) => self
+                .groups
+                .last_leader(group)
+                .filter(|node| !is_stale_read(call) || self.is_member(group, *node)),
+            Some(group) if !is_stale_read(call) => self.context.leader_of(group),
             Some(_) | None => None,
         };
         leader.unwrap_or(self.context.directory.node)
@@ -598,4 +614,41 @@ fn was_never_sent(status: &Status) -> bool {
 
 fn timed_out(call: &Call<Machine>) -> Status {
     status_of_timeout(if is_write(call) { v1::Outcome::Unknown } else { v1::Outcome::NotExecuted })
+}
+
+#[cfg(test)]
+mod tests {
+    use kvstore::query::Query;
+
+    use super::*;
+    use crate::fake::FakeNode;
+
+    /// A group of which the fake node has no replica, and a node that isn't its member.
+    const GROUP: GroupId = GroupId(3);
+    const REMEMBERED: NodeId = NodeId(2);
+
+    fn forwarder() -> Forwarder {
+        let parts = FakeNode::parts(&Arc::default(), |_| {});
+        parts.groups.remember_leader(GROUP, REMEMBERED);
+        Forwarder::new(parts.groups, parts.executor)
+    }
+
+    fn read(consistency: ReadConsistency) -> Call<Machine> {
+        Call::Read { query: machine::Query::Store(Query::Copies), consistency }
+    }
+
+    #[test]
+    fn a_stale_read_doesnt_begin_at_a_former_member() {
+        let first_node = |consistency| forwarder().first_node(Destination::Group(GROUP), &read(consistency));
+        assert_eq!(first_node(ReadConsistency::Quorum), REMEMBERED);
+        assert_ne!(first_node(ReadConsistency::Stale), REMEMBERED);
+    }
+
+    #[test]
+    fn a_node_whose_stale_read_lacks_the_shard_is_forgotten() {
+        let forwarder = forwarder();
+        let tried = Tried::Answered(GroupAnswer::Found(Answer::Awaiting { shard: ShardId(0) }));
+        forwarder.update_leader(GROUP, REMEMBERED, &read(ReadConsistency::Stale), &tried);
+        assert_eq!(forwarder.groups.last_leader(GROUP), None);
+    }
 }

@@ -7,14 +7,14 @@ use anyhow::Result;
 use client::{Access, Channel, Dialer};
 use kvstore::key::shard_of;
 use simulated::{World, WorldOptions};
-use testcluster::{Mode, Supervisor, TestCluster, simulated_configs};
+use testcluster::{Fault, Mode, Supervisor, TestCluster, simulated_configs};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 use wire::v1;
 use wire::v1::kv_client::KvClient;
 
 const KEY: &str = "{tag}key";
-const SHARDS: u16 = 2;
+const SHARDS: u16 = 4;
 const MEMBERS: [u32; 3] = [2, 3, 4];
 const EMPTY_NODE: u32 = 5;
 const SECOND: Duration = Duration::from_secs(1);
@@ -29,7 +29,8 @@ async fn start() -> Result<TestCluster> {
     sleep(2 * SECOND).await;
     let shard = u32::from(shard_of(KEY.as_bytes(), SHARDS).0);
     cluster.move_shards(&[shard], 2).await?;
-    cluster.move_shards(&[1 - shard], 1).await?;
+    let others: Vec<u32> = (0..u32::from(SHARDS)).filter(|other| *other != shard).collect();
+    cluster.move_shards(&others, 1).await?;
     cluster.wait().settled().await?;
     sleep(SECOND).await;
     Ok(cluster)
@@ -47,6 +48,24 @@ async fn time_gets(cluster: &TestCluster, node: u32, count: u32) -> Result<Durat
         node.get(v1::GetRequest { key: KEY.into(), consistency: 0 }).await?;
     }
     Ok(began.elapsed())
+}
+
+/// Lets `EMPTY_NODE` remember the leader of g2, and cuts that leader off from all other nodes.
+async fn cut_off_the_known_leader(cluster: &TestCluster) -> Result<Fault> {
+    let leader = cluster.wait().leader(2).await?;
+    time_gets(cluster, EMPTY_NODE, 1).await?;
+    let others: Vec<u32> = (1..EMPTY_NODE).filter(|node| *node != leader).collect();
+    let cut = cluster.partition(&[leader], &others).await?;
+    sleep(3 * SECOND).await;
+    Ok(cut)
+}
+
+/// Returns a key of g1 outside of the first shard. Nodes poll the leader of that shard's group, and so notice a new one.
+fn key_in_g1() -> String {
+    let taken = [0, shard_of(KEY.as_bytes(), SHARDS).0];
+    assert_ne!(taken[1], 0);
+    let is_free = |key: &String| !taken.contains(&shard_of(key.as_bytes(), SHARDS).0);
+    ('a'..='z').map(String::from).find(is_free).expect("each shard has a letter")
 }
 
 #[tokio::test(start_paused = true)]
@@ -93,5 +112,20 @@ async fn a_node_without_the_group_keeps_pace_with_a_follower_while_another_is_si
         pause.heal().await?;
         sleep(SECOND).await;
     }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stale_read_leaves_a_former_leader_that_lacks_the_shard() -> Result<()> {
+    let cluster = start().await?;
+    let key = key_in_g1();
+    let client = cluster.client().await?;
+    client.put(key.as_bytes(), b"value").await?;
+    let _cut = cut_off_the_known_leader(&cluster).await?;
+    cluster.move_shards(&[shard_of(key.as_bytes(), SHARDS).0.into()], 2).await?;
+    sleep(10 * SECOND).await;
+    let get = v1::GetRequest { key: key.into(), consistency: v1::Consistency::Stale.into() };
+    let found = connect(&cluster, EMPTY_NODE).await?.get(get).await?;
+    assert_eq!(found.get_ref().value, "value");
     Ok(())
 }
