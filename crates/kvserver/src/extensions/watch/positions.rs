@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use daemon::refusal::{old_release, status_of};
 use kvstore::command::ShardId;
-use kvstore::query::{Answer, Query, ShardChanges, WatchedKeys};
+use kvstore::query::{Answer, Query, ShardChanges, TXNS_MAX, WatchedKeys};
 use kvstore::txn::{Attempt, TxnState, TxnStatus};
 use paxos::rsm::formats::Formats;
 use shardmaster::ids::GroupRef;
@@ -171,20 +171,30 @@ impl Locator {
     async fn await_transactions(&self, owner: GroupRef) -> Result<(), Failure> {
         let mut pending = self.prepared(owner).await?;
         let (began, mut pause) = (Instant::now(), RETRY_MIN);
-        while !pending.is_empty() && began.elapsed() < TXN_TIMEOUT {
+        while !pending.as_ref().is_some_and(BTreeSet::is_empty) && began.elapsed() < TXN_TIMEOUT {
             sleep(pause).await;
             pause = (pause * 2).min(RETRY_MAX);
-            pending = &pending & &self.prepared(owner).await?;
+            let Some(mut prepared) = self.prepared(owner).await? else { continue };
+            if let Some(earlier) = &pending {
+                prepared.retain(|lock| earlier.contains(lock));
+            }
+            pending = Some(prepared);
         }
         Ok(())
     }
 
-    async fn prepared(&self, owner: GroupRef) -> Result<BTreeSet<(ShardId, Attempt)>, Failure> {
-        let Answer::Txns(txns) = self.ask(owner, Query::Txns).await? else { return Ok(BTreeSet::new()) };
+    /// Returns the locks on watched keys. `None` if the group has more transactions than it lists.
+    async fn prepared(&self, owner: GroupRef) -> Result<Option<BTreeSet<(ShardId, Attempt)>>, Failure> {
+        let Answer::Txns(txns) = self.ask(owner, Query::Txns).await? else {
+            return Ok(Some(BTreeSet::new()));
+        };
+        if txns.len() >= TXNS_MAX {
+            return Ok(None);
+        }
         let has_lock = |txn: &&TxnStatus| {
             txn.state == TxnState::Prepared && txn.keys.iter().any(|key| self.keys.contains(key))
         };
-        Ok(txns.iter().filter(has_lock).map(|txn| (txn.shard, txn.attempt)).collect())
+        Ok(Some(txns.iter().filter(has_lock).map(|txn| (txn.shard, txn.attempt)).collect()))
     }
 
     /// Reads from the leader of a group, and waits for one if an election is under way.

@@ -7,8 +7,9 @@ use kvstore::key::shard_of;
 use kvstore::limits::Limits;
 use kvstore::machine::{self, Machine};
 use kvstore::mirror::{self, Action, Era, MirrorCommand, RoleChange, Side};
-use kvstore::query::Query;
+use kvstore::query::{Answer, Query, TXNS_MAX};
 use kvstore::store::Store;
+use kvstore::txn::{Age, Attempt, TxnState, TxnStatus};
 use parking_lot::Mutex;
 use paxos::codec;
 use paxos::ids::{ClientId, GroupId, Incarnation, LogTime, Sequence, Slot};
@@ -227,6 +228,33 @@ async fn a_watch_that_begins_with_the_route_to_a_removed_group_needs_no_resync()
     let cursor = Cursor::decode(&next(&mut responses).await.cursor).unwrap();
     assert_eq!(cursor.versions.len(), usize::from(SHARDS));
     assert!(next(&mut responses).await.events.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_begins_only_after_a_complete_list_of_locks() {
+    let world = World::new();
+    let shard = ShardId(0);
+    let age = Age { sent_at: LogTime(1), client: ClientId(7), sequence: Sequence(1) };
+    let unrelated = TxnStatus {
+        attempt: Attempt { home: shard, number: 1, age },
+        shard,
+        state: TxnState::Undecided,
+        since_ms: 0,
+        waits_for: Vec::new(),
+        keys: Vec::new(),
+    };
+    let complete_at = Instant::now() + Duration::from_millis(700);
+    let respond = world.node.respond.lock().take().unwrap();
+    *world.node.respond.lock() = Some(Box::new(move |numbered| match &numbered.1 {
+        Call::Read { query: machine::Query::Store(Query::Txns), .. } if Instant::now() < complete_at => {
+            CallResult::Found(machine::Answer::Store(Answer::Txns(vec![unrelated.clone(); TXNS_MAX])))
+        }
+        _ => respond(numbered),
+    }));
+    let mut responses = world.watch(prefix("")).await;
+    let cursor = Cursor::decode(&next(&mut responses).await.cursor).unwrap();
+    assert_eq!(cursor.versions.len(), usize::from(SHARDS));
+    assert!(Instant::now() >= complete_at);
 }
 
 #[tokio::test]
