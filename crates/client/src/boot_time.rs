@@ -14,18 +14,19 @@ const PRECISION: Duration = Duration::from_millis(1);
 
 /// A reading of the clock.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct BootTime {
+pub struct BootTime {
     instant: Instant,
     suspended: Duration,
 }
 
 impl BootTime {
-    pub(crate) fn now() -> BootTime {
+    /// Reads the clock.
+    pub fn now() -> BootTime {
         BootTime { suspended: time_suspended(), instant: Instant::now() }
     }
 
     /// The time since this reading, including suspends.
-    pub(crate) fn elapsed(self) -> Duration {
+    pub fn elapsed(self) -> Duration {
         let suspended = time_suspended().saturating_sub(self.suspended);
         // Errors of measurement would make simulations differ from run to run.
         self.instant.elapsed() + if suspended > PRECISION { suspended } else { Duration::ZERO }

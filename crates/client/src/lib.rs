@@ -155,6 +155,8 @@ pub use access::take_over_client_faults;
 pub use access::{Access, Authorized, Bearer, Dialer, Identity, Tls, Token};
 pub use admin::{admin, shardmaster};
 pub use attempt::Attempt;
+#[doc(hidden)]
+pub use boot_time::BootTime;
 pub use borrowed::BorrowedSession;
 pub use client::{Claim, ClaimOptions, Client};
 pub use contention::Contention;

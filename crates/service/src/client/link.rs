@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use client::Authorized;
+use client::{Authorized, BootTime};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -43,8 +43,8 @@ struct Node {
     /// Its first response, and the time of it.
     greeting: Results,
     since: Instant,
-    /// The time of its latest response with the replicated time.
-    heard_at: Mutex<Instant>,
+    /// The time of its latest response with the replicated time. The cluster's time goes on during a suspend.
+    heard_at: Mutex<BootTime>,
     /// Whether the client should search for a node again.
     is_outdated: AtomicBool,
     retrier: Arc<Retrier>,
@@ -57,7 +57,7 @@ impl Link {
             address,
             greeting,
             since: Instant::now(),
-            heard_at: Mutex::new(Instant::now()),
+            heard_at: Mutex::new(BootTime::now()),
             is_outdated: false.into(),
             retrier,
         });
@@ -160,7 +160,7 @@ impl Node {
             let Results { results, time_ms, cluster, node, leader, addresses, .. } = response.into_inner();
             if cluster == self.greeting.cluster {
                 self.retrier.raise_time(time_ms);
-                *self.heard_at.lock() = Instant::now();
+                *self.heard_at.lock() = BootTime::now();
             }
             self.outdate_if(leader != self.greeting.leader || addresses != self.greeting.addresses);
             self.outdate_if(leader != node && self.since.elapsed() > FORWARDED_TIME);
