@@ -31,6 +31,11 @@ install_packages() {
   retry as_root apt-get -q install -y --no-install-recommends "$@"
 }
 
+# Tests of upgrades need the commits of earlier releases, which a shallow clone lacks.
+fetch_history() {
+  if [ "$(git rev-parse --is-shallow-repository)" = true ]; then retry git fetch --quiet --unshallow; fi
+}
+
 # Installs a word list. The smoke test uses the largest list that it finds.
 install_words() {
   [ -n "$(find /usr/share/dict -type f -size +1M 2>/dev/null)" ] || install_packages wamerican-huge
@@ -47,7 +52,7 @@ install_nextest() {
 
 install_venv() {
   python3 -c 'import ensurepip' 2>/dev/null || install_packages python3-venv
-  hash ps 2>/dev/null || install_packages procps
+  hash ps curl 2>/dev/null || install_packages procps curl
 }
 
 install_node() {
@@ -76,6 +81,8 @@ lint_packages() {
   cargo fmt --all --check
   cargo clippy --locked --workspace --all-targets -- -D warnings
   cargo test --locked -p wire-codegen
+  # The features that other packages enable could hide a missing one in the pure packages.
+  cargo check --locked -p scripted
 }
 
 # Checks the format and the lints of the workspace in the folder $1.
@@ -107,12 +114,6 @@ slow_tests() {
 root_faults() {
   cargo test --test system --no-run
   privileged cargo test --test system nemesis::root:: -- --ignored
-}
-
-# The tests build the previous release from its commit, which a shallow clone lacks.
-test_upgrade() {
-  if [ "$(git rev-parse --is-shallow-repository)" = true ]; then retry git fetch --quiet --unshallow; fi
-  cargo test --test system upgrade:: -- --include-ignored
 }
 
 # Runs the tests of the module $2 with the programs in $1. They measure, so each has the machine to itself.
