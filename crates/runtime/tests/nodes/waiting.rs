@@ -168,7 +168,10 @@ async fn a_notification_comes_when_something_is_applied_and_not_without_a_cause(
     let cluster = Cluster::simulated(Bounds::default()).await;
     cluster.write(1, 0).await;
     cluster.settle().await;
-    let mut updates = cluster.handle(cluster.leader().await % 3 + 1).updates();
+    let follower = cluster.handle(cluster.leader().await % 3 + 1);
+    let is_compared = async || follower.may_supply(GroupId(0)) && follower.may_supply(GROUP);
+    cluster.until("no first comparison", is_compared).await;
+    let mut updates = follower.updates();
     let idle = tokio::time::timeout(Duration::from_secs(1), updates.changed()).await;
     assert!(idle.is_err(), "heartbeats cause no notification");
     cluster.write(2, 0).await;
