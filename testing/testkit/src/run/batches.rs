@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use client::{Transaction, TxnReply, TxnResult};
 use history::Outcome;
+use paxos::ids::{ClientId, Sequence};
+use paxos::rsm::state_machine::RequestId;
 use testcluster::Recorder;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -16,6 +18,7 @@ use wire::v1::batch_result::Response;
 use wire::v1::kv_client::KvClient;
 
 use super::cluster::Cluster;
+use super::retry_window::RetryWindow;
 use crate::plan::Step;
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,6 +29,14 @@ struct Pending {
     request: Request,
     outcome: oneshot::Sender<Outcome>,
     may_be_executed: bool,
+    /// Set for a write.
+    window: Option<RetryWindow>,
+}
+
+impl Pending {
+    fn may_send(&self, cluster: &Cluster) -> bool {
+        !self.may_be_executed || self.window.is_none_or(|window| window.is_open(cluster))
+    }
 }
 
 /// Runs steps as a batch with a session of its own. `token` is unique to the batch.
@@ -38,7 +49,9 @@ pub(super) async fn run(cluster: &Cluster, recorder: &Recorder, steps: &[Step], 
             v1::Session { client: id.to_be_bytes().to_vec().into(), sequence, ..Default::default() };
         let (request, txn) = encode(step, token.replace(';', &format!("/{sequence};")), Some(session));
         let (outcome, known) = oneshot::channel();
-        pending.insert(sequence, Pending { request, outcome, may_be_executed: false });
+        let request_id = RequestId { client: ClientId(id), sequence: Sequence(sequence) };
+        let window = (!matches!(step, Step::Get(_))).then(|| RetryWindow::open(cluster, request_id));
+        pending.insert(sequence, Pending { request, outcome, may_be_executed: false, window });
         let recorder = recorder.clone();
         records.spawn(async move {
             let known = async { known.await.unwrap_or(Outcome::Unknown) };
@@ -54,6 +67,8 @@ pub(super) async fn run(cluster: &Cluster, recorder: &Recorder, steps: &[Step], 
         // The first pause lets the records begin.
         sleep(pause).await;
         pause = PAUSE;
+        // An operation that is dropped here has an unknown outcome.
+        pending.retain(|_, operation| operation.may_send(cluster));
         let _failed = timeout(ATTEMPT_TIMEOUT, attempt(cluster, address, &mut pending, &mut pause)).await;
     }
     let calm = Duration::from_micros(cluster.now_us().saturating_sub(began_us.max(cluster.calm_us)));

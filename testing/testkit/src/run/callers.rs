@@ -20,23 +20,18 @@ use wire::v1::kv_client::KvClient;
 
 use super::batches::{decode, encode};
 use super::cluster::Cluster;
-use crate::observation::Observation;
-use crate::plan::{Call, CallOp, Caller, Plan, Step};
+use super::retry_window::RetryWindow;
+use crate::plan::{Call, CallOp, Caller, Step};
 
 /// Timeout of a caller that tries once.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of each try of the other callers.
 const TRY_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
-/// Time for which a write without a timestamp may be retried.
-const RETRY_WINDOW: Duration = Duration::from_secs(50 * 60);
-/// Maximum time until a node stamps a try, in ms. The node may be paused, and clocks may skip meanwhile.
-const ARRIVAL_MS_MAX: u64 = 3_000;
 const UNIX_TIME_MS: u64 = 1_750_000_000_001;
 
 /// The state that all callers share.
 pub(super) struct Callers {
-    pub(super) plan: Plan,
     pub(super) cluster: Arc<Cluster>,
     pub(super) recorder: Recorder,
     /// The keys whose writes are all in the history.
@@ -50,9 +45,9 @@ pub(super) struct Callers {
 impl Callers {
     /// Runs the call with this index.
     pub(super) async fn run(self: Arc<Self>, index: usize) {
-        let call = &self.plan.calls[index];
+        let call = &self.cluster.plan.calls[index];
         sleep_until(self.cluster.began + Duration::from_millis(call.at_ms)).await;
-        let mut tries = Tries { callers: &self, call, node: call.node, unstamped: None, may_have_run: false };
+        let mut tries = Tries { callers: &self, call, node: call.node, window: None, may_have_run: false };
         match &call.op {
             CallOp::Step(step) => self.run_step(&mut tries, step, index).await,
             CallOp::Scan(prefix, limit) => self.scan(&mut tries, prefix, *limit).await,
@@ -69,8 +64,7 @@ impl Callers {
             Caller::UnixTime => Some(UNIX_TIME_MS),
         };
         if sent_at == Some(0) && !call.op.is_read() {
-            tries.unstamped = Some(id);
-            self.cluster.observer.observe(&Observation::SentUnstamped { id });
+            tries.window = Some(RetryWindow::open(&self.cluster, id));
         }
         let client = id.client.0.to_be_bytes().to_vec().into();
         let session = sent_at.map(|sent_at| v1::Session { client, sequence: 1, ack_through: 0, sent_at });
@@ -155,8 +149,8 @@ struct Tries<'a> {
     callers: &'a Callers,
     call: &'a Call,
     node: u32,
-    /// The id of a write that nodes stamp.
-    unstamped: Option<RequestId>,
+    /// Set for a write that nodes stamp.
+    window: Option<RetryWindow>,
     may_have_run: bool,
 }
 
@@ -182,7 +176,7 @@ impl Tries<'_> {
             if let Some(delay) = delay.take() {
                 sleep(delay).await;
                 began_ms = self.now_ms();
-            } else if self.now_ms() - began_ms < self.callers.plan.timeout_ms {
+            } else if self.now_ms() - began_ms < self.callers.cluster.plan.timeout_ms {
                 sleep(PAUSE).await;
                 self.choose_next_node();
             } else {
@@ -219,18 +213,16 @@ impl Tries<'_> {
 
     /// Whether another try is safe by the documented rules.
     fn may_send(&self) -> bool {
-        let Some(id) = self.unstamped.filter(|_| self.may_have_run) else { return true };
-        let period = self.call.at_ms..self.now_ms() + ARRIVAL_MS_MAX;
-        let age_ms = period.end - period.start + self.callers.plan.skipped_ms(&period);
-        Duration::from_millis(age_ms) + self.callers.cluster.observer.shortfall(id) < RETRY_WINDOW
+        !self.may_have_run || self.window.is_none_or(|window| window.is_open(&self.callers.cluster))
     }
 
     /// Reports a failed try that no fault explains (P10).
     fn check_failure(&self, status: &Status, began_ms: u64, tried_ms: u64) {
-        let Callers { plan, cluster, .. } = self.callers;
+        let cluster = &self.callers.cluster;
+        let plan = &cluster.plan;
         let period = tried_ms..self.now_ms();
         let is_wrong = match detail(status, "synod-code") {
-            "SESSION_EXPIRED" => self.unstamped.is_some() && plan.skipped_ms(&period) == 0,
+            "SESSION_EXPIRED" => self.window.is_some() && plan.skipped_ms(&period) == 0,
             "FROM_THE_FUTURE" => self.call.caller != Caller::UnixTime && plan.is_connected(&period),
             // A rate serves its callers in no order, so one of them may wait for any time.
             _ if plan.rate.is_some() => false,

@@ -211,7 +211,6 @@ impl Clients {
 
     fn begin_calls(&mut self, plan: &Plan, cluster: &Arc<Cluster>) {
         let callers = Arc::new(Callers {
-            plan: plan.clone(),
             cluster: cluster.clone(),
             recorder: self.recorder.clone(),
             keys: self.keys.clone(),

@@ -83,6 +83,7 @@ fn tenants_of(plan: &Plan) -> Vec<Tenant> {
 
 /// Connects clients to the cluster, and requests changes of groups and shards.
 pub(super) struct Cluster {
+    pub(super) plan: Plan,
     pub(super) observer: Arc<RunObserver>,
     pub(super) access: Access,
     /// Client addresses of the nodes, by id.
@@ -110,6 +111,7 @@ pub(super) struct Cluster {
 impl Cluster {
     pub(super) fn new(plan: &Plan, world: &World, configs: &[Config], observer: Arc<RunObserver>) -> Cluster {
         Cluster {
+            plan: plan.clone(),
             observer,
             access: Access { dialer: Some(Dialer(Arc::new(world.outside()))), ..Access::default() },
             endpoints: configs.iter().map(|config| config.listen.client.clone()).collect(),

@@ -15,6 +15,7 @@ mod load;
 mod mirror;
 mod panics;
 pub mod retries;
+mod retry_window;
 mod snapshots;
 mod tenants;
 mod upgrade;
