@@ -121,6 +121,11 @@ test_alone() {
   SYNOD_PROGRAMS=$1 cargo test --test system "$2" -- --include-ignored --nocapture --test-threads 1
 }
 
+# Runs the long tests of services. No other step spends its time in that package, so only this one optimizes it.
+test_services() {
+  cargo test "${OPTIMIZED[@]}" --config profile.dev.package.service.opt-level=2 --test service -- --ignored --test-threads 1
+}
+
 test_stream_queues() {
   install_packages php-cli php-redis php-symfony-{event-dispatcher,redis-messenger}
   STREAMS=1 tests/scripts/redis.sh slow -k "taskiq or symfony"
