@@ -350,7 +350,7 @@ fn assert_can_go_back(status: &Value, formats: u8, release: &str) {
     assert_eq!(status["can_go_back"], true, "{status}");
 }
 
-/// With this limit, a `copy` makes a cluster use the newest formats, unless it has a hold.
+/// With this limit, a `copy` makes a cluster use formats 11, unless it has a hold.
 fn small_cluster(nodes: u32) -> Nodes {
     released_cluster(Plan::new(nodes).with_long_leases().with("--limits.state=32MiB"))
 }
@@ -410,7 +410,7 @@ fn a_held_mirror_uses_every_released_feature_and_goes_back_node_by_node_under_lo
 
 #[test]
 #[ignore = "upgrade: builds the previous release"]
-fn a_marked_cluster_goes_back_to_a_release_with_the_same_formats() {
+fn a_marked_cluster_goes_back_to_a_release_that_reads_its_formats() {
     let mut nodes = small_cluster(3);
     let endpoints = nodes.endpoints();
     kvctl(&endpoints, &["put", "a", "1"]);
@@ -427,7 +427,7 @@ fn a_marked_cluster_goes_back_to_a_release_with_the_same_formats() {
         let status = upgrade(&nodes, "status");
         status["nodes"].as_array().unwrap().iter().all(|node| node["formats_in_use"] == 11).then_some(())
     });
-    assert!(kvctl(&endpoints, &["status"]).contains("can go back to 0.5.0, which reads the same formats"));
+    assert!(kvctl(&endpoints, &["status"]).contains("can still go back to 0.5.0"));
 
     for id in nodes.ids() {
         assert_can_go_back(&upgrade(&nodes, "status"), 11, "0.5.0");

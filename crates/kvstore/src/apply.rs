@@ -23,12 +23,12 @@ use crate::handoff::NotServing;
 use crate::limits::CHANGELOG_BYTES_MAX;
 use crate::prefetch::{prefetch_queries, prefetch_requests};
 use crate::query::{Answer, LARGE_BYTES, Query, ShardChanges};
-use crate::session::{Context, Head};
+use crate::session::Head;
 use crate::store::Store;
 use crate::txn::{Parked, Step, TxnCommand, TxnDuty};
-use crate::{growth, handoff, read_keys, scan, snapshot, txn};
+use crate::{backlog, growth, handoff, read_keys, scan, snapshot, txn};
 
-/// Interval between checks for requests that have waited too long for a lock, in ms of log time.
+/// Interval between checks for expired sessions, and for requests that have waited too long for a lock, in ms of log time.
 const EXPIRE_EVERY_MS: u64 = 100;
 /// Number of requests in a batch whose keys are prefetched together.
 const PREFETCHED: usize = 64;
@@ -64,7 +64,7 @@ impl Store {
     /// later batch.
     pub fn apply_each(&mut self, batch: &[u8], mut reply: impl FnMut(RequestId, Reply)) {
         let view = BatchView::new(batch);
-        self.last_batch.begin(view.ok().and_then(|view| view.room));
+        self.last_batch.begin(view.as_ref().ok());
         let Ok(view) = view else {
             self.unreadable = self.unreadable.saturating_add(1);
             return reply(NOBODY, Reply::Refused(Refusal::Invalid));
@@ -80,8 +80,13 @@ impl Store {
             extensions::remove_expired(self);
         }
         let mut step = Step::new(&mut reply, led_ms_before);
-        if before.0 / EXPIRE_EVERY_MS != self.log_time.0 / EXPIRE_EVERY_MS && !self.is_idle() {
-            expire_waiters(self, &mut step);
+        if before.0 / EXPIRE_EVERY_MS != self.log_time.0 / EXPIRE_EVERY_MS {
+            if self.last_batch.clears_backlog() {
+                backlog::sweep_sessions(self);
+            }
+            if !self.is_idle() {
+                expire_waiters(self, &mut step);
+            }
         }
         let mut next = view;
         for (at, request) in view.enumerate() {
@@ -256,6 +261,9 @@ fn apply_unlocked(store: &mut Store, request: &Request<&[u8]>, head: &Head) -> R
         Err(refusal) => return Ok(Reply::Refused(refusal)),
     };
     let reply = store.apply_single(request, head)?;
+    if matches!(request.op, Op::PutFor { .. } | Op::Claim { .. } | Op::Expire { .. }) {
+        store.last_batch.add_deadlines(1);
+    }
     if let Some(charge) = charge
         && !matches!(reply, Reply::Refused(_))
     {
@@ -277,7 +285,7 @@ fn apply_to_locked(
     head: &Head,
     step: &Step<'_>,
 ) -> Result<Option<Reply>, NotServing> {
-    let context = Context { limits: &store.limits, log_time: store.log_time, led_ms: store.led_time.ms };
+    let context = store.context(&store.limits);
     let answer = store.shard(request.shard)?.sessions().check(head, request.op.is_recorded(), &context);
     match answer {
         Some(answer) => Ok(Some(answer)),
@@ -504,6 +512,14 @@ impl StateMachine for Store {
 
     fn counts_time(&self) -> bool {
         self.wakes_in_ms().is_some() || self.watched().next().is_some()
+    }
+
+    fn rules(&self) -> Formats {
+        Formats::BACKLOG
+    }
+
+    fn has_backlog(&self) -> bool {
+        backlog::exists(self)
     }
 
     fn discarded(&mut self) -> Option<Box<dyn Send>> {

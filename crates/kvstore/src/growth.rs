@@ -12,7 +12,7 @@ use paxos::mutants::{self, Mutant};
 use paxos::rsm::room::{Room, Shortage};
 
 use crate::command::{Op, Request, number};
-use crate::session::{Context, Head};
+use crate::session::Head;
 use crate::store::Store;
 use crate::txn::{TxnReply, TxnResult};
 use crate::usage::Usage;
@@ -133,7 +133,7 @@ pub(crate) fn charge_request(
 /// The growth by a request on one key. A retry adds nothing, and must get its stored reply (P9).
 pub(crate) fn of_request(store: &Store, request: &Request<&[u8]>, head: &Head, room: Room) -> Growth {
     let mut growth = Growth::default();
-    let context = Context { limits: &store.limits, log_time: store.log_time, led_ms: store.led_time.ms };
+    let context = store.context(&store.limits);
     if let (Some(key), Ok(shard)) = (request.op.key(), store.shard(request.shard))
         && shard.sessions().check(head, true, &context).is_none()
     {

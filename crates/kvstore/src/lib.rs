@@ -18,6 +18,7 @@
 //! - `handoff::state`: a group's state for one shard, and the phases of a move.
 //! - `store`: the state of a group, with a state for each shard.
 //! - `growth`: checks the growth by a write against the room that the leader has measured.
+//! - `backlog`: finishes overdue work, such as dropping expired sessions.
 //! - `txn::admit`, `txn::bundle`, `txn::commit`, `handoff::apply`: apply transactions and moves to a store.
 //! - `scan`, `read_keys`, `snapshot`: answer reads of keys, and convert a store to pages and back.
 //! - `prefetch`: loads what the next requests need into the processor's cache.
@@ -31,6 +32,7 @@
 //! and the data that `extensions/types.rs` lists.
 
 mod apply;
+mod backlog;
 mod btree;
 pub mod command;
 mod digest;

@@ -264,6 +264,14 @@ impl StateMachine for Machine {
         }
     }
 
+    fn rules(&self) -> Formats {
+        self.store().map_or(Formats::BASE, Store::rules)
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.store().is_some_and(Store::has_backlog)
+    }
+
     fn age(answer: &mut Answer, idle_ms: u64) {
         if let Answer::Store(answer) = answer {
             answer.age(idle_ms);

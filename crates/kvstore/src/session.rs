@@ -9,9 +9,9 @@
 //! That stops only retries with the stamp of their first try. If nodes stamp each try, they must keep the outcome
 //! from expiring early (ADR 66).
 //!
-//! With each request to a shard, a sweep checks a few rows. Its position is replicated. It starts only when
-//! `oldest`, a lower bound on the newest stamps of all rows, has expired, so most of the time it costs one
-//! comparison.
+//! A sweep passes over the rows in steps, and drops the expired ones. Its position is replicated. A pass starts only when
+//! `oldest`, a lower bound on the newest stamps of all rows, has expired. Log time drives the sweep (see `backlog`). In
+//! batches of older formats, each write of a single key checks two rows instead.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,9 +31,11 @@ use crate::limits::{Limits, OUTCOME_BYTES, SESSION_BYTES_MAX};
 use crate::txn::{TxnReply, TxnResult};
 
 const _: () = assert!(size_of::<Outcome>() == OUTCOME_BYTES, "the limit on outcomes counts on it");
-/// Number of rows that the sweep checks per request. A request adds at most one row, so two are enough for
-/// any load.
+/// Number of rows that the sweep checks per request, in batches of older formats.
 pub(crate) const SWEEP_STEPS: usize = 2;
+/// Maximum number of passes over a table in the lifetime of a session, unless the table is full. A pass checks every row,
+/// so it waits until it can drop many. `apply` uses the value, so it is the same in all releases.
+const PASSES_PER_TTL: u64 = 20;
 /// Maximum memory of a reply that isn't worth an acknowledgement of its own, in bytes. All replies without values fit.
 const SMALL_REPLY_BYTES_MAX: usize = 12 << 10;
 const ROW_BYTES: usize = (size_of::<ClientId>() + size_of::<Arc<Row>>()) * 4 / 3 + size_of::<Row>() + 48;
@@ -128,6 +130,8 @@ pub(crate) struct Context<'a> {
     pub(crate) log_time: LogTime,
     /// The group's led time, in ms.
     pub(crate) led_ms: u64,
+    /// Whether each request sweeps a few rows, as in batches of older formats.
+    pub(crate) requests_sweep: bool,
 }
 
 impl Context<'_> {
@@ -448,7 +452,20 @@ impl Sessions {
         self.rows.insert(client, Arc::new(row));
     }
 
-    /// Checks a few rows and drops those that have expired. Returns the clients whose rows were dropped.
+    /// A lower bound on the newest stamps of all rows, if a pass of the sweep is due.
+    pub(crate) fn sweep_due_since(&self, context: &Context<'_>) -> Option<LogTime> {
+        let is_full = self.rows.len() as u64 >= context.limits.sessions_per_shard;
+        let delay_ms = if is_full { 0 } else { context.limits.session_ttl_ms / PASSES_PER_TTL };
+        let delayed = LogTime(self.sweep.oldest.0.saturating_add(delay_ms));
+        (!self.rows.is_empty() && context.expired(delayed)).then_some(self.sweep.oldest)
+    }
+
+    /// Whether a row may have expired.
+    pub(crate) fn may_have_expired(&self, context: &Context<'_>) -> bool {
+        !self.rows.is_empty() && context.expired(self.sweep.oldest)
+    }
+
+    /// Checks a few rows for a request, and drops those that have expired. Returns the clients whose rows were dropped.
     pub(crate) fn sweep(
         &mut self,
         shard: ShardId,
@@ -456,7 +473,7 @@ impl Sessions {
         digest: &mut StateDigest,
     ) -> [Option<ClientId>; SWEEP_STEPS] {
         [(); SWEEP_STEPS].map(|()| {
-            if !self.rows.is_empty() && context.expired(self.sweep.oldest) {
+            if context.requests_sweep && self.may_have_expired(context) {
                 self.sweep_one(shard, context, digest)
             } else {
                 None
@@ -464,7 +481,8 @@ impl Sessions {
         })
     }
 
-    fn sweep_one(
+    /// Checks the next row, or ends the pass. Returns the client whose row was dropped.
+    pub(crate) fn sweep_one(
         &mut self,
         shard: ShardId,
         context: &Context<'_>,

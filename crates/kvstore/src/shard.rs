@@ -98,7 +98,7 @@ impl Shard {
         Some(deadline.saturating_add_signed(self.offset_ms.saturating_neg()))
     }
 
-    /// Executes a request at most once (P9), and drops a few expired sessions.
+    /// Executes a request at most once (P9).
     pub(crate) fn apply(&mut self, request: &Request<&[u8]>, head: &Head, context: &Context<'_>) -> Reply {
         self.apply_tracked(request, head, context).0
     }
@@ -124,6 +124,15 @@ impl Shard {
         digest.add(scalars_hash(*id, data, sessions, txns.tickets()), 0);
         let key = data.revision != revision || reply == Reply::Expires { exists: true };
         (reply, Changed { swept, row: executed, key })
+    }
+
+    /// Checks the next row of the session table. Returns its client if it has expired, and was dropped.
+    pub(crate) fn sweep_session(&mut self, context: &Context<'_>) -> Option<ClientId> {
+        let Shard { id, data, sessions, txns, digest, .. } = self;
+        digest.remove(scalars_hash(*id, data, sessions, txns.tickets()), 0);
+        let dropped = sessions.sweep_one(*id, context, digest);
+        digest.add(scalars_hash(*id, data, sessions, txns.tickets()), 0);
+        dropped
     }
 
     /// Installs an item in a staged copy, replacing the previous one.

@@ -196,8 +196,8 @@ impl Store {
         self.expires_at.iter().map(|(_, shard)| *shard)
     }
 
-    /// The shards in which keys have expired, in ascending order.
-    pub(crate) fn with_expired_keys(&self) -> BTreeSet<ShardId> {
+    /// The shards in which keys have expired, by their earliest deadline.
+    pub(crate) fn with_expired_keys(&self) -> Vec<ShardId> {
         let now = self.led_time.ms;
         self.expires_at.iter().take_while(|(at, _)| *at <= now).map(|(_, shard)| *shard).collect()
     }
@@ -683,19 +683,28 @@ impl Store {
         }
     }
 
+    /// The context of the session tables in the present batch. `limits` are those of the store, or a clone.
+    pub(crate) fn context<'a>(&self, limits: &'a Limits) -> Context<'a> {
+        Context {
+            limits,
+            log_time: self.log_time,
+            led_ms: self.led_time.ms,
+            requests_sweep: !self.last_batch.clears_backlog(),
+        }
+    }
+
     /// Executes a request that isn't a transaction.
     pub(crate) fn apply_single(
         &mut self,
         request: &Request<&[u8]>,
         head: &Head,
     ) -> Result<Reply, NotServing> {
-        let Store { limits, log_time, led_time, states, digest, expires_at, .. } = self;
-        let context = Context { limits, log_time: *log_time, led_ms: led_time.ms };
-        let state = Arc::make_mut(states).get_mut(usize::from(request.shard.0));
+        let context = self.context(&self.limits);
+        let state = Arc::make_mut(&mut self.states).get_mut(usize::from(request.shard.0));
         let state = state.ok_or(NotServing::Gone(None))?;
         let before = state.expires_at();
-        let reply = state.apply(request, head, &context, digest);
-        note_expiry(expires_at, request.shard, before, state.expires_at());
+        let reply = state.apply(request, head, &context, &mut self.digest);
+        note_expiry(&mut self.expires_at, request.shard, before, state.expires_at());
         reply
     }
 }

@@ -24,8 +24,11 @@ use crate::fs::{Fs, FsLock};
 
 const SEAL: FileFormat = FileFormat { name: "identity", magic: *b"synod-id", version: 1 };
 const MARKED: FileFormat = FileFormat { version: 2, ..SEAL };
-/// The marked file, written in advance. A full disk often begins new formats, and then has no room for another file.
-const PREPARED: FileFormat = FileFormat { name: "identity.marked", ..MARKED };
+/// The marked files, written in advance. A full disk often begins new formats, and then has no room for another file.
+const PREPARED: [(Formats, FileFormat); 2] = [
+    (Formats::ROOM, FileFormat { name: "identity.marked", ..MARKED }),
+    (Formats::BACKLOG, FileFormat { name: "identity.marked-12", ..MARKED }),
+];
 /// The newest formats that a directory without a mark may contain.
 pub(crate) const UNMARKED: Formats = Formats::BUNDLES;
 const LOCK: &str = "lock";
@@ -179,8 +182,10 @@ impl Identity {
         if formats <= self.formats {
             return Ok(());
         }
-        let (prepared, path) = (self.dir.join(PREPARED.name), self.dir.join(MARKED.name));
-        if formats != Formats::NEWEST || self.fs.rename(&prepared, &path).is_err() {
+        let prepared = PREPARED.iter().find(|(mark, _)| *mark == formats);
+        let rename =
+            |file: &FileFormat| self.fs.rename(&self.dir.join(file.name), &self.dir.join(MARKED.name));
+        if prepared.is_none_or(|(_, file)| rename(file).is_err()) {
             return self.replace(self.record, formats);
         }
         self.fs
@@ -217,8 +222,8 @@ impl Identity {
     }
 
     fn replace(&mut self, record: Record, formats: Formats) -> Result<(), IdentityError> {
-        if formats < Formats::NEWEST {
-            PREPARED.replace(self.fs.as_ref(), &self.dir, &codec::encode(&(record, Formats::NEWEST.0)))?;
+        for (mark, file) in PREPARED.iter().filter(|(mark, _)| *mark > formats) {
+            file.replace(self.fs.as_ref(), &self.dir, &codec::encode(&(record, mark.0)))?;
         }
         if formats == UNMARKED {
             SEAL.replace(self.fs.as_ref(), &self.dir, &codec::encode(&record))?;
@@ -327,13 +332,15 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_takes_the_mark() {
+    fn a_full_disk_takes_every_mark() {
         let (fs, dir) = (SimFs::new(1), Path::new("/data"));
         let open = |fs: &SimFs| Identity::open_on(Arc::new(fs.clone()), dir, NODE, Incarnation(1)).unwrap();
         let mut identity = open(&fs);
         identity.set_cluster(7).unwrap();
         fs.set_capacity(Some(0));
-        identity.mark(Formats::NEWEST).unwrap();
+        for formats in UNMARKED.0..=Formats::NEWEST.0 {
+            identity.mark(Formats(formats)).unwrap();
+        }
         fs.set_capacity(None);
         drop(identity);
         let reopened = open(&fs);

@@ -5,7 +5,7 @@
 //! its requests, and then removes what has expired. So a key that is renewed in time stays, even if the renewal
 //! had to wait for the disk.
 //!
-//! Keys go in ascending order of shards, and in key order within a shard. This doesn't depend on how the pairs
+//! The shard with the earliest deadline comes first, and its keys go in key order. This doesn't depend on how the pairs
 //! are laid out in memory, which differs after a restart (P5).
 
 use std::collections::BTreeSet;
@@ -26,10 +26,19 @@ const OVERDUE_MAX: usize = 16;
 const SAMPLE_KEYS: usize = 8;
 const SAMPLE_VALUE_BYTES: usize = 128;
 
-/// Removes keys that have expired, at most [`EXPIRED_MAX`].
+/// Removes keys that have expired: at most [`EXPIRED_MAX`], and one more for each deadline that the batch has set. So
+/// the removal keeps pace with any load.
 pub(crate) fn remove_expired(store: &mut Store) {
-    let (led_ms, mut left) = (store.led_time.ms, EXPIRED_MAX);
-    for shard in store.with_expired_keys() {
+    let led_ms = store.led_time.ms;
+    let mut shards = store.with_expired_keys();
+    let mut left = EXPIRED_MAX;
+    if store.last_batch.clears_backlog() {
+        left += store.last_batch.deadlines();
+    } else {
+        // The order of earlier releases (P5).
+        shards.sort_unstable();
+    }
+    for shard in shards {
         left -= remove(store, shard, led_ms, left);
         if left == 0 {
             return;

@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use paxos::rsm::batch::BatchView;
+use paxos::rsm::formats::Formats;
 use paxos::rsm::room::Room;
 
 use crate::txn::TxnDuty;
@@ -33,12 +35,15 @@ impl Due {
     }
 }
 
-/// The room of the last batch, and its changes to locks, for reads that have been waiting since before it. `apply` uses
-/// only what the same batch has set, so all replicas agree.
+/// The formats and the room of the last batch, and its changes to locks, for reads that have been waiting since before it.
+/// `apply` uses only what the same batch has set, so all replicas agree.
 pub(crate) type LastBatch = Ephemeral<Batch>;
 
 #[derive(Default)]
 pub(crate) struct Batch {
+    formats: Formats,
+    /// Number of deadlines that the batch may have set.
+    deadlines: usize,
     room: Option<Room>,
     /// The growth so far, in bytes, by [`Room::voters`].
     spent: BTreeMap<u64, u64>,
@@ -52,12 +57,28 @@ pub(crate) struct Batch {
 }
 
 impl LastBatch {
-    pub(crate) fn begin(&mut self, room: Option<Room>) {
-        self.0.room = room;
+    /// Begins a batch, which is `None` if it can't be read.
+    pub(crate) fn begin(&mut self, batch: Option<&BatchView<'_>>) {
+        self.0.formats = batch.map_or(Formats::BASE, |batch| batch.formats);
+        self.0.deadlines = 0;
+        self.0.room = batch.and_then(|batch| batch.room);
         self.0.spent.clear();
         self.0.granted.clear();
         self.0.unlocked_none = self.0.follows;
         self.0.follows = true;
+    }
+
+    /// Whether the batch follows the rules in `backlog`.
+    pub(crate) fn clears_backlog(&self) -> bool {
+        self.0.formats >= Formats::BACKLOG
+    }
+
+    pub(crate) fn deadlines(&self) -> usize {
+        self.0.deadlines
+    }
+
+    pub(crate) fn add_deadlines(&mut self, count: usize) {
+        self.0.deadlines += count;
     }
 
     pub(crate) fn room(&self) -> Option<Room> {

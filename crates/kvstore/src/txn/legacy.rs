@@ -32,9 +32,10 @@ pub(super) fn check_again(store: &Store, bundled: &Bundled) -> Option<Reply> {
     is_over.then_some(Reply::Refused(Refusal::Conflict(Conflict::GivenUp)))
 }
 
-/// Whether a transaction that reads too much fails even if its client has given up.
+/// Whether a transaction that reads too much fails even if its client has given up. That leaves an outcome out of order,
+/// so the shard can't move until the session has expired.
 pub(super) fn fails_without_session_check(store: &Store) -> bool {
-    !store.has_bundles()
+    !store.has_bundles() && !store.last_batch.clears_backlog()
 }
 
 /// Waiting locks come before parked requests, and an overdue key stays until the next tick.

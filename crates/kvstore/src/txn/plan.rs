@@ -2,11 +2,12 @@
 
 use shardmaster::ids::ShardId;
 
+use crate::backlog;
 use crate::command::BusyReason;
+use crate::shard::Shard;
 use crate::store::Store;
-use crate::txn::Attempt;
 use crate::txn::bundled::KeyUse;
-use crate::txn::locks::Locks;
+use crate::txn::{Access, Attempt};
 
 /// The next step of a transaction that holds no lock.
 pub(super) enum Plan {
@@ -35,7 +36,8 @@ pub(super) enum Admission {
 pub(super) fn plan(store: &Store, keys: &[KeyUse<'_>], attempt: &Attempt) -> Plan {
     let is_draining = || keys.iter().any(|used| store.is_draining(used.shard));
     if keys.iter().all(|used| store.shard(used.shard).is_ok()) {
-        match find_shard(store, keys, |locks, used| !locks.allows(&[(used.key, used.access)])) {
+        match find_shard(store, keys, |shard, used| !shard.txns().locks().allows(&[(used.key, used.access)]))
+        {
             None => return Plan::RunHere,
             // A shard that is about to move grants no new locks. This transaction needs none once its keys are free, so
             // it waits. If it waits in the queue, the shard may freeze first, and its client then tries the next owner.
@@ -51,17 +53,27 @@ pub(super) fn plan(store: &Store, keys: &[KeyUse<'_>], attempt: &Attempt) -> Pla
     // An older attempt would make the shard refuse this one. The transaction holds no lock yet, so it can wait for that
     // attempt without a deadlock. If only younger attempts are in its way, it begins, and waits in the lock table. There
     // it comes before later transactions. Otherwise a transaction with many keys might never find all of them free.
-    find_shard(store, keys, |locks, used| locks.refuses(attempt, &[(used.key, used.access)]))
-        .map_or(Plan::Begin, Plan::Wait)
+    let refuses = |shard: &Shard, used: &KeyUse<'_>| {
+        shard.txns().locks().refuses(attempt, &[(used.key, used.access)])
+            || prolongs_starvation(store, shard, attempt, used.key)
+    };
+    find_shard(store, keys, refuses).map_or(Plan::Begin, Plan::Wait)
+}
+
+/// Whether an attempt would share this key with an older reader, although the shard has starving writes or expired keys.
+/// It is refused like a writer then. Only older attempts can still join the readers, so the key becomes free (P10, P12).
+pub(super) fn prolongs_starvation(store: &Store, shard: &Shard, attempt: &Attempt, key: &[u8]) -> bool {
+    store.last_batch.clears_backlog()
+        && shard.txns().locks().refuses(attempt, &[(key, Access::WRITE)])
+        && backlog::is_starving(store, shard)
 }
 
 /// The first shard of this group whose locks block one of the keys.
 fn find_shard(
     store: &Store,
     keys: &[KeyUse<'_>],
-    blocks: impl Fn(&Locks, &KeyUse<'_>) -> bool,
+    blocks: impl Fn(&Shard, &KeyUse<'_>) -> bool,
 ) -> Option<ShardId> {
-    let is_blocked =
-        |used: &&KeyUse<'_>| store.shard(used.shard).is_ok_and(|tables| blocks(tables.txns().locks(), used));
+    let is_blocked = |used: &&KeyUse<'_>| store.shard(used.shard).is_ok_and(|tables| blocks(tables, used));
     keys.iter().find(is_blocked).map(|used| used.shard)
 }

@@ -27,7 +27,7 @@ use crate::extensions;
 use crate::growth::Growth;
 use crate::handoff::NotServing;
 use crate::key::shard_of;
-use crate::session::{Context, Head};
+use crate::session::Head;
 use crate::store::Store;
 use crate::txn::bundled::{Bundled, KeyUse, Wait, by_shard, keys_of};
 use crate::txn::evaluate::{Bounds, Evaluated, Writes, evaluate};
@@ -365,7 +365,7 @@ impl<'a> Run<'a> {
 /// The reply to a transaction that must not run, because it has run before or its session refuses it (P9). `None` if it
 /// may run.
 pub(super) fn check_session(store: &Store, bundled: &Bundled) -> Result<Option<Reply>, NotServing> {
-    let context = Context { limits: &store.limits, log_time: store.log_time, led_ms: store.led_time.ms };
+    let context = store.context(&store.limits);
     let sessions = store.shard(bundled.home(store.shard_count()))?.sessions();
     let is_recorded = !bundled.txn.is_read_only();
     Ok(sessions.check(&bundled.head, is_recorded, &context))
@@ -391,18 +391,22 @@ pub(super) fn install<'a>(
     all: impl IntoIterator<Item = ChangesView<'a>>,
 ) -> Result<(), NotServing> {
     let led_ms = store.led_time.ms;
+    let mut deadlines = 0;
     store.open(shard, |open| {
         for changes in all {
+            deadlines += changes.expiries.len();
             open.install(changes, led_ms);
         }
-    })
+    })?;
+    store.last_batch.add_deadlines(deadlines);
+    Ok(())
 }
 
 /// Stores the reply to a transaction in the session table of its home shard. A read-only transaction only updates the
 /// client's row, because its retry can run again.
 fn remember(store: &mut Store, home: ShardId, bundled: &Bundled, reply: &Reply) -> Result<(), NotServing> {
     let limits = store.limits.clone();
-    let context = Context { limits: &limits, log_time: store.log_time, led_ms: store.led_time.ms };
+    let context = store.context(&limits);
     let outcome = (!bundled.txn.is_read_only()).then_some(reply);
     store.open(home, |open| open.record(&bundled.head, &context, outcome))
 }

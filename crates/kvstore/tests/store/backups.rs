@@ -13,6 +13,7 @@ use kvstore::store::Store;
 use kvstore::txn::{Conflict, Txn, TxnAnswer, TxnOp};
 use paxos::codec;
 use paxos::ids::{Generation, GroupId, LogTime};
+use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 use shardmaster::ids::GroupRef;
 
@@ -197,8 +198,11 @@ fn a_restored_shard_remembers_requests_and_ignores_late_parts() {
 fn a_failure_after_the_client_has_given_up_leaves_checkpoints_and_backups_readable() {
     let empty = || Store::without_bundles(Limits::default(), SHARDS, &[0, 1].map(ShardId));
     // The client acknowledges the sequence of its transaction, or uses it again.
-    for sequence in [2, 1] {
+    for (sequence, formats) in
+        [(2, Formats::ROOM), (1, Formats::ROOM), (2, Formats::BACKLOG), (1, Formats::BACKLOG)]
+    {
         let mut home = Group::new(empty());
+        home.formats = formats;
         let op = txn(vec![TxnOp::Delete { key: key(0, 0) }, TxnOp::Get { key: key(2, 0) }]);
         home.log(0, &[codec::encode(&request(9, 1, 0, 0, op))]);
         let prepare = home.store.txn_duties().into_iter().find(|duty| duty.urgent).unwrap();
@@ -206,7 +210,8 @@ fn a_failure_after_the_client_has_given_up_leaves_checkpoints_and_backups_readab
         let next = [codec::encode(&request(9, sequence, sequence - 1, 0, op))];
         let reply = home.log(0, &next);
         home.log(0, &[between_groups(prepare.take(TxnAnswer::Refused(Conflict::TooLarge)).unwrap())]);
-        assert!(home.store.copy_sessions(ShardId(0)).any(|(_, row)| !row.is_ordered()), "as in 0.5.0 (P5)");
+        let has_late_outcome = home.store.copy_sessions(ShardId(0)).any(|(_, row)| !row.is_ordered());
+        assert_eq!(has_late_outcome, formats == Formats::ROOM, "older batches are applied as in 0.5.0 (P5)");
 
         let restarted = empty().restore(&mut home.store.pages()).unwrap();
         assert_eq!(restarted.state_hash(), home.store.state_hash());

@@ -31,6 +31,8 @@ pub(crate) struct Group {
     /// Another replica, which must have the same state.
     pub(crate) other: Option<Store>,
     pub(crate) log_time: LogTime,
+    /// The formats of its batches.
+    pub(crate) formats: Formats,
     clock: LeaderClock,
     ballot: Ballot,
     now_ms: u64,
@@ -44,6 +46,7 @@ impl Group {
             store,
             other: None,
             log_time: LogTime(0),
+            formats: Formats::NEWEST,
             clock: LeaderClock::default(),
             ballot,
             now_ms: 1_000,
@@ -73,7 +76,7 @@ impl Group {
         for entry in entries.iter() {
             batch.push(entry);
         }
-        batch.need(Formats::NEWEST);
+        batch.need(self.formats);
         batch.tick(self.clock.read(self.ballot, MonotonicTime(self.now_ms * 1000)));
         let (batch, mut replies) = (batch.finish(self.log_time), Vec::new());
         self.store.apply(Slot(0), &batch, &mut replies);

@@ -6,6 +6,7 @@
 
 mod common;
 
+mod backlog;
 mod backups;
 mod bundles;
 mod closed_groups;

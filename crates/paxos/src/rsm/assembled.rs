@@ -211,6 +211,14 @@ impl<S: StateMachine> StateMachine for BatchedStateMachine<S> {
         self.machine.counts_time()
     }
 
+    fn rules(&self) -> Formats {
+        self.machine.rules()
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.machine.has_backlog()
+    }
+
     fn age(answer: &mut S::Answer, idle_ms: u64) {
         S::age(answer, idle_ms);
     }

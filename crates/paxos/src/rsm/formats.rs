@@ -54,10 +54,13 @@ impl Formats {
     pub const ROOM: Formats = Formats(11);
     /// Adds large transactions, and the mark of a batch that takes long to apply.
     pub const SLOW_BATCHES: Formats = Formats(11);
+    /// Adds the rules that finish [overdue work](crate::rsm::state_machine::StateMachine::has_backlog), such as dropping
+    /// expired sessions without a request.
+    pub const BACKLOG: Formats = Formats(12);
     /// The newest formats that the previous release can read. Equals [`Formats::NEWEST`] if this release adds none.
     pub const PREVIOUS: Formats = Formats::ROOM;
     /// The newest formats that this release can read.
-    pub const NEWEST: Formats = Formats::ROOM;
+    pub const NEWEST: Formats = Formats::BACKLOG;
 
     /// The formats that an encoded batch needs. They may be newer than [`Formats::NEWEST`].
     pub fn needed_by(batch: &[u8]) -> Formats {

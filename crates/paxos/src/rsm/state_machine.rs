@@ -150,6 +150,19 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
         self.wakes_in_ms().is_some()
     }
 
+    /// The formats that a batch needs so that `apply` follows its newest rules. Once the cluster uses these formats, the
+    /// leader gives them to every batch.
+    fn rules(&self) -> Formats {
+        Formats::BASE
+    }
+
+    /// Whether the state has overdue work that batches with the newest [rules](StateMachine::rules) would finish. The
+    /// leader then begins to use their formats if all nodes can read them. While it is idle, it proposes about ten empty
+    /// batches per second.
+    fn has_backlog(&self) -> bool {
+        false
+    }
+
     /// Whether the query may take long. It is then answered from a clone on another thread.
     fn is_long(_query: &Self::Query) -> bool {
         false

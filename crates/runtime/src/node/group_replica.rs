@@ -50,6 +50,16 @@ pub(crate) struct GroupReplica<S: StateMachine> {
     pub(crate) leader_changes: LeaderChanges,
 }
 
+/// The parts of a batch that the node decides for all its replicas.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct BatchHeader {
+    /// The lowest log time of the batch.
+    pub(crate) time: LogTime,
+    /// The lowest formats of the batch, which select the rules of the state machine.
+    pub(crate) rules: Formats,
+    pub(crate) room: Option<Room>,
+}
+
 /// How far the node's log and checkpoint cover the slots of a replica.
 #[derive(Default)]
 pub(crate) struct LogPositions {
@@ -138,14 +148,14 @@ impl<S: StateMachine> GroupReplica<S> {
         &mut self,
         bytes_max: usize,
         bounds: &Bounds,
-        room: Option<Room>,
-        time: LogTime,
+        BatchHeader { time, rules, room }: BatchHeader,
         now: MonotonicTime,
     ) -> Option<(Payload, usize)> {
         let place = (self.replica.leading()?, self.replica.next_slot()?);
         debug_assert!(self.may_read_clock(), "P12: the first tick of a ballot follows all earlier ones");
         let needs_clock = self.needs_clock();
         let QueuedBatch { mut batch, sent_at } = self.writes.take_batch(place, bytes_max, bounds, now);
+        batch.need(rules);
         if needs_clock {
             batch.tick(self.clock.tick(place, self.replica.applied_end(), now));
         }
@@ -379,8 +389,9 @@ mod tests {
     fn propose(hosted: &mut GroupReplica<Machine>, lost: &Arc<Lost>, number: u64) -> (Slot, Entry<Payload>) {
         queue(hosted, lost, number, Formats::BASE);
         let slot = hosted.replica.next_slot().unwrap();
-        let (batch, _) =
-            hosted.next_batch(usize::MAX, &Bounds::default(), None, LogTime(0), MonotonicTime(0)).unwrap();
+        let (batch, _) = hosted
+            .next_batch(usize::MAX, &Bounds::default(), BatchHeader::default(), MonotonicTime(0))
+            .unwrap();
         let _sent = hosted.replica.step(MonotonicTime(0), Input::Propose(batch.clone()));
         (slot, Entry::Batch(batch))
     }
@@ -468,7 +479,8 @@ mod tests {
             let now = at(round * 100);
             let time = hosted.clock.log_time(now);
             assert!(hosted.may_read_clock());
-            let (batch, _) = hosted.next_batch(usize::MAX, &Bounds::default(), None, time, now).unwrap();
+            let header = BatchHeader { time, ..BatchHeader::default() };
+            let (batch, _) = hosted.next_batch(usize::MAX, &Bounds::default(), header, now).unwrap();
             let chosen = react(&mut hosted, Input::Propose(batch));
             // The disk takes nearly all the time.
             hosted.apply(&chosen, now.plus(99_000));
@@ -494,7 +506,8 @@ mod tests {
         queue(&mut hosted, &lost, 1, Formats::BASE);
         assert!(hosted.may_read_clock());
         let now = MonotonicTime(0);
-        let (batch, _) = hosted.next_batch(usize::MAX, &Bounds::default(), None, LogTime(0), now).unwrap();
+        let (batch, _) =
+            hosted.next_batch(usize::MAX, &Bounds::default(), BatchHeader::default(), now).unwrap();
         assert_eq!(batch.0[0], 1, "every release can read the batch");
         let Output { sends, after_sync, .. } = hosted.replica.step(now, Input::Propose(batch));
         queue(&mut hosted, &lost, 2, Formats::BASE);

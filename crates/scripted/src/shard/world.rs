@@ -165,6 +165,10 @@ impl Group {
             batch.push(entry);
         }
         batch.need(formats);
+        // Only scripts about an upgrade have groups without bundles.
+        if self.store.has_bundles() {
+            batch.need(self.store.rules());
+        }
         let has_begun = self.clock.last(self.ballot).is_some();
         if has_begun || formats >= Formats::EXPIRY || self.store.counts_time() {
             batch.tick(self.clock.read(self.ballot, MonotonicTime(now_ms * 1000)));

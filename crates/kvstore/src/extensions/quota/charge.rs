@@ -12,7 +12,7 @@ use crate::command::{Refusal, Reply, Request};
 use crate::growth::written_length;
 use crate::handoff::NotServing;
 use crate::key::shard_of;
-use crate::session::{Context, Head};
+use crate::session::Head;
 use crate::store::Store;
 use crate::usage::Usage;
 
@@ -32,7 +32,7 @@ pub(crate) fn check_request(
         return Ok(None);
     };
     let limits = store.limits.clone();
-    let context = Context { limits: &limits, log_time: store.log_time, led_ms: store.led_time.ms };
+    let context = store.context(&limits);
     let shard = store.shard(request.shard).map_err(NotServing::refusal)?;
     // The retry of the write that filled the quota must get its stored reply (P9).
     if shard.sessions().check(head, true, &context).is_some() && !mutants::is_on(Mutant::QuotaBeforeSessions)

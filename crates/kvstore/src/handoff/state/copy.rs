@@ -128,6 +128,18 @@ impl Open<'_> {
         self.touch(|| DirtyItem::Key(Key::from(key)));
     }
 
+    /// Checks at most `rows_max` session rows, and drops those that have expired. Returns the number of checks.
+    pub(crate) fn sweep_sessions(&mut self, context: &Context<'_>, rows_max: usize) -> usize {
+        let mut checked = 0;
+        while checked < rows_max && self.has_room(1) && self.shard.sessions().may_have_expired(context) {
+            if let Some(client) = self.shard.sweep_session(context) {
+                self.touch(|| DirtyItem::Row(client));
+            }
+            checked += 1;
+        }
+        checked
+    }
+
     /// Records the changes of the shard until a led time.
     pub(crate) fn watch(&mut self, until_ms: u64, previous: bool) {
         self.shard.watch(until_ms, previous);

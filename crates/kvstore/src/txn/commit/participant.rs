@@ -7,6 +7,7 @@ use shardmaster::ids::ShardId;
 use super::{send_refusal, send_vote};
 use crate::store::Store;
 use crate::txn::locks::Prepared;
+use crate::txn::plan::prolongs_starvation;
 use crate::txn::run::install;
 use crate::txn::{Access, Attempt, Conflict, Decision, Step, TxnAnswer, seeded};
 
@@ -22,10 +23,16 @@ pub(super) fn prepare(
     let limits = store.limits.clone();
     let now = store.log_time;
     let is_new = store.shard(shard).is_ok_and(|tables| tables.txns().locks().of_attempt(&attempt).is_none());
+    let must_yield = store.shard(shard).is_ok_and(|tables| {
+        is_new && keys.iter().any(|(key, _)| prolongs_starvation(store, tables, &attempt, key))
+    });
     let prepared = store.open(shard, |open| {
         let txns = open.shard().txns();
         if open.is_draining() && is_new {
             return (Prepared::Refused(Conflict::Moving), Vec::new());
+        }
+        if must_yield {
+            return (Prepared::Refused(Conflict::Older), Vec::new());
         }
         let values = keys.iter().filter(|(_, access)| access.needs_value());
         let values = values.filter_map(|(key, _)| open.shard().data().pairs.get(&key[..]));

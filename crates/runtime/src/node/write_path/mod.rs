@@ -10,6 +10,7 @@
 //!    next second it also refuses each small put that has waited for a quarter of a second.
 //! 5. A proposed put is never shed. `calls::writes` answers it when its slot has been applied.
 
+mod backlog;
 mod growth;
 
 use paxos::ids::{LogTime, MonotonicTime};
@@ -23,6 +24,7 @@ use crate::node::api::{Counters, Refused, RefusedReason, WriteFlags};
 use crate::node::calls::caller::Caller;
 use crate::node::calls::queue::{ProposalBudget, Queued};
 use crate::node::calls::writes::Writer;
+use crate::node::group_replica::BatchHeader;
 use crate::options::REQUEST_BYTES_MAX;
 
 impl<S: StateMachine> Node<S> {
@@ -121,7 +123,11 @@ impl<S: StateMachine> Node<S> {
         for index in 0..self.hosted.len() {
             let hosted = &self.hosted[index];
             let queue = &hosted.writes.queue;
-            let is_due = || hosted.wakes_at().is_some_and(|at| at <= now) || hosted.must_log_time(now);
+            let is_due = || {
+                hosted.wakes_at().is_some_and(|at| at <= now)
+                    || hosted.must_log_time(now)
+                    || self.must_clear_backlog(index, now)
+            };
             let needs_batch = !queue.is_empty() || (self.may_wake() && is_due());
             if !needs_batch || !self.may_propose(index) {
                 continue;
@@ -157,12 +163,13 @@ impl<S: StateMachine> Node<S> {
             let marked = self.identity.formats();
             self.refuse_queued(index, RefusedReason::DiskFull, |flags| flags.formats > marked);
         }
+        let rules = self.rules_for_batch(index);
         let room = self.room_for_batch(index);
         let hosted = &mut self.hosted[index];
         let bytes_max = bytes_max.min(hosted.overload.batch_bytes());
         let bytes_max = bytes_max.min(room.as_ref().map_or(usize::MAX, growth::batch_bytes));
-        let Some((batch, requests)) = hosted.next_batch(bytes_max, &self.options.bounds, room, time, now)
-        else {
+        let header = BatchHeader { time, rules, room };
+        let Some((batch, requests)) = hosted.next_batch(bytes_max, &self.options.bounds, header, now) else {
             return;
         };
         hosted.overload.on_proposed(batch.0.len(), hosted.writes.queue.len(), now);
