@@ -138,6 +138,11 @@ impl RunObserver {
         self.state.lock().checkers.pending_work()
     }
 
+    /// Describes state of a group that isn't data.
+    pub fn leftovers(&self) -> Option<String> {
+        self.state.lock().checkers.leftovers()
+    }
+
     /// Whether the watch of a client hasn't reported all changes yet.
     pub fn watchers_lag(&self) -> bool {
         self.state.lock().checkers.watchers_lag()

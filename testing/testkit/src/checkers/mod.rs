@@ -16,6 +16,7 @@ mod p16;
 mod p18;
 mod p19;
 mod p2;
+mod p22;
 mod p3;
 mod p4;
 mod p5;
@@ -197,6 +198,13 @@ impl Checkers {
     /// replica that lacks entries.
     pub fn pending_work(&self) -> Option<String> {
         self.reference.pending_work().or_else(|| self.p6.lacks(&self.groups()))
+    }
+
+    /// Describes state of a group that isn't data, according to the logs.
+    pub fn leftovers(&self) -> Option<String> {
+        let leftovers_of =
+            |group| Some(format!("{group} has {}", p22::leftovers(self.reference.store(group)?)?));
+        self.groups().into_iter().find_map(leftovers_of)
     }
 
     /// Whether an open watch hasn't reported all changes yet.

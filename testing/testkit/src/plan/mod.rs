@@ -59,6 +59,8 @@ pub struct Plan {
     pub resources: Resources,
     /// Writes that follow when the cluster has come to rest. A plan with a mirror ignores them.
     pub load: Option<Load>,
+    /// Whether hours pass after all clients have left, until only data remains (P22). A plan with a mirror ignores it.
+    pub ends_with_night: bool,
     /// The events, by time.
     pub events: Vec<Event>,
     /// The steps of each client, in order.

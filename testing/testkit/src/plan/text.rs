@@ -256,6 +256,9 @@ impl fmt::Display for Plan {
         if self.is_held {
             writeln!(f, "hold-upgrade")?;
         }
+        if self.ends_with_night {
+            writeln!(f, "night")?;
+        }
         if self.is_mirrored {
             writeln!(f, "mirror")?;
         }
@@ -546,6 +549,7 @@ struct Draft {
     is_mirrored: bool,
     target: Option<Box<Draft>>,
     is_held: bool,
+    ends_with_night: bool,
     has_large_transactions: bool,
     keys_max: Option<u64>,
     rate: Option<u64>,
@@ -572,6 +576,7 @@ impl Draft {
                 self.target.get_or_insert_default().take(&words.words.collect::<Vec<_>>().join(" "))?
             }
             "hold-upgrade" => self.is_held = true,
+            "night" => self.ends_with_night = true,
             "large-transactions" => self.has_large_transactions = true,
             "tenants" => self.keys_max = Some(number(words.field("keys")?)?),
             "rate" => self.rate = Some(words.number()?),
@@ -607,6 +612,7 @@ impl Draft {
             is_mirrored: self.is_mirrored,
             target,
             is_held: self.is_held,
+            ends_with_night: self.ends_with_night,
             has_large_transactions: self.has_large_transactions,
             keys_max: self.keys_max,
             rate: self.rate,

@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::upgrade;
+use crate::observation::Observation;
 use crate::observer::RunObserver;
 use crate::plan::{Action, Plan};
 
@@ -236,6 +237,16 @@ impl Cluster {
         let seed = Some(self.seed.wrapping_mul(1_000).wrapping_add(number));
         let (endpoints, access) = (self.endpoints.clone(), self.access.clone());
         Client::connect(ClientOptions { endpoints, timeout, access, seed, ..ClientOptions::default() }).await
+    }
+
+    /// Advances the clocks of all nodes at once.
+    pub(super) fn skip(&self, world: &World, by: Duration) {
+        for node in self.nodes() {
+            world.machine(node).jump_clock(by);
+        }
+        let by_ms = u64::try_from(by.as_millis()).unwrap_or(u64::MAX);
+        self.observer.count(|figures| figures.skipped_ms += by_ms);
+        self.observer.observe(&Observation::Skipped { by });
     }
 
     /// Records a violation.

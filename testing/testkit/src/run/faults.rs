@@ -84,7 +84,7 @@ impl<'a> Faults<'a> {
             }
             let has_skipped = skips.peek().is_some_and(|(at_ms, _)| *at_ms <= now_ms);
             while let Some((_, by_ms)) = skips.next_if(|(at_ms, _)| *at_ms <= now_ms) {
-                self.skip(by_ms);
+                self.cluster.skip(self.world, Duration::from_millis(by_ms));
             }
             self.end(|number, ends_ms| ends_ms.get(&number).is_some_and(|ends_ms| *ends_ms <= now_ms));
             self.restart_ended();
@@ -103,15 +103,6 @@ impl<'a> Faults<'a> {
 
     fn now_ms(&self) -> u64 {
         self.cluster.now_us() / 1_000
-    }
-
-    fn skip(&self, by_ms: u64) {
-        let by = Duration::from_millis(by_ms);
-        for node in self.cluster.nodes() {
-            self.world.machine(node).jump_clock(by);
-        }
-        self.cluster.observer.count(|figures| figures.skipped_ms += by_ms);
-        self.cluster.observer.observe(&Observation::Skipped { by });
     }
 
     fn begin(&mut self, event: &Event) {

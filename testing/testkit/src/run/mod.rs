@@ -13,6 +13,7 @@ mod holders;
 mod large;
 mod load;
 mod mirror;
+mod night;
 mod panics;
 pub mod retries;
 mod retry_window;
@@ -195,6 +196,9 @@ async fn through(plan: &Plan, observer: &Arc<RunObserver>, restored: Option<Back
             watchers.stop_all();
             if let Some(load) = plan.load.filter(|_| observer.violation().is_none()) {
                 load::run(load, &world, &cluster, &mut supervisor).await;
+            }
+            if plan.ends_with_night {
+                night::pass(&world, &cluster).await;
             }
         }
     }

@@ -12,6 +12,8 @@ use crate::plan::{
 
 /// Separates the random stream from that of the rest of the plan.
 const STREAM: u64 = 0x6578_7465_6e64_6564;
+/// The stream that decides whether a plan ends with a night.
+const NIGHT_STREAM: u64 = 0x6e_6967_6874;
 /// The table of seeded bugs is recorded with the light plans below this seed, so they are never extended.
 const RECORDED_SEEDS_END: u64 = 200;
 const NODES_MAX: u64 = 12;
@@ -25,6 +27,9 @@ pub(super) fn extend(plan: &mut Plan) {
     // The checks of mirrors, of waste and of full stores assume the first layout, and know only their own clients.
     let is_possible = !plan.is_mirrored && plan.resources == Resources::default();
     let is_recorded = plan.is_light() && plan.seed < RECORDED_SEEDS_END;
+    // Under a hold, only requests remove sessions.
+    plan.ends_with_night =
+        !plan.is_mirrored && !plan.is_held && !is_recorded && Prng::new(plan.seed ^ NIGHT_STREAM).chance(200);
     if !is_possible || is_recorded || !rng.chance(if plan.is_light() { 500 } else { 900 }) {
         return;
     }
