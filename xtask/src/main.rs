@@ -40,7 +40,7 @@ const VERBS: &[Verb] = &[
     Verb {
         name: "check",
         arguments: "",
-        about: "runs `lint`, and the quick tests of all packages",
+        about: "runs `lint`, and the quick tests of most packages",
         help: Some("Run it before you share a commit. Writes no source file."),
         run: |_| check(),
     },

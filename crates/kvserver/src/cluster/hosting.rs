@@ -56,7 +56,7 @@ pub(crate) struct GroupHosting {
     dismissed: BTreeMap<GroupId, Instant>,
     /// Whether the local replica of the shardmaster was outvoted at the last check.
     was_outvoted: bool,
-    /// When the version of the table was last checked.
+    /// Time of the last comparison of the table's version with the shardmaster's.
     version_checked: Instant,
     saved: Arc<SavedRouting>,
     /// The newest table, until it is saved.

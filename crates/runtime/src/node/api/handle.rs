@@ -162,7 +162,7 @@ impl<S: StateMachine> Handle<S> {
         self.shared.leaders.lock().iter().any(|it| it.instance.0 == group && it.may_supply)
     }
 
-    /// Notifies when a state on this node changed, or when a group's known leader changed.
+    /// Notifies when a state on this node, a group's known leader, or the result of [`Handle::may_supply`] has changed.
     pub fn updates(&self) -> ordered_watch::Receiver<()> {
         self.shared.updates.subscribe()
     }
