@@ -113,6 +113,7 @@ impl Store {
                 break;
             }
         }
+        extensions::remove_more_expired(self);
         if self.has_bundles() {
             limit_changelogs(self);
         }

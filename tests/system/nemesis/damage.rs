@@ -224,8 +224,8 @@ fn kind_of(file: &Path) -> Option<&'static str> {
         ("log", _) => Some("log"),
         (_, "CURRENT") => Some("CURRENT"),
         (_, "identity") => Some("identity"),
-        // Each start writes the prepared mark again.
-        (_, "lock" | "identity.marked") => None,
+        // Each start writes the prepared marks again.
+        (_, name) if name == "lock" || name.starts_with("identity.marked") => None,
         // Left over from a kill before the file was renamed. It is never read.
         (_, name) if name.ends_with(".tmp") => None,
         _ => Some("checkpoint"),

@@ -108,7 +108,7 @@ pub async fn save<C: SnapshotSource>(
 }
 
 /// Whether a shard of the old primary differs from the last round that it has sent or received. If it doesn't, it has
-/// answered no write since.
+/// answered no write since. It also differs after a key or a session has expired.
 pub(crate) fn has_unmirrored_changes(deposed: &ShardReport, primary: &ShardReport) -> bool {
     let rounds = [deposed.state.round, primary.state.round];
     rounds.into_iter().flatten().all(|round| round.contents.hash != deposed.contents.hash)

@@ -26,7 +26,7 @@ pub(crate) enum UpgradeCommand {
     Hold,
     /// End a hold, so that the cluster may use the formats of the new release
     #[command(
-        after_help = "Example:\n  kvctl upgrade finish\n\nThe new formats begin once all nodes are upgraded and a write \
+        after_help = "Example:\n  kvctl upgrade finish\n\nThe new formats begin once all nodes are upgraded and the cluster \
         needs them. From then on, a release with older formats refuses the data directories."
     )]
     Finish,

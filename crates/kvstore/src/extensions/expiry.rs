@@ -26,18 +26,26 @@ const OVERDUE_MAX: usize = 16;
 const SAMPLE_KEYS: usize = 8;
 const SAMPLE_VALUE_BYTES: usize = 128;
 
-/// Removes keys that have expired: at most [`EXPIRED_MAX`], and one more for each deadline that the batch has set. So
-/// the removal keeps pace with any load.
+/// Removes keys that have expired, at most [`EXPIRED_MAX`].
 pub(crate) fn remove_expired(store: &mut Store) {
+    remove_in_all_shards(store, EXPIRED_MAX);
+}
+
+/// Removes one more expired key for each deadline that the batch has set, so that the removal keeps pace with any load.
+pub(crate) fn keep_pace(store: &mut Store) {
+    if store.last_batch.clears_backlog() && store.last_batch.deadlines() > 0 {
+        remove_in_all_shards(store, store.last_batch.deadlines());
+    }
+}
+
+fn remove_in_all_shards(store: &mut Store, max: usize) {
     let led_ms = store.led_time.ms;
     let mut shards = store.with_expired_keys();
-    let mut left = EXPIRED_MAX;
-    if store.last_batch.clears_backlog() {
-        left += store.last_batch.deadlines();
-    } else {
+    if !store.last_batch.clears_backlog() {
         // The order of earlier releases (P5).
         shards.sort_unstable();
     }
+    let mut left = max;
     for shard in shards {
         left -= remove(store, shard, led_ms, left);
         if left == 0 {

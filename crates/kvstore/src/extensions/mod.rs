@@ -16,7 +16,9 @@ use crate::session::Head;
 use crate::store::Store;
 
 // Expiry removes keys whose time to live is over.
-pub(crate) use expiry::{remove_expired, remove_overdue, sample as sample_expiring};
+pub(crate) use expiry::{
+    keep_pace as remove_more_expired, remove_expired, remove_overdue, sample as sample_expiring,
+};
 
 // A watched shard records its writes in a changelog.
 pub(crate) use watch::{

@@ -179,6 +179,16 @@ impl Locks {
         self.holders(keys).any(is_older) || self.waiters(keys).iter().any(is_older)
     }
 
+    /// The granted locks of a key.
+    pub(crate) fn holders_of(&self, key: &[u8]) -> impl Iterator<Item = &Lock> {
+        let numbers = match self.by_key.get(key) {
+            Some(Holders::Writer(lock)) => slice::from_ref(lock),
+            Some(Holders::Readers(locks)) => locks,
+            None => &[],
+        };
+        numbers.iter().filter_map(|number| self.get(*number))
+    }
+
     /// The granted locks that conflict with these keys.
     fn holders(&self, keys: &[(impl AsRef<[u8]>, Access)]) -> impl Iterator<Item = &u64> {
         keys.iter().flat_map(|(key, access)| match self.by_key.get(key.as_ref()) {

@@ -7,7 +7,11 @@ use crate::command::BusyReason;
 use crate::shard::Shard;
 use crate::store::Store;
 use crate::txn::bundled::KeyUse;
-use crate::txn::{Access, Attempt};
+use crate::txn::{Access, Attempt, Lock};
+
+/// Age of a lock from which readers no longer yield, in ms of log time. Its coordinator is probably down, so the key
+/// wouldn't become free anyway. `apply` uses the value, so it is the same in all releases.
+const STUCK_MS: u64 = 3_000;
 
 /// The next step of a transaction that holds no lock.
 pub(super) enum Plan {
@@ -60,12 +64,15 @@ pub(super) fn plan(store: &Store, keys: &[KeyUse<'_>], attempt: &Attempt) -> Pla
     find_shard(store, keys, refuses).map_or(Plan::Begin, Plan::Wait)
 }
 
-/// Whether an attempt would share this key with an older reader, although the shard has starving writes or expired keys.
+/// Whether an attempt would share this key with an older reader, although the key's writes or its expiry may be starving.
 /// It is refused like a writer then. Only older attempts can still join the readers, so the key becomes free (P10, P12).
 pub(super) fn prolongs_starvation(store: &Store, shard: &Shard, attempt: &Attempt, key: &[u8]) -> bool {
+    let locks = shard.txns().locks();
+    let is_stuck = |lock: &Lock| store.log_time.0.saturating_sub(lock.since.0) >= STUCK_MS;
     store.last_batch.clears_backlog()
-        && shard.txns().locks().refuses(attempt, &[(key, Access::WRITE)])
-        && backlog::is_starving(store, shard)
+        && locks.refuses(attempt, &[(key, Access::WRITE)])
+        && backlog::may_starve(store, shard, key)
+        && !locks.holders_of(key).any(is_stuck)
 }
 
 /// The first shard of this group whose locks block one of the keys.

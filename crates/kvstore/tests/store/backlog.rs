@@ -80,6 +80,15 @@ fn older_batches_leave_a_backlog_and_newer_ones_clear_it_in_steps() {
 }
 
 #[test]
+fn a_sweep_frees_few_large_replies_at_once() {
+    let mut group = Group::whole();
+    group.ask(0, Op::Put { key: key(1, 0), value: vec![0; 1 << 20] });
+    visit(&mut group, 10..=19, &txn(vec![incr(&key(0, 0), 1), get(&key(1, 0))]));
+    wait(&mut group, 120 * MINUTE_MS);
+    assert_eq!(group.store.shard_status(ShardId(0)).unwrap().sessions, 6);
+}
+
+#[test]
 fn a_full_table_takes_a_new_client_as_soon_as_a_session_has_expired() {
     let mut group = Group::new(store(Limits { sessions_per_shard: 3, ..Limits::default() }));
     visit(&mut group, 1..=3, &count_in(0));
@@ -198,6 +207,24 @@ fn only_younger_readers_yield_to_a_starving_write() {
     // A reader of this group waits in the queue, instead of being refused.
     let replies = visit(&mut group, 9..=9, &txn(vec![get(&key(0, 0)), incr(&key(2, 0), 1)]));
     assert_eq!((replies, group.store.queued().len()), (Vec::new(), 1));
+}
+
+#[test]
+fn readers_yield_neither_to_a_stuck_reader_nor_to_the_expiry_of_another_key() {
+    let mut group = Group::of(&[0, 1]);
+    group.ask(0, put_for(key(0, 1), 10));
+    let mut keys = vec![(key(0, 0), Access::READ), (key(0, 1), Access::READ)];
+    keys.sort_by(|a, b| a.0.cmp(&b.0));
+    group.command(TxnCommand::Prepare { attempt: stranger(1, 1), shard: ShardId(0), keys });
+    wait(&mut group, 2_000);
+    assert!(matches!(read(&mut group, 2), TxnAnswer::Granted(_)), "only the other key is overdue");
+
+    let write = group.entry(Op::Delete { key: key(0, 0) });
+    group.log(0, &[write]);
+    wait(&mut group, 999);
+    assert_eq!(read(&mut group, 3), TxnAnswer::Refused(Conflict::Older));
+    wait(&mut group, 1);
+    assert!(matches!(read(&mut group, 4), TxnAnswer::Granted(_)), "the first reader is stuck");
 }
 
 #[test]

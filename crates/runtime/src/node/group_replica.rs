@@ -40,6 +40,7 @@ pub(crate) struct GroupReplica<S: StateMachine> {
     pub(crate) overload: Overload,
     pub(crate) catch_up: CatchUp,
     pub(crate) clock: Clock,
+    pub(crate) backlog: Backlog,
     pub(crate) digests: Digests,
     /// The last known change of the members.
     pub(crate) members_since: Slot,
@@ -48,6 +49,14 @@ pub(crate) struct GroupReplica<S: StateMachine> {
     /// The ballot at which the replica led after its last step, if it did.
     pub(crate) was_leading: Option<Ballot>,
     pub(crate) leader_changes: LeaderChanges,
+}
+
+/// The result of a leader's last check for a backlog. A check may take long, so not every turn has one.
+#[derive(Default)]
+pub(crate) struct Backlog {
+    /// Whether the state had a backlog, and all nodes could read the formats that would clear it.
+    pub(crate) may_be_cleared: bool,
+    pub(crate) next_check_at: MonotonicTime,
 }
 
 /// The parts of a batch that the node decides for all its replicas.
@@ -91,6 +100,7 @@ impl<S: StateMachine> GroupReplica<S> {
             lease: Lease::default(),
             overload: Overload::default(),
             catch_up: CatchUp::default(),
+            backlog: Backlog::default(),
             digests: Digests::default(),
             members_since: Slot::default(),
             members_progress: None,

@@ -10,6 +10,7 @@ use client::{
 };
 use history::{Operation, Outcome};
 use kvstore::limits::CLUSTER_SNAPSHOT_KEEP_MS;
+use kvstore::limits::Limits;
 use parking_lot::Mutex;
 use paxos::invariants::Violation;
 use testcluster::Recorder;
@@ -182,8 +183,12 @@ impl Backup {
                 return Some(format!("has {now:?} instead of {entry:?}"));
             }
         }
-        let sessions =
-            |backup: &Backup| backup.parts.iter().flat_map(|part| part.sessions.clone()).collect::<Vec<_>>();
+        // The restored cluster may have dropped expired sessions.
+        let oldest_ms = restored.header.log_time.0.saturating_sub(Limits::default().session_ttl_ms);
+        let sessions = |backup: &Backup| {
+            let rows = backup.parts.iter().flat_map(|part| part.sessions.clone());
+            rows.filter(|(_, row)| row.newest_sent_at.0 >= oldest_ms).collect::<Vec<_>>()
+        };
         if let Some(entry) = found.next() {
             Some(format!("has {entry:?}, which isn't in the backup"))
         } else if sessions(self) != sessions(restored) {

@@ -128,16 +128,18 @@ impl Open<'_> {
         self.touch(|| DirtyItem::Key(Key::from(key)));
     }
 
-    /// Checks at most `rows_max` session rows, and drops those that have expired. Returns the number of checks.
-    pub(crate) fn sweep_sessions(&mut self, context: &Context<'_>, rows_max: usize) -> usize {
-        let mut checked = 0;
-        while checked < rows_max && self.has_room(1) && self.shard.sessions().may_have_expired(context) {
+    /// Drops expired session rows until it has done this much work, and returns the work. Each checked row counts as one,
+    /// and so does each freed KiB.
+    pub(crate) fn sweep_sessions(&mut self, context: &Context<'_>, work_max: u64) -> u64 {
+        let mut work = 0;
+        while work < work_max && self.has_room(1) && self.shard.sessions().may_have_expired(context) {
+            let bytes_before = self.shard.digest().bytes;
             if let Some(client) = self.shard.sweep_session(context) {
                 self.touch(|| DirtyItem::Row(client));
             }
-            checked += 1;
+            work += 1 + (bytes_before - self.shard.digest().bytes) / 1024;
         }
-        checked
+        work
     }
 
     /// Records the changes of the shard until a led time.

@@ -121,6 +121,7 @@ impl<S: StateMachine> Node<S> {
         let mut budget = ProposalBudget::new(waiting, in_flight, &self.options.bounds);
         let now = self.env().now();
         for index in 0..self.hosted.len() {
+            self.check_backlog(index, now);
             let hosted = &self.hosted[index];
             let queue = &hosted.writes.queue;
             let is_due = || {
