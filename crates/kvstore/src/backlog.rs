@@ -1,6 +1,6 @@
 //! The backlog of a group: work that is overdue, and that no request may ever finish.
 //!
-//! - Sessions expire after their clients have left. [`sweep_sessions`] drops them as log time passes.
+//! - Sessions expire after their clients have left. [`sweep_sessions`] drops them as log time passes (P22).
 //! - Overlapping readers can keep a key locked forever, so that its writes and its expiry starve. While a key
 //!   [may be starving](may_starve), a reader doesn't join older ones.
 //! - Large batches can set more deadlines than a batch removes keys. `expiry` raises its limit by their number.
