@@ -112,7 +112,9 @@ def test_a_lock_stays_held_in_a_full_and_throttled_tenant(
             call(key + b"{a}large")
         assert raised.value.retry_after
     for step in (1, 2, 3):
-        time = now() + step * 0.3 * TTL_S
-        monkeypatch.setattr("synod._lock.now", lambda time=time: time)
-        until(lambda: lock._renewed == time)  # noqa: B023
+        skipped = step * 0.3 * TTL_S
+        earliest = now() + skipped
+        # The clock must keep running, or the lock's thread would never end its pause.
+        monkeypatch.setattr("synod._lock.now", lambda skipped=skipped: now() + skipped)
+        until(lambda: lock._renewed >= earliest)  # noqa: B023
     assert lock.release() and lock.error is None
