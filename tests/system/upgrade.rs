@@ -464,6 +464,50 @@ fn a_single_node_holds_from_its_start_until_the_operator_finishes() {
     assert_can_go_back(&status, 11, "0.5.0");
 }
 
+/// Lets the first client's session expire. The timestamp of each later write moves log time on by almost a minute.
+async fn outlive_a_session(endpoint: &str) {
+    let channel = client::Access::default().channel(endpoint, TIMEOUT).await.unwrap();
+    let mut kv = v1::kv_client::KvClient::new(channel);
+    let mut log_time = 0;
+    for sequence in 1..=70 {
+        let name = if sequence == 1 { "first" } else { "later" };
+        let client = format!("{name:16}").into();
+        let session = v1::Session { client, sequence, ack_through: sequence - 1, sent_at: log_time + 59_000 };
+        let request = v1::PutRequest { key: name.into(), session: Some(session), ..Default::default() };
+        log_time = kv.put(request).await.unwrap().into_inner().log_time;
+    }
+}
+
+#[test]
+#[ignore = "upgrade: builds the previous release"]
+fn expired_sessions_close_the_way_back_but_not_under_a_hold() {
+    let old = released::binaries(Profile::Dev).join("kvserver");
+    let mut nodes = released_cluster(Plan { groups: 1, ..Plan::new(1) });
+    let endpoints = nodes.endpoints();
+    nodes.await_serving(TIMEOUT);
+    upgrade(&nodes, "hold");
+    restart(&mut nodes, 1, None);
+    nodes.await_serving(TIMEOUT);
+    runtime().block_on(outlive_a_session(&endpoints[0]));
+    assert_can_go_back(&upgrade(&nodes, "status"), 10, "0.4.0");
+    restart(&mut nodes, 1, Some(old.clone()));
+
+    restart(&mut nodes, 1, None);
+    upgrade(&nodes, "finish");
+    until("the idle node begins formats 12", TIMEOUT, || {
+        (upgrade(&nodes, "status")["formats_in_use"] == 12).then_some(())
+    });
+    assert_eq!(upgrade(&nodes, "status")["can_go_back"], false);
+    nodes.stop(1);
+    nodes.node_mut(1).program = Some(old);
+    nodes.start_node(1);
+    until("the release ends", TIMEOUT, || nodes.ended(1));
+    assert!(nodes.node(1).log().contains("has data of formats 12"));
+    nodes.node_mut(1).program = None;
+    nodes.start_node(1);
+    assert_eq!(kvctl(&endpoints, &["get", "first"]), "\n");
+}
+
 /// Release 0.3.0 checks no mark that 0.4.0 accepts, but it refuses a checkpoint with bundles.
 #[test]
 fn a_node_writes_a_checkpoint_as_soon_as_it_has_bundles() {
