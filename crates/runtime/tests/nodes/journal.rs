@@ -49,6 +49,8 @@ pub(crate) const BALLAST: u8 = 4;
 /// Marks a request with pairs of bytes: a node, and a number that only this node stores.
 pub(crate) const DAMAGE: u8 = 5;
 const BALLAST_BYTES: usize = 64 << 10;
+/// While this is the last stored number, the leader withholds all replies.
+pub(crate) const WITHHOLD: u64 = u64::MAX;
 
 /// A request to store a number. `rest` may begin with a mark.
 pub(crate) fn write(number: u64, rest: &[u8]) -> Call<Journal> {
@@ -114,6 +116,10 @@ impl StateMachine for Journal {
 
     fn is_blocked(&self, (): &(), _: bool) -> bool {
         !self.held.is_empty()
+    }
+
+    fn withholds(&self, _: &usize) -> bool {
+        self.entries.last() == Some(&WITHHOLD)
     }
 
     fn due(&mut self) -> Vec<u64> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use paxos::ids::Slot;
 use runtime::api::{CallResult, ReadConsistency};
 use runtime::options::Bounds;
+use simulated::WorldOptions;
 
 use crate::cluster::{Cluster, GROUP, TIMEOUT, ask};
 use crate::journal::{BALLAST, read, write};
@@ -66,6 +67,51 @@ async fn a_start_logs_a_checkpoint_that_is_ahead_of_the_log() {
     machines[0].disk().put(&current, None);
     cluster.start_node(1).await;
     assert_eq!(cluster.replica(1, GROUP).await.unwrap().compacted_end, checkpoint_end);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_restart_finds_the_entries_that_were_written_during_the_last_checkpoint() {
+    const WRITES: u64 = 100;
+    // Writes take no time, so they fill many segments while the first checkpoint is still being written.
+    let instant = (Duration::ZERO, Duration::ZERO);
+    let options = WorldOptions { sync: instant, delay: instant, ..WorldOptions::new(1) };
+    // That checkpoint covers only a part of the oldest segment.
+    let bounds = Bounds { checkpoint_log_bytes: 16 << 10, ..Bounds::default() };
+    let mut cluster = Cluster::simulated_with(options, bounds).await;
+    let id = cluster.leader().await;
+    let machine = cluster.machine(id).unwrap();
+    for number in 1..=WRITES {
+        cluster.write(number, 10_000).await;
+    }
+    // One more write makes it durable that the others are chosen.
+    cluster.write(WRITES + 1, 0).await;
+
+    // Copies the disk in each millisecond in which the checkpoint ends far below the log in memory.
+    let mut copies = Vec::new();
+    for _ in 0..100 {
+        let replica = cluster.replica(id, GROUP).await.unwrap();
+        let end = replica.checkpoint_end;
+        if end > Slot(1) && end.0 + WRITES / 2 < replica.compacted_end.0 {
+            copies.push(machine.copy_disk());
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    assert!(!copies.is_empty(), "the writes overtake a checkpoint");
+
+    for id in 1..=3 {
+        cluster.stop_node(id).await;
+    }
+    // The node starts alone, so it has only what is on its own disk.
+    let written: Vec<u64> = (1..=WRITES).collect();
+    for copy in copies {
+        machine.replace_disk(copy);
+        cluster.start_node(id).await;
+        let answer = ask(cluster.handle(id), GROUP, read(ReadConsistency::Stale)).await;
+        let CallResult::Found(entries) = answer else { panic!("the state is lost") };
+        assert!(entries.starts_with(&written), "only {entries:?} are left");
+        cluster.stop_node(id).await;
+    }
     cluster.finish().await;
 }
 

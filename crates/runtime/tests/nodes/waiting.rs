@@ -6,8 +6,8 @@ use paxos::ids::{GroupId, NodeId};
 use runtime::api::{CallResult, ReadConsistency, RefusedReason, TraceReader};
 use runtime::options::Bounds;
 
-use crate::cluster::{Cluster, GROUP, ask, begin};
-use crate::journal::{HOLD, Journal, RELEASE, read, write};
+use crate::cluster::{Cluster, GROUP, TIMEOUT, ask, begin};
+use crate::journal::{HOLD, Journal, RELEASE, WITHHOLD, read, write};
 
 fn replied(result: CallResult<Journal>) -> usize {
     match result {
@@ -115,6 +115,68 @@ async fn a_blocked_read_is_refused_when_another_node_leads_or_this_one_stops() {
     cluster.stop_node(id).await;
     refused(blocked.recv().await.unwrap().1);
     cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_read_is_never_confirmed_by_a_round_that_began_before_it() {
+    let cluster = Cluster::simulated(Bounds::default()).await;
+    cluster.write(1, 0).await;
+    let id = cluster.leader().await;
+    let leader = cluster.handle(id);
+    let followers = [id % 3 + 1, (id + 1) % 3 + 1];
+    let clog_requests = |is_clogged| followers.map(|to| cluster.world().clog(id, to, is_clogged));
+    let clog_answers = |is_clogged| followers.map(|from| cluster.world().clog(from, id, is_clogged));
+    // Longer than a round trip, and far shorter than the leader's quorum check.
+    let pause = || tokio::time::sleep(Duration::from_millis(15));
+    for earlier_reads in 1..=5 {
+        // Each read begins a round if it may. The followers answer, but their answers are delayed.
+        clog_answers(true);
+        let mut earlier = Vec::new();
+        for _ in 0..earlier_reads {
+            earlier.push(begin(leader, GROUP, read(ReadConsistency::Quorum)));
+            pause().await;
+        }
+        // No follower hears from the leader after the last read has begun.
+        clog_requests(true);
+        let mut last = begin(leader, GROUP, read(ReadConsistency::Quorum));
+        pause().await;
+        assert!(earlier[0].is_empty(), "the first round is still in progress");
+        clog_answers(false);
+        pause().await;
+        assert!(!earlier[0].is_empty(), "the delayed answers have arrived");
+        assert!(last.is_empty(), "confirmed by the round of one of {earlier_reads} earlier reads");
+        clog_requests(false);
+        assert_eq!(found(last.recv().await.unwrap().1), [1]);
+        pause().await;
+    }
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn an_applied_write_whose_reply_is_withheld_is_never_refused_as_not_executed() {
+    for ending in ["transfer", "lost quorum", "stop"] {
+        let mut cluster = Cluster::simulated(Bounds::default()).await;
+        cluster.write(1, 0).await;
+        let id = cluster.leader().await;
+        let followers = [id % 3 + 1, (id + 1) % 3 + 1];
+        let attempts = [(); 2].map(|()| begin(cluster.handle(id), GROUP, write(WITHHOLD, &[])));
+        let is_applied = async || cluster.read(ReadConsistency::Quorum).await == [1, WITHHOLD];
+        cluster.until("the write isn't applied", is_applied).await;
+        assert!(attempts.iter().all(|attempt| attempt.is_empty()), "the reply is withheld");
+        match ending {
+            "transfer" => {
+                cluster.handle(id).transfer(GROUP, Some(NodeId(followers[0]))).await.unwrap();
+            }
+            "lost quorum" => followers.into_iter().for_each(|follower| cluster.crash_node(follower)),
+            _ => cluster.stop_node(id).await,
+        }
+        for mut attempt in attempts {
+            let answer = tokio::time::timeout(TIMEOUT, attempt.recv()).await.expect("the write hangs");
+            let Some((_, CallResult::Refused(refused))) = answer else { panic!("{ending}: not refused") };
+            assert!(refused.outcome_unknown, "{ending}: the write was executed");
+        }
+        cluster.finish().await;
+    }
 }
 
 #[tokio::test]
