@@ -186,3 +186,63 @@ async fn a_holder_notices_a_removed_key_long_before_its_next_renewal() {
     timeout(Duration::from_millis(500), held.lost()).await.unwrap();
     assert_eq!((held.confirm().await, held.time_left()), (Ok(false), Duration::ZERO));
 }
+
+/// Takes a lock of 12 s. The answers to the claim and to its renewals take these times, and then none comes. Returns
+/// when the holder gives up, counted from the sending of the claim. All times are in tenths of a second, which hides
+/// the milliseconds that the requests travel.
+async fn lost_at(delays: &[u64]) -> u64 {
+    let fake = Fake::in_memory(1);
+    // The client sends each request once, so each delay belongs to another request.
+    let long = seconds(60);
+    let options = ClientOptions { timeout: long, attempt_timeout: long, silence: long, ..fake.options() };
+    let client = Client::connect(options).await.unwrap();
+    for delay in delays {
+        fake.script(1, &[Act::AnswerAfter(Duration::from_millis(delay * 100))]);
+    }
+    fake.script(1, &[Act::Lose; 9]);
+    let sent = Instant::now();
+    let held = client.lock(NAME, ONCE).await.unwrap();
+    timeout(long, held.lost()).await.unwrap();
+    u64::try_from(sent.elapsed().as_millis() / 100).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_counts_from_the_sending_of_its_claim() {
+    for delay in 0..30 {
+        assert_eq!(lost_at(&[delay]).await, 90, "delay {delay}");
+    }
+}
+
+/// A claim whose answer takes more than 3 s is renewed at once, before the caller gets it.
+#[tokio::test(start_paused = true)]
+async fn a_holder_counts_from_the_sending_of_the_renewal_that_follows_a_late_claim() {
+    for claim in [31, 60, 110] {
+        for renewal in [0, 1, 15, 29] {
+            assert_eq!(lost_at(&[claim, renewal]).await, claim + 90, "delays {claim}, {renewal}");
+        }
+    }
+}
+
+/// The first renewal is sent at 3 s, and must be answered before 9 s.
+#[tokio::test(start_paused = true)]
+async fn a_holder_counts_from_the_sending_of_a_renewal_however_late_it_is_answered() {
+    for delay in 0..60 {
+        assert_eq!(lost_at(&[0, delay]).await, 30 + 90, "delay {delay}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_answers_to_several_renewals_do_not_add_up() {
+    for delay in [1, 15, 29, 31, 44] {
+        // A renewal is sent 3 s after the one before, or when that one is answered.
+        let third_sent = 30 + 2 * delay.max(30);
+        assert_eq!(lost_at(&[20, delay, delay, delay]).await, third_sent + 90, "delay {delay}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_does_not_wait_for_a_renewal_that_is_answered_too_late() {
+    for delay in [60, 61, 90, 200] {
+        assert_eq!(lost_at(&[0, delay]).await, 90, "delay {delay}");
+    }
+}

@@ -14,3 +14,4 @@ mod operations;
 mod outcomes;
 mod read_keys;
 mod transactions;
+mod watches;
