@@ -79,7 +79,9 @@ build_optimized() {
 # Checks the format, the lints and the generated code.
 lint_packages() {
   cargo fmt --all --check
-  cargo clippy --locked --workspace --all-targets -- -D warnings
+  # This selection shares its macros and its C code with the tests.
+  cargo clippy "${PACKAGES[@]}" --all-targets -- -D warnings
+  cargo clippy --locked -p wire-codegen --all-targets -- -D warnings
   cargo test --locked -p wire-codegen
   # The features that other packages enable could hide a missing one in the pure packages.
   cargo check --locked -p scripted
