@@ -16,8 +16,8 @@ use shardmaster::ids::ShardId;
 use crate::shard::Shard;
 use crate::store::Store;
 
-/// Maximum work of one sweep: one unit for each row that it checks, and one for each KiB that it frees. That takes a few
-/// milliseconds.
+/// Maximum work of one sweep: one unit for each row that it checks, and one for each KiB that it frees. The limit keeps
+/// a batch short, so that it causes no election.
 const SWEEP_WORK_MAX: u64 = 4096;
 /// Time for which a write or an expiry waits before it counts as starving, in ms. Most locks end far sooner.
 const STARVING_MS: u64 = 100;

@@ -56,8 +56,8 @@ pub(crate) const BUNDLE_KEYS_MAX: usize = 4096;
 pub const BUNDLE_WAIT_MS: u64 = 50;
 /// Maximum time until a key expires, in ms: ten years. `apply` uses it, so it is the same in all releases.
 pub const TTL_MS_MAX: u64 = 10 * 365 * 24 * 3_600_000;
-/// Maximum number of expired keys that a batch removes beyond the deadlines that it sets, so that requests needn't wait for long while
-/// many keys expire at once. `apply` uses it, so it is the same in all releases.
+/// Maximum number of expired keys that a batch removes beyond the deadlines that it sets, so that requests needn't wait for
+/// long while many keys expire at once. `apply` uses it, so it is the same in all releases.
 pub(crate) const EXPIRED_MAX: usize = 1024;
 /// Maximum memory of all changelogs of a group, in bytes. `apply` uses it, so it is the same in all releases.
 pub const CHANGELOG_BYTES_MAX: u64 = 64 << 20;

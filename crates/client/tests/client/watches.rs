@@ -27,7 +27,7 @@ const OLD: u64 = 1;
 /// The version of all shards now.
 const CURRENT: u64 = 9;
 
-/// How a watch gets into a resync.
+/// The cause of a resync.
 #[derive(Clone, Copy, Debug)]
 enum Cause {
     AsksForState,
@@ -36,7 +36,7 @@ enum Cause {
     FallsBehindAfterResync,
 }
 
-/// How a connection breaks.
+/// The kind of a connection failure.
 #[derive(Clone, Copy, Debug)]
 enum Break {
     Error,
@@ -44,7 +44,7 @@ enum Break {
     Silence,
 }
 
-/// What the nodes do with the calls of one watch.
+/// The responses and failures that the calls of one watch receive.
 #[derive(Clone, Debug)]
 struct Script {
     /// Taken by the first call.
