@@ -79,6 +79,22 @@ def test_the_role_installs_repeats_refuses_and_adds_a_node(cluster):
     wait(lambda: [it["up"] for it in json.loads(run(*KVCTL, "-ojson", "node", "list"))["nodes"]] == [True] * 4)
 
 
+def test_one_play_starts_a_sharded_cluster(cluster):
+    for node in range(4, 10):
+        cluster.add(node)
+    cluster.settings.update(synod_founders=3, synod_config={"groups": 3})
+    cluster.play()
+
+    def is_spread():
+        master, *groups = json.loads(run(*KVCTL, "-ojson", "member", "list"))["groups"]
+        voters = sorted(node for group in groups for node in group["voters"])
+        return len(master["voters"]) == 3 and voters == list(range(1, 10))
+
+    wait(is_spread)
+    write_and_read(*KVCTL)
+    assert re.findall(r"changed=(\d+)", cluster.play()) == ["0"] * 9
+
+
 def test_the_role_upgrades_under_load_but_never_risks_the_majority(cluster, start, tmp_path):
     # Without the previous release, today's programs stand in for it.
     run("install", "-Dt", tmp_path / "old/bin", *Path(os.getenv("PREVIOUS_BIN", tmp_path / "bin")).glob("kv*"))

@@ -7,7 +7,12 @@ synod_archive: "{{ synod_archive_dir }}/synod-{{ synod_version }}-linux-{{ ansib
 # The inventory may give each host these variables:
 #   synod_address  the name or IP address for clients and other nodes; default: ansible_host, or the host's name
 #   synod_zone     the rack or data center; required in the group synod_monitors
-#   synod_joins    true for a node that is added after the cluster's first start
+#   synod_joins    true for a node that joins the cluster instead of founding it
+
+# Number of hosts that found the cluster, and so the number of replicas of each group: at most 7. The hosts with the
+# lowest ids are the founders, all others join, and spread_after defaults to 10s. Set it for all hosts before the first
+# start, and keep it. With 0, all hosts without synod_joins are founders.
+synod_founders: 0
 
 synod_ports: { client: 7101, peer: 7201, http: 7301, monitor: 7401 }
 synod_data_dir: /var/lib/synod

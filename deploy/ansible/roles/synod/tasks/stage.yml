@@ -7,6 +7,10 @@
       - synod_zone is defined or 'synod_monitors' not in group_names
     quiet: true
 
+- name: Inspect the founders and the cluster
+  ansible.builtin.import_tasks: founders.yml
+  when: "'synod_nodes' in group_names"
+
 - name: Find the archive {{ synod_archive }}
   ansible.builtin.stat: { path: "{{ synod_archive }}", checksum_algorithm: sha256, follow: true }
   delegate_to: localhost

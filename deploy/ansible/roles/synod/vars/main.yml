@@ -11,12 +11,15 @@ synod_endpoints: >-
   {{ groups.synod_nodes | sort | map('extract', synod_addresses, 'client') | join(',') }}
 synod_env: "{{ {'KVCTL_ENDPOINTS': synod_endpoints} | combine(synod_admin_env) }}"
 
+synod_founder_hosts: "{{ lookup('template', 'founders.yml.j2') | from_yaml }}"
+synod_node_config: "{{ ({'spread_after': '10s'} if synod_founders | int else {}) | combine(synod_config) }}"
+
 # Everything that a node reads only at its start. A running node learns the addresses of the others by itself.
 synod_start_inputs:
   - "{{ [synod_release, synod_node_id | int, synod_zone | default(''), synod_data_dir, synod_hold_upgrade | bool] }}"
   - "{{ synod_addresses[inventory_hostname] }}"
   - "{{ lookup('file', 'systemd/kvserver.service') }}"
-  - "{{ synod_config | dictsort | rejectattr(0, 'in', [] if synod_is_legacy else ['tls', 'auth']) }}"
+  - "{{ synod_node_config | dictsort | rejectattr(0, 'in', [] if synod_is_legacy else ['tls', 'auth']) }}"
   - "{{ query('file', *synod_files.values()) if synod_is_legacy else [] }}"
 synod_fingerprint: "{{ synod_start_inputs | to_json(sort_keys=true) | hash('sha256') }}"
 synod_needs_restart: "{{ not synod_was_running or synod_started_with.stdout != synod_fingerprint }}"
