@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import tomllib
 from urllib.request import urlopen
 
 import pytest
@@ -71,6 +72,16 @@ def test_the_chart_has_the_repositorys_version_rules_and_dashboards():
     assert [it["spec"] for it in objects if it["kind"] == "PrometheusRule"] == rules != []
     (dashboards,) = [it["data"] for it in objects if it["metadata"]["name"] == "a-synod-dashboards"]
     assert set(dashboards.values()) == {path.read_text() for path in ROOT.glob("deploy/grafana/dashboards/*.json")}
+
+
+def test_nine_pods_have_three_founders_and_spread_three_groups_soon():
+    values = "--set=replicas=9,config.groups=3,config.spread_after=10s"
+    objects = yaml.safe_load_all(run("helm", "template", CHART, values))
+    (texts,) = [it["data"] for it in objects if it["kind"] == "ConfigMap"]
+    files = [tomllib.loads(texts[f"pod-{pod}.toml"]) for pod in range(1, 10)]
+    assert [file["joins"] for file in files] == [False] * 3 + [True] * 6
+    assert [[node["id"] for node in file["nodes"]] for file in files[:3]] == [[1, 2, 3]] * 3
+    assert {(repr(file["groups"]), file["spread_after"]) for file in files} == {("3", "10s")}
 
 
 def test_the_chart_holds_an_upgrade_only_if_asked():

@@ -5,7 +5,8 @@ image:
   pullSecrets: []
 
 replicas: 3
-# Number of pods that start the cluster; all others join it. Keep it after the first start.
+# Number of pods that start the cluster, and so the number of replicas of each group; all others join it. Keep it after
+# the first start.
 founders: 3
 # The node ids of pods that have lost their volume, such as {2: 102}. Any other pod's id is its number.
 ids: {}
@@ -13,6 +14,7 @@ ids: {}
 zones: {}
 
 # Further keys of node.toml. {id} in a value stands for the node's id. For IPv6, listen on [::].
+# For a sharded cluster, set `groups` to replicas / founders, and `spread_after` to 10s. Never change `groups` later.
 config:
   listen: { client: "0.0.0.0:7101", peer: "0.0.0.0:7201", http: "0.0.0.0:7301" }
 # The name of a Secret with certificates and the access file. It is mounted at /etc/secret.
