@@ -14,7 +14,10 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture
 def synod_cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """An empty Synod cluster of three nodes, for one test. `@pytest.mark.synod("--redis")` adds a gateway."""
+    """An empty Synod cluster of three nodes, for one test. `@pytest.mark.synod("--redis")` adds a gateway.
+
+    `@pytest.mark.synod("--nodes", 9, "--groups", 3, "--replicas", 3)` gives each group three nodes of its own.
+    """
     marker = request.node.get_closest_marker("synod")
     with Cluster(None, *map(str, marker.args if marker else ())) as cluster:
         yield cluster
