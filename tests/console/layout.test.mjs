@@ -112,3 +112,68 @@ test("the arrows of a failover have the names of Paxos's messages", async () => 
   const names = await texts(".life .type");
   for (const name of ["Prepare", "Promise", "Accept", "Accepted"]) assert.ok(names.includes(name), name);
 });
+
+test("the whole ring is inside a window of 1,440 by 900 pixels", async () => {
+  for (const name of ["healthy", "killed", "no-majority", "sharded", "large"]) {
+    await open(name, 1440);
+    const bottom = await browser.run("document.querySelector('.ring svg').getBoundingClientRect().bottom");
+    assert.ok(bottom <= 900, `${name}: ${bottom}`);
+  }
+});
+
+test("the board fits beside the ring", async () => {
+  await open("sharded", 1440);
+  const overflow =
+    "{ const box = document.querySelector('.board .scroll'); box.scrollWidth - box.clientWidth }";
+  assert.equal(await browser.run(overflow), 0);
+});
+
+test("the shards of a dead group are marked, in the drawing and in words", async () => {
+  await open("sharded", 1440);
+  assert.deepEqual(await texts(".arc.dead title"), ["group 2: 85 shards, unavailable: no majority"]);
+  assert.deepEqual(await texts(".outages p"), ["g2: no majority"]);
+  await open("sharded", 1440, (app) => app.change({ table: true }));
+  assert.ok((await texts(".shards td")).includes("85, unavailable: no majority"));
+});
+
+/** Changes of the page `sharded`, in which group 2 has no majority, with the claim of the headline. */
+const OUTAGES = {
+  "one dead group": ["", "About 67 % of the keys still work (171 of 256 shards)."],
+  "a dead group and one without a leader": [
+    "groups[3].leader = null",
+    "About 34 % of the keys still work (86 of 256 shards).",
+  ],
+  "only a group without a leader": [
+    "groups[2].serves = true; groups[2].leader = null",
+    "About 67 % of the keys still work (171 of 256 shards).",
+  ],
+  "only a dead shardmaster": [
+    "groups[0].serves = false; groups[2].serves = true; groups[2].leader = 6",
+    "All keys still work. Only changes to the cluster wait.",
+  ],
+  "a dead group with one shard": [
+    "ring.owners = [[255, 1], [1, 2]]",
+    "About 99 % of the keys still work (255 of 256 shards).",
+  ],
+  "a dead group whose shards are moving away": [
+    "ring.owners = [[256, 1]]; ring.moving_count = 85",
+    "All keys still work, except perhaps those of moving shards.",
+  ],
+  "all groups dead": ["for (const group of groups) group.serves = false", "No shard has a working group."],
+};
+
+for (const [name, [change, claim]] of Object.entries(OUTAGES)) {
+  test(`the headline says which keys work with ${name}`, async () => {
+    await open("sharded", 1440, `({ picture: { groups, ring } }) => { ${change} }`);
+    const [headline] = await texts(".sentence p");
+    assert.ok(headline.includes(claim), headline);
+  });
+}
+
+test("a leader that hasn't answered yet is no outage", async () => {
+  await open("healthy", 1440, ({ picture }) => {
+    picture.groups[1].leader = null;
+  });
+  assert.deepEqual(await texts(".arc.dead"), []);
+  assert.doesNotMatch((await texts(".sentence p"))[0], /still work/);
+});

@@ -70,8 +70,11 @@ function unveil(life = "") {
 /** Measures the room for the drawings, since the places of their captions depend on it. */
 function measure() {
   const width = document.querySelector(".stage")?.clientWidth ?? app.state.width;
-  const chart = document.querySelector(".chart")?.clientWidth ?? app.state.chart;
-  if (width !== app.state.width || chart !== app.state.chart) app.change({ width, chart });
+  const { widths } = app.state;
+  const chart = document.querySelector(".chart")?.clientWidth ?? widths.chart;
+  const board = document.querySelector(".board")?.clientWidth ?? widths.board;
+  const isSame = width === app.state.width && chart === widths.chart && board === widths.board;
+  if (!isSame) app.change({ width, widths: { board, chart } });
 }
 
 /**

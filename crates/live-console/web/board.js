@@ -22,7 +22,10 @@ export function board() {
   if (app.state.table)
     return html`<section class="card board"><div class="tables">${boardTable()}</div></section>`;
   const { nodes } = app.picture;
-  const column = Math.max((app.state.width - NAME - NUMBERS - 12) / Math.max(nodes.length, 1), COLUMN_MIN);
+  const column = Math.max(
+    (app.state.widths.board - NAME - NUMBERS - 12) / Math.max(nodes.length, 1),
+    COLUMN_MIN,
+  );
   const width = Math.floor(NAME + NUMBERS + column * nodes.length);
   const toX = (/** @type {number} */ node) =>
     Math.round((NAME + (nodes.findIndex(({ id }) => id === node) + 0.5) * column) * 10) / 10;

@@ -32,8 +32,8 @@ import { get, post, reason, takeKey } from "./server.js";
  * @property {string[]} running Commands that have no answer yet.
  * @property {Command[]} refused Commands that the console didn't run, newest last.
  * @property {string} notice Why the load didn’t change.
- * @property {number} width Width of the stage and the board in pixels.
- * @property {number} chart Width of the chart in pixels.
+ * @property {number} width Width of the stage in pixels.
+ * @property {{ board: number, chart: number }} widths Widths of the board and the chart in pixels.
  */
 
 /** How long a write stays on the stage while others follow, so that one can read it. */
@@ -64,7 +64,7 @@ export class Control {
     refused: [],
     notice: "",
     width: 1398,
-    chart: 518,
+    widths: { board: 954, chart: 518 },
   };
   /** The picture, for what is drawn only if there is one. */
   get picture() {

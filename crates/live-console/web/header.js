@@ -2,7 +2,7 @@
 
 import { html, nothing } from "/vendor/lit-html/lit-html.js";
 import { app } from "./control.js";
-import { focused } from "./shapes.js";
+import { count, focused, outage } from "./shapes.js";
 import { STATES } from "./sheets.js";
 
 /** @import { State } from "./control.js" */
@@ -44,7 +44,7 @@ export function sentence() {
   const { picture, page, paused, running, info } = app.state;
   const shown = (page === "live" && trouble(app.state)) ||
     picture?.sentence || { ...warning("Connecting…", ""), tone: "" };
-  const { tone, lead, text } = shown;
+  const { tone } = shown;
   const leader = picture && focused()?.leader;
   // When all is well, the next step is to see what a fault does.
   const kill =
@@ -56,7 +56,7 @@ export function sentence() {
   const problem = picture?.nodes.length === 0 ? info?.problem : "";
   return html`
     <section class=${`sentence ${tone}`} aria-label="State of the cluster">
-      <p><b role="status">${lead}</b> ${text} ${problem} ${paused && page === "live" ? "This page is paused." : ""}</p>
+      <p>${statement(shown)} ${problem} ${paused && page === "live" ? "This page is paused." : ""}</p>
       ${isPossible ? html`<code>kvctl ${next.line}</code>` : nothing}
       ${
         next && app.canAct()
@@ -65,6 +65,36 @@ export function sentence() {
           : nothing
       }
     </section>`;
+}
+
+/**
+ * The sentence, with the share of the keys that still works during an outage.
+ * @param {Sentence} shown
+ */
+function statement(shown) {
+  const { picture } = app.state;
+  const keys = shown === picture?.sentence && shown.tone !== "broken" ? workingKeys() : "";
+  // The lead for one group without a majority stands alone. The text of other leads refers to them.
+  const isInLead =
+    keys !== "" && picture?.groups.filter(({ id }) => outage(id) === "no majority").length === 1;
+  const lead = isInLead ? `${shown.lead} ${keys}` : shown.lead;
+  return html`<b role="status">${lead}</b> ${shown.text} ${isInLead ? "" : keys}`;
+}
+
+/** Says which share of the keys works, or nothing if all groups work. Keys are hashed, so shards estimate it. */
+function workingKeys() {
+  const { groups, ring } = app.picture;
+  if (ring.shards === 0 || !groups.some(({ id }) => outage(id))) return "";
+  const working = ring.owners.reduce((sum, [shards, group]) => sum + (outage(group) ? 0 : shards), 0);
+  if (working === 0) return "No shard has a working group.";
+  // A move needs the shardmaster and two groups, so it may be stuck.
+  const except = ring.moving_count > 0 ? ", except perhaps those of moving shards" : "";
+  if (working === ring.shards) {
+    return `All keys still work${except}.${outage(0) ? " Only changes to the cluster wait." : ""}`;
+  }
+  // Rounding must not claim all keys, or none.
+  const percent = Math.min(Math.max(Math.round((100 * working) / ring.shards), 1), 99);
+  return `About ${percent} % of the keys still work (${count(working)} of ${count(ring.shards)} shards)${except}.`;
 }
 
 /** @type {(lead: string, text: string) => Sentence} */

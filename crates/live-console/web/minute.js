@@ -111,7 +111,7 @@ function marks(all) {
   // The end of the last label on each of three levels, from the newest mark to the oldest.
   const ends = [200, 200, 200];
   const newest = all.filter((mark) => mark.ago_ms <= 60e3).sort((a, b) => a.ago_ms - b.ago_ms);
-  const letter = (100 * LETTER) / app.state.chart;
+  const letter = (100 * LETTER) / app.state.widths.chart;
   const labels = newest.slice(0, 12).map((mark) => {
     const at = 100 - mark.ago_ms / 600;
     const text = cut(mark.text, Math.min(Math.floor(50 / letter) - 1, 32));

@@ -2,7 +2,7 @@
 
 import { html, nothing, svg } from "/vendor/lit-html/lit-html.js";
 import { app } from "./control.js";
-import { count, cut, duration, focused, isLarge, short, tint } from "./shapes.js";
+import { count, cut, duration, focused, icon, isLarge, outage, short, tint } from "./shapes.js";
 import { ringTable } from "./tables.js";
 
 const MIDDLE = 122;
@@ -10,8 +10,9 @@ const INNER = 76;
 const OUTER = 106;
 /** Space between two arcs, in pixels. */
 const GAP = 1.2;
-/** How many moves and transactions are listed. */
+/** How many moves, outages and transactions are listed. */
 const MOVES = 4;
+const OUTAGES = 4;
 const TXNS = 1;
 /** Locks that are held for a shorter time would only flicker. */
 const HELD_MS = 1000;
@@ -25,7 +26,7 @@ export function shards() {
         table
           ? html`<div class="tables">${ringTable()}</div>`
           : html`
-        <div class="ring">${ring()}<div class="list">${moves()}${locks()}${place()}</div></div>`
+        <div class="ring">${ring()}<div class="list">${outages()}${moves()}${locks()}${place()}</div></div>`
       }
     </section>`;
 }
@@ -67,10 +68,12 @@ function ring() {
   const own = focused()?.shards ?? 0;
   return html`
     <svg width="244" height="244" role="group" aria-label="Shards by group">
+      <pattern id="stripes" width="7" height="7" patternUnits="userSpaceOnUse" patternTransform="rotate(45)">
+        <path class="stripe" d="M3.5 0V7"></path></pattern>
       ${[...paths].map(
         ([group, path]) => svg`
-        <path class=${`arc ${tint(group)}`} d=${path} @click=${() => app.choose(group)}>
-          <title>group ${group}: ${count(groups.find(({ id }) => id === group)?.shards ?? 0)} shards</title></path>`,
+        <path class=${`arc ${tint(group)}${outage(group) ? " dead" : ""}`} d=${path} @click=${() => app.choose(group)}>
+          <title>group ${group}: ${count(groups.find(({ id }) => id === group)?.shards ?? 0)} shards${outage(group) && `, unavailable: ${outage(group)}`}</title></path>`,
       )}
       ${moving.map((move) => {
         const [from, to] = [(move.shard - all / 256) / all, (move.shard + 1 + all / 256) / all];
@@ -84,7 +87,7 @@ function ring() {
       })}
       ${names.map(
         ({ group, angle }) => svg`
-        <text class=${`on ${tint(group)}`} x=${(MIDDLE + 91 * Math.cos(angle)).toFixed(1)}
+        <text class=${`on ${tint(group)}${outage(group) ? " dead" : ""}`} x=${(MIDDLE + 91 * Math.cos(angle)).toFixed(1)}
           y=${(MIDDLE + 91 * Math.sin(angle) + 4).toFixed(1)}>${groups.length > 5 ? group : short(group)}</text>`,
       )}
       ${found(all)}
@@ -127,6 +130,17 @@ const lifeOf = (shard) => app.picture.lives.find((life) => life.title === `move 
 function showMove(shard) {
   const life = lifeOf(shard);
   if (life) app.show(life.id);
+}
+
+/** Lists the groups whose part of the ring is striped. */
+function outages() {
+  const dead = app.picture.groups.filter(({ id, shards }) => shards > 0 && outage(id));
+  if (dead.length === 0) return nothing;
+  return html`<div class="outages">
+    <h3 class="bad">${icon("cross")}unavailable</h3>
+    ${dead.slice(0, OUTAGES).map(({ id }) => html`<p>${short(id)}: ${outage(id)}</p>`)}
+    ${dead.length > OUTAGES ? html`<p class="soft">and ${count(dead.length - OUTAGES)} more</p>` : nothing}
+  </div>`;
 }
 
 function moves() {

@@ -27,6 +27,19 @@ export const short = (id) => (id === 0 ? "shardmaster" : `g${id}`);
 /** Whether the groups are shown as a board instead of tabs. */
 export const isLarge = () => app.picture.nodes.length > 5 || app.picture.groups.length > 6;
 
+/**
+ * Returns the reason why a group can't answer requests, or "" if it can.
+ * @param {number} id
+ */
+export function outage(id) {
+  const group = app.picture.groups.find((group) => group.id === id);
+  // The console knows nothing yet about a group without members.
+  if (!group?.members.length) return "";
+  if (!group.serves) return "no majority";
+  // Without a warning, the leader may be a node that hasn't answered the console's first request yet.
+  return group.leader === null && app.picture.sentence.tone !== "calm" ? "no leader" : "";
+}
+
 /** The group in focus. */
 export const focused = () => app.picture.groups.find((group) => group.id === app.picture.focus.group);
 

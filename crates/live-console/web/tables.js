@@ -4,7 +4,7 @@ import { html, nothing } from "/vendor/lit-html/lit-html.js";
 import { app } from "./control.js";
 import { STATES } from "./replica-logs.js";
 import { silence } from "./sequence-diagram.js";
-import { count, cut, duration, focused, short } from "./shapes.js";
+import { count, cut, duration, focused, outage, short } from "./shapes.js";
 
 /** @import { Life, Minute } from "/picture" */
 
@@ -83,7 +83,9 @@ export const boardTable = () =>
 
 export function ringTable() {
   const { groups, ring } = app.picture;
-  const owners = groups.filter(({ id }) => id > 0).map(({ name, shards }) => [name, count(shards)]);
+  const owners = groups
+    .filter(({ id }) => id > 0)
+    .map(({ id, name, shards }) => [name, count(shards) + (outage(id) && `, unavailable: ${outage(id)}`)]);
   const moves = ring.moving.map((it) => [
     it.shard,
     short(it.from),

@@ -51,7 +51,7 @@ export const act = (text, line, name = text) => html`
 function commands() {
   const { nodes, groups, ring } = app.picture;
   const ids = nodes.map((node) => node.id);
-  const [first, second, third] = ids;
+  const [first, second] = ids;
   const shards = groups.map((group) => group.id).filter((id) => id > 0);
   // The first shard can move to any group but its own.
   const other = shards.find((id) => id !== ring.owners[0]?.[1]);
@@ -67,7 +67,7 @@ function commands() {
     ["Split the network", leader && second ? `fault partition '${few}|${rest}'` : ""],
     ["Lose messages", "fault loss 20"],
     ["Heal links", "fault heal"],
-    ["Add a group", third ? `group join ${Math.max(0, ...shards) + 1} ${first} ${second} ${third}` : ""],
+    ["Add a group", "group add"],
     ["Move a shard", other ? `shard move 0 --to ${other}` : ""],
     ["Run a transaction", "txn -c 'incr try/left -1; incr try/right 1'"],
     ["Read a key", "get demo/k1"],
