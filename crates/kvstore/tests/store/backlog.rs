@@ -59,6 +59,18 @@ fn sessions_go_without_a_request_and_not_before_their_hour() {
 }
 
 #[test]
+fn a_session_that_outlives_one_sweep_is_dropped_by_a_later_one() {
+    let mut group = Group::whole();
+    visit(&mut group, 1..=1, &count_in(0));
+    wait(&mut group, 30 * MINUTE_MS);
+    visit(&mut group, 2..=2, &count_in(0));
+    wait(&mut group, 40 * MINUTE_MS);
+    assert_eq!(group.store.sessions(), 1);
+    wait(&mut group, 30 * MINUTE_MS);
+    assert_eq!(group.store.sessions(), 0);
+}
+
+#[test]
 fn older_batches_leave_a_backlog_and_newer_ones_clear_it_in_steps() {
     let mut group = Group::whole();
     group.formats = Formats::ROOM;

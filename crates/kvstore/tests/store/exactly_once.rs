@@ -3,11 +3,14 @@
 //! `crates/scripted/tests/schedules/shards.rs`.
 
 use crate::common::{SHARDS, append, apply, cas, incr, put, request, small_limits, store};
+use crate::transactions::{self, txn};
 use kvstore::command::{BusyReason, Op, Refusal, Reply, Request};
 use kvstore::key::shard_of;
 use kvstore::limits::Limits;
+use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
 use kvstore::store::Store;
+use paxos::codec;
 use paxos::ids::Sequence;
 use paxos::rsm::state_machine::StateMachine;
 
@@ -148,6 +151,31 @@ fn a_full_window_refuses_until_an_ack_makes_room() {
     assert!(matches!(apply(&mut store, 0, &fourth), Reply::Number { value: 4, .. }));
     let room_of_its_own = request(1, 30_000, 15_000, 0, incr("k", 1));
     assert!(matches!(apply(&mut store, 0, &room_of_its_own), Reply::Number { value: 5, .. }));
+}
+
+#[test]
+fn large_stored_replies_refuse_further_requests_until_an_ack_makes_room() {
+    let mut store = store(Limits::default());
+    apply(&mut store, 0, &request(2, 1, 0, 0, put("large", &"x".repeat(4 << 20))));
+    let read = txn(vec![transactions::incr(b"k", 1), transactions::get(b"large")]);
+    // A client may have 16 MiB of replies in a shard.
+    for sequence in 1..=4 {
+        assert!(matches!(apply(&mut store, 0, &request(1, sequence, 0, 0, read.clone())), Reply::Txn(_)));
+    }
+    let fifth = request(1, 5, 0, 0, incr("k", 1));
+    assert_eq!(apply(&mut store, 0, &fifth), refused(Refusal::Busy(BusyReason::Window)));
+    let with_ack = Request { ack_through: Sequence(1), ..fifth };
+    assert!(matches!(apply(&mut store, 0, &with_ack), Reply::Number { value: 5, .. }));
+}
+
+#[test]
+fn the_leader_answers_the_retry_of_a_large_request_without_a_log_entry() {
+    let mut store = store(Limits::default());
+    let large = |letter: &str| request(1, 1, 0, 0, put("k", &letter.repeat(5_000)));
+    let reply = apply(&mut store, 0, &large("x"));
+    let machine = Machine::Store(Box::new(store));
+    assert_eq!(machine.foresee(&codec::encode(&large("x"))), Some(machine::Reply::Store(reply)));
+    assert_eq!(machine.foresee(&codec::encode(&large("y"))), None, "another request reuses the sequence");
 }
 
 #[test]

@@ -17,6 +17,7 @@ mod exactly_once;
 mod expiry;
 mod large_transactions;
 mod mirror;
+mod moves;
 mod operations;
 mod quotas;
 mod read_keys;

@@ -149,6 +149,24 @@ fn a_batch_of_another_version_shows_in_the_state_hash() {
 }
 
 #[test]
+fn a_batch_that_is_cut_short_counts_as_unreadable() {
+    let mut bytes = batch(5, &[request(1, 1, 0, 0, put("k", "v"))]);
+    bytes.pop();
+    let mut store = store(Limits::default());
+    apply_bytes(&mut store, &bytes);
+    assert_eq!(store.unreadable_batches(), 1);
+}
+
+/// A node answers other queries on the thread that also sends its heartbeats.
+#[test]
+fn queries_that_read_many_keys_count_as_long() {
+    let scan = Query::Scan { shards: Vec::new(), prefix: Vec::new(), limit: 1, keys_only: false };
+    assert!(Store::is_long(&scan));
+    assert!(Store::is_long(&Query::Usage(Vec::new())));
+    assert!(!Store::is_long(&Query::Get { shard: ShardId(0), key: b"k".to_vec() }));
+}
+
+#[test]
 fn a_copy_that_moved_away_is_freed_elsewhere() {
     let (mut store, epoch) = (store(Limits::default()), Epoch(2));
     let (shard, to) = (ShardId(0), GroupRef { group: GroupId(2), generation: Generation(1) });

@@ -10,7 +10,8 @@ use paxos::rsm::batch::BatchBuilder;
 use paxos::rsm::room::{Room, Shortage};
 use paxos::rsm::state_machine::StateMachine;
 
-use crate::common::{append, apply, apply_bytes, cas, incr, put, request, store};
+use crate::common::{append, apply, apply_bytes, between_groups, cas, incr, key, put, request, store};
+use crate::expiry::Group;
 use crate::transactions::{self, get, txn};
 
 const FULL: Reply = Reply::Refused(Refusal::NoRoom(Shortage::Memory));
@@ -118,4 +119,37 @@ fn the_retry_of_the_write_that_filled_the_store_gets_its_reply() {
         let first = replies(&mut store, room(20_000), &ops);
         assert_eq!(replies(&mut store, room(0), &ops), first);
     }
+}
+
+/// Overwrites a value of 5,000 bytes in a full group, from a coordinator that has no limit of its own.
+fn overwrite_in_a_full_group(value_bytes: usize) -> Vec<Reply> {
+    let mut participant = Group::of(&[2]);
+    participant.ask(0, Op::Put { key: key(2, 0), value: vec![7; 5_000] });
+    let mut coordinator = Group::of(&[0]);
+    let write = transactions::put(&key(2, 0), &vec![8; value_bytes]);
+    let entry = coordinator.entry(txn(vec![get(&key(0, 0)), write]));
+    coordinator.log(0, &[entry]);
+
+    let prepare = coordinator.store.due().remove(0);
+    let mut batch = BatchBuilder::default();
+    batch.push(&between_groups(prepare.command.clone()));
+    batch.limit(room(0));
+    let (_, reply) = apply_bytes(&mut participant.store, &batch.finish(LogTime(0))).remove(0);
+    let Reply::Between(answer) = reply else { panic!("{reply:?}") };
+
+    let vote = prepare.take(*answer).unwrap();
+    let mut replies = coordinator.log(0, &[between_groups(vote)]);
+    replies.retain(|reply| !matches!(reply, Reply::Between(_)));
+    replies
+}
+
+#[test]
+fn a_transaction_is_charged_to_the_room_in_the_vote_of_another_group() {
+    assert_eq!(overwrite_in_a_full_group(5_001), [FULL]);
+}
+
+#[test]
+fn a_transaction_may_replace_a_value_in_another_group_that_is_full() {
+    let replies = overwrite_in_a_full_group(5_000);
+    assert!(matches!(replies[..], [Reply::Txn(_)]), "{replies:?}");
 }

@@ -4,8 +4,10 @@
 use std::ops::{ControlFlow, Range};
 
 use crate::common::{
-    SHARDS, append, apply, apply_bytes, batch, cas, delete, incr, put, request, small_limits, store,
+    SHARDS, append, apply, apply_bytes, batch, cas, delete, incr, key, put, request, small_limits, store,
 };
+use crate::expiry::Group;
+use crate::transactions::{get, txn};
 use kvstore::command::{Op, Request};
 use kvstore::key::shard_of;
 use kvstore::limits::Limits;
@@ -177,4 +179,16 @@ fn pairs_beyond_the_largest_key_or_value_are_refused() {
         let why = format!("a key of shard {} is out of place", shard.0);
         assert_eq!(restore(Limits::default(), pages).unwrap_err().0, why);
     }
+}
+
+#[test]
+fn a_transaction_record_under_the_number_of_another_attempt_is_refused() {
+    let mut group = Group::of(&[0]);
+    let entry = group.entry(txn(vec![get(&key(0, 0)), get(&key(2, 0))]));
+    group.log(0, &[entry]);
+    let mut pages = pages(&group.store);
+    // The first record of shard 0 begins with its number.
+    let record = pages.iter_mut().find(|page| page.key == [1, 0, 0, 4, 0, 0, 0, 0]).unwrap();
+    record.body[0] += 1;
+    assert_eq!(restore(Limits::default(), pages).unwrap_err().0, "Records(ShardId(0), 0) is out of place");
 }

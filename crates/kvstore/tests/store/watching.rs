@@ -8,7 +8,7 @@ use kvstore::command::{Op, Refusal, Reply, ShardId};
 use kvstore::entry::GroupCommand;
 use kvstore::handoff::{CopyPhase, HandoffCommand};
 use kvstore::key::shard_of;
-use kvstore::limits::{CHANGELOG_BYTES_MAX, CHANGELOG_KEEP_MS, Limits};
+use kvstore::limits::{CHANGELOG_BYTES_MAX, CHANGELOG_KEEP_MS, Limits, VALUE_BYTES_MAX};
 use kvstore::query::{Answer, Change, ChangeKind, KeyFilter, Query, ShardChanges, WatchedKeys};
 use kvstore::store::Store;
 use kvstore::txn::{Txn, TxnOp};
@@ -181,6 +181,30 @@ fn the_longest_changelog_gives_way_when_there_is_too_much() {
     assert_eq!(read_changes(&group.store, ShardId(2), 0, everything(), false), ShardChanges::Gap);
     assert_eq!(changes(&group.store, ShardId(2), count - 1).len(), 1);
     assert_eq!(changes(&group.store, ShardId(1), 0).len(), 10);
+}
+
+#[test]
+fn a_group_without_bundles_limits_its_changelogs_too() {
+    let mut group = Group::new(first_store());
+    watch(&mut group, false);
+    let put = Op::Put { key: key(0, 0), value: vec![b'x'; VALUE_BYTES_MAX] };
+    let count = CHANGELOG_BYTES_MAX / VALUE_BYTES_MAX as u64;
+    let entries: Vec<_> = (0..count).map(|_| group.entry(put.clone())).collect();
+    group.log(0, &entries);
+    assert!(group.store.reclaimable_bytes() <= CHANGELOG_BYTES_MAX);
+}
+
+#[test]
+fn previous_values_of_expired_keys_stay_within_the_limit_of_changelogs() {
+    let mut group = Group::whole();
+    watch(&mut group, true);
+    let put = |shard| Op::PutFor { key: key(shard, 0), value: vec![b'x'; VALUE_BYTES_MAX], ttl_ms: 100 };
+    // The values take half of the limit, and their expiry records each of them again.
+    let entries: Vec<_> = (0..SHARDS).map(|shard| group.entry(put(shard))).collect();
+    group.log(0, &entries);
+    group.pass(100);
+    assert_eq!(group.store.keys(), 0);
+    assert!(group.store.reclaimable_bytes() <= CHANGELOG_BYTES_MAX);
 }
 
 #[test]

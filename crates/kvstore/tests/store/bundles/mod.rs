@@ -1,6 +1,7 @@
 //! Bundles of transactions: when they begin, their limits, and that no transaction fails because of another.
 
 mod large;
+mod responses;
 mod serial;
 
 use std::ops::Range;
@@ -217,6 +218,15 @@ fn a_bundle_is_limited_in_transactions_keys_and_bytes() {
 }
 
 #[test]
+fn a_key_counts_towards_the_limit_of_a_bundle_once_for_each_transaction() {
+    let mut cluster = Cluster::new(&Limits::default());
+    let far_keys = (1..128).map(|n| key(2, n));
+    let reads = txn(std::iter::once(key(0, 0)).chain(far_keys).map(|key| get(&key)).collect());
+    cluster.submit(1..34, |_| reads.clone());
+    assert_eq!(cluster.sizes(), [4096 / 128]);
+}
+
+#[test]
 fn only_the_transaction_that_reads_too_much_fails() {
     for shard in [1, 2] {
         let mut cluster = Cluster::new(&Limits { txn_bytes: 100, ..Limits::default() });
@@ -243,6 +253,31 @@ fn large_writes_and_replies_are_spread_over_bundles() {
         cluster.settle();
         assert_eq!(cluster.winners(), [1, 2, 3, 4, 5]);
     }
+}
+
+#[test]
+fn a_bundle_that_has_exceeded_its_bytes_evaluates_no_further_transaction() {
+    let mut cluster = Cluster::new(&Limits { txn_bytes: 1000, ..Limits::default() });
+    cluster.groups[1].ask(0, Op::Put { key: key(2, 0), value: vec![7; 400] });
+    let reads = txn(vec![incr(&key(0, 0), 1), get(&key(2, 0))]);
+    cluster.submit(1..5, |client| if client < 4 { reads.clone() } else { count(0, 2) });
+    cluster.exchange(0);
+    assert_eq!(cluster.replies.len(), 2, "the third exceeds the limit, and the fourth isn't evaluated");
+    cluster.settle();
+    assert!(cluster.replies.contains(&(4, Reply::TxnFailed { op: 1, error: TxnError::NotANumber })));
+}
+
+#[test]
+fn a_request_does_not_inherit_the_waiting_time_of_an_earlier_one_in_its_batch() {
+    let mut cluster = Cluster::new(&Limits::default());
+    let write = |shard| Op::Incr { key: key(shard, 0), by: 1 };
+    cluster.deliver(vec![prepare(stranger(1, 1), 0, 1), prepare(stranger(2, 2), 1, 1)]);
+    cluster.log(0, &[entry(1, write(0))]);
+    cluster.pass(0, 900);
+    let abort = TxnCommand::Decide { attempt: stranger(1, 1), shard: ShardId(0), decision: Decision::Abort };
+    cluster.log(0, &[between_groups(abort), entry(2, write(1))]);
+    cluster.pass(0, 900);
+    assert_eq!(cluster.groups[0].store.parked().len(), 1);
 }
 
 #[test]
