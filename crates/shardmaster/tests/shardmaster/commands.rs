@@ -71,6 +71,17 @@ fn refusals_name_their_reason() {
 }
 
 #[test]
+fn a_swap_gives_no_shard_to_a_joining_group() {
+    let master = &mut master(6, 2);
+    command(master, &join(3, &[4]));
+    let shard_of = |group| (0..6).find(|shard| master.desired(ShardId(*shard)) == Some(GroupId(group)));
+    let active = shard_of(1).unwrap();
+    let joining = shard_of(3).unwrap();
+    assert_eq!(refused(master, &swap(joining, active)), Refusal::GroupJoining(GroupId(3)));
+    assert_eq!(refused(master, &swap(active, joining)), Refusal::GroupJoining(GroupId(3)));
+}
+
+#[test]
 fn the_last_active_group_stays() {
     let master = &mut master(4, 2);
     assert!(!already(master, &leave(2)));
@@ -164,6 +175,18 @@ fn old_shard_maps_are_rebuilt_from_what_changed() {
         };
         assert_eq!((map.config, map.desired), (ConfigNum(config), desired));
     }
+}
+
+#[test]
+fn each_shard_map_adds_to_the_size_of_the_state() {
+    // No moves begin and no more replies are stored, so only the history grows.
+    let limits = Limits { requests_remembered: 1, ..Limits::default() };
+    let groups = [GroupId(1), GroupId(2)];
+    let master = &mut Master::with_limits(limits, 2, &groups, &[member(1)], groups.to_vec());
+    command(master, &Command::SetPaused(true));
+    let before = master.state_bytes();
+    command(master, &swap(0, 1));
+    assert!(master.state_bytes() > before);
 }
 
 #[test]

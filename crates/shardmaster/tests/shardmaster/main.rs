@@ -8,6 +8,8 @@ mod fuzz;
 mod histories;
 mod leaders;
 mod members;
+mod moves;
 mod placement;
 mod rebalance;
 mod snapshots;
+mod tenants;

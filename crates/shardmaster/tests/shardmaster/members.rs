@@ -79,6 +79,27 @@ fn a_group_gets_other_members_when_it_reports_them() {
 }
 
 #[test]
+fn a_group_isnt_settled_between_two_steps_of_a_change() {
+    let mut master = master(8, 2);
+    command(&mut master, &change(GROUP, &[4], &[3]));
+    let halfway = report(&master, GROUP, 20, &[1, 2, 3, 4], true);
+    command(&mut master, &halfway);
+    assert!(!members(&master, GROUP).is_settled());
+}
+
+/// The group may still act on the first request.
+#[test]
+fn a_group_isnt_settled_until_it_follows_the_request_that_reverts_a_change() {
+    let mut master = master(8, 2);
+    command(&mut master, &change(GROUP, &[4], &[]));
+    command(&mut master, &change(GROUP, &[], &[4]));
+    assert!(!members(&master, GROUP).is_settled());
+    let reverted = report(&master, GROUP, 20, &[1, 2, 3], true);
+    command(&mut master, &reverted);
+    assert!(members(&master, GROUP).is_settled());
+}
+
+#[test]
 fn impossible_members_are_refused_by_name() {
     let mut master = master(8, 2);
     let cases = [

@@ -10,6 +10,7 @@ use shardmaster::limits::Limits;
 use shardmaster::master::Master;
 use shardmaster::query::{Answer, Query};
 use shardmaster::refusal::Refusal;
+use shardmaster::tenants::{Tenant, TenantCommand};
 
 fn drain(node: u32, drained: bool) -> Command {
     Command::SetDrained { node: NodeId(node), drained }
@@ -28,6 +29,9 @@ fn busy() -> Master {
     command(&mut master, &Command::Leave { group: GroupId(1) });
     command(&mut master, &drain(4, true));
     command(&mut master, &Command::ReplaceNode { old: NodeId(3), new: NodeId(5) });
+    command(&mut master, &Command::SetPinned { group: GroupId(2), pinned: true });
+    let tenant = Tenant { name: "shop".into(), prefix: "shop/".into(), ..Tenant::default() };
+    command(&mut master, &Command::Tenants(TenantCommand::Replace(0, vec![tenant])));
     assert!(master.moves().count() > 0 && master.remnants().count() > 0);
     master
 }
@@ -88,6 +92,13 @@ fn a_snapshot_under_other_bounds_is_refused() {
         let error = other.restore(&mut pages.clone().into_iter()).unwrap_err();
         assert_eq!(error.to_string(), "snapshot refused: written with different replicated limits");
     }
+}
+
+#[test]
+fn intact_pages_of_a_state_that_breaks_an_invariant_are_refused() {
+    let broken = Master::new(4, &[GroupId(1)], &[member(1), member(1)], vec![GroupId(1); 4]);
+    let error = master(4, 1).restore(&mut broken.pages()).unwrap_err();
+    assert!(error.to_string().contains("the state breaks an invariant"), "{error}");
 }
 
 #[test]
