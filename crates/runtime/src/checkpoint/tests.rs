@@ -82,7 +82,10 @@ fn fresh(_: GroupId, generation: Generation) -> Option<Machine> {
     (generation == GENERATION).then(Machine::default)
 }
 
-fn save(dir: &Path, states: Vec<GroupState<Machine>>) -> Result<Current, CheckpointError> {
+pub(crate) fn save<S: StateMachine>(
+    dir: &Path,
+    states: Vec<GroupState<S>>,
+) -> Result<Current, CheckpointError> {
     write::<SledStore, _>(dir, states, FAST)
 }
 

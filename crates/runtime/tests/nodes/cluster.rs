@@ -89,9 +89,10 @@ impl Cluster {
         self.root.path().join(format!("n{id}"))
     }
 
-    pub(crate) async fn start_node(&mut self, id: u32) {
+    /// The options for the next start of a node. This boots its simulated machine.
+    pub(crate) fn boot(&self, id: u32) -> NodeOptions {
         let known = |node: &&NodeAddress| node.id.0 <= FOUNDERS || node.id.0 == id;
-        let options = NodeOptions {
+        NodeOptions {
             node: NodeId(id),
             data_dir: self.dir(id),
             listen_peer: self.nodes[id as usize - 1].peer.clone(),
@@ -106,7 +107,11 @@ impl Cluster {
             formats: self.formats,
             holds_upgrade: false,
             env: self.machine(id).map_or_else(Env::default, |machine| machine.boot()),
-        };
+        }
+    }
+
+    pub(crate) async fn start_node(&mut self, id: u32) {
+        let options = self.boot(id);
         let formats = self.formats;
         let machine = move |birth: &GroupInit<'_>| {
             assert_eq!((birth.config, birth.founders.len()), (&b"config"[..], FOUNDERS as usize));

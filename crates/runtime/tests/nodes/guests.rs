@@ -1,5 +1,7 @@
 //! Tests of nodes that join a running cluster, and of nodes whose address changes.
 
+use std::time::Duration;
+
 use paxos::ids::{GroupId, NodeId};
 use runtime::api::{Health, ReadConsistency};
 use runtime::hosting::{HostError, HostSpec, Peer};
@@ -57,6 +59,22 @@ async fn a_guest_votes_in_groups_that_were_made_with_it() {
     cluster.write_to(MIXED, 12, 10).await;
     assert_eq!(cluster.read_of(MIXED, ReadConsistency::Quorum).await, [10, 11, 12]);
     assert_eq!(cluster.read(ReadConsistency::Quorum).await, [1]);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_restarted_node_reaches_a_guest_without_a_new_list_of_peers() {
+    let mut cluster = Cluster::simulated(Bounds::default()).await;
+    cluster.write(1, 10).await;
+    let guest = cluster.add_guest().await;
+    cluster.host(MIXED, 2, &[1, guest]).await;
+    cluster.write_to(MIXED, 10, 10).await;
+    // Nodes save their peers in the background.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    cluster.stop_node(1).await;
+    cluster.start_node(1).await;
+    cluster.write_to(MIXED, 11, 10).await;
+    assert_eq!(cluster.read_of(MIXED, ReadConsistency::Quorum).await, [10, 11]);
     cluster.finish().await;
 }
 

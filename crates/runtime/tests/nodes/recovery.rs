@@ -1,14 +1,15 @@
-//! Tests of replicas whose state comes from a checkpoint or a snapshot, in virtual time.
+//! Tests of restarts, and of replicas whose state comes from a checkpoint or a snapshot, in virtual time.
 
 use std::time::Duration;
 
-use paxos::ids::Slot;
+use paxos::ids::{GroupId, Slot};
 use runtime::api::{CallResult, ReadConsistency};
-use runtime::options::Bounds;
+use runtime::node::StartError;
+use runtime::options::{Bounds, NodeOptions};
 use simulated::WorldOptions;
 
 use crate::cluster::{Cluster, GROUP, TIMEOUT, ask};
-use crate::journal::{BALLAST, read, write};
+use crate::journal::{BALLAST, Journal, read, write};
 
 fn small_checkpoints() -> Bounds {
     Bounds { checkpoint_log_bytes: 128 << 10, ..Bounds::default() }
@@ -24,6 +25,31 @@ async fn stop_after_checkpoint(cluster: &mut Cluster) {
     for id in 1..=3 {
         cluster.stop_node(id).await;
     }
+}
+
+/// Restarts a founder with changed options.
+async fn restart_with(edit: fn(&mut NodeOptions)) -> Result<(), StartError> {
+    let mut cluster = Cluster::simulated(Bounds::default()).await;
+    cluster.handle(1).known_genesis().await;
+    cluster.stop_node(1).await;
+    let mut options = cluster.boot(1);
+    edit(&mut options);
+    let started = runtime::node::start(options, |_| Journal::default()).await;
+    let result = started.map(|handle| cluster.handles[0] = Some(handle));
+    cluster.finish().await;
+    result
+}
+
+#[tokio::test]
+async fn a_founder_doesnt_restart_with_other_groups() {
+    let result = restart_with(|options| options.groups.push(GroupId(2))).await;
+    assert!(matches!(result, Err(StartError::OtherGenesis)), "{result:?}");
+}
+
+#[tokio::test]
+async fn a_founder_doesnt_restart_with_another_configuration() {
+    let result = restart_with(|options| options.genesis = b"other".to_vec()).await;
+    assert!(matches!(result, Err(StartError::OtherGenesis)), "{result:?}");
 }
 
 #[tokio::test]

@@ -22,6 +22,37 @@ fn what_was_committed_comes_back_in_order_under_its_frame() {
 }
 
 #[test]
+fn recovery_counts_frames_with_marks_and_records_with_states() {
+    let fs = SimFs::new(1);
+    let mut log = open(&fs).log;
+    for slot in 0..3 {
+        put(&mut log, &vote(slot, 100));
+    }
+    assert!(log.mark());
+    drop(log);
+    let recovery = open(&fs).recovery;
+    assert_eq!(recovery.frames, 3 + 1);
+    assert_eq!(recovery.records, 3 + 1);
+}
+
+#[test]
+fn a_start_doesnt_rewrite_the_frames_before_the_last() {
+    let written_by_start = |frames: u64| {
+        let fs = SimFs::new(1);
+        let mut log = open(&fs).log;
+        for slot in 0..frames {
+            put(&mut log, &vote(slot, 100));
+        }
+        assert_eq!(log.segments(), 1);
+        drop(log);
+        fs.take_written_bytes();
+        drop(open(&fs));
+        fs.take_written_bytes()
+    };
+    assert_eq!(written_by_start(5), written_by_start(2));
+}
+
+#[test]
 fn each_segment_begins_with_the_states_of_its_time() {
     let fs = SimFs::new(1);
     let mut log = open(&fs).log;

@@ -118,6 +118,31 @@ fn a_newest_segment_that_lost_its_beginning_is_no_spare() {
 }
 
 #[test]
+fn a_newest_segment_that_lost_most_of_its_frames_is_no_spare() {
+    const LOST_BYTES: usize = 160 << 10;
+    let fs = SimFs::new(4);
+    let options = LogOptions { segment_bytes: 256 << 10, ..options() };
+    let mut log = try_open_in(&dir(), &fs, options).unwrap().log;
+    let has_later_frame = || frames_of(&fs, 2).iter().any(|(start, _)| *start > LOST_BYTES);
+    let mut slots = 0..100;
+    while log.segments() < 2 || !has_later_frame() {
+        put(&mut log, &vote(slots.next().unwrap(), 20_000));
+    }
+    drop(log);
+    fs.edit(&segment(2), |bytes| bytes[..LOST_BYTES].fill(0));
+    assert_eq!(refused(&fs), (2, Reason::BlankHeader));
+}
+
+#[test]
+fn a_spare_that_is_cut_within_its_header_is_no_damage() {
+    let fs = SimFs::new(4);
+    put(&mut open(&fs).log, &vote(0, 100));
+    let header = SpareHeader { number: 2, recycled_from: 0 }.encode();
+    fs.put(&segment(2), Some(header[..SECTOR_BYTES / 2].to_vec()));
+    assert_eq!(votes(&open(&fs).records), [vote(0, 100)]);
+}
+
+#[test]
 fn a_sector_lost_below_a_mark_is_no_tear() {
     let fs = SimFs::new(4);
     let mut log = open(&fs).log;

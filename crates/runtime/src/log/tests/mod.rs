@@ -1,5 +1,5 @@
-//! Tests of the log. All but [`real`] use the simulated disk. They use small segments and fixed seeds, and no
-//! threads where the order matters.
+//! Tests of the log. All but [`real`] and [`salvage`] use the simulated disk. They use small segments and fixed
+//! seeds, and no threads where the order matters.
 
 mod basics;
 mod corruption;
@@ -8,6 +8,7 @@ mod faults;
 mod hostile;
 mod real;
 mod recycling;
+mod salvage;
 mod sectors;
 mod threads;
 mod trimming;

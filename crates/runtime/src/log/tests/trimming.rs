@@ -71,6 +71,25 @@ fn what_is_forgotten_may_go_and_what_follows_stays_whatever_its_slot() {
     assert_eq!(slots_of(&opened.records, GROUP).last(), Some(&7));
 }
 
+/// A node that leaves a group and joins it again may vote below the end of its last checkpoint.
+#[test]
+fn a_release_before_a_group_is_forgotten_frees_no_later_record() {
+    let fs = SimFs::new(5);
+    let mut log = open(&fs).log;
+    fill(&mut log, 0..10);
+    log.release(GROUP, LIFE, Slot(10));
+    log.forget(GROUP, LIFE);
+    put(&mut log, &vote(7, 50));
+    for slot in 0..60 {
+        put(&mut log, &idle_vote(slot));
+    }
+    log.release(IDLE, LIFE, Slot(60));
+    log.mark();
+    drop(log);
+    let opened = open(&fs.crash(Loss::All));
+    assert!(votes(&opened.records).contains(&vote(7, 50)));
+}
+
 #[test]
 fn one_idle_group_pins_the_log_until_its_records_are_appended_again() {
     let fs = SimFs::new(5);
