@@ -145,7 +145,9 @@ async fn a_node_that_cant_read_an_entry_sends_no_snapshot() {
     };
     let hello = peer(3).identify(IdentifyRequest {}).await.unwrap().into_inner();
     let request = SnapshotRequest { hello: Some(hello), group: GROUP.0, generation: 1, at_least: 0 };
-    peer(2).snapshot(request.clone()).await.unwrap();
+    // A healthy node refuses, too, until it has compared its state with those of its peers.
+    let is_supplied = async || peer(2).snapshot(request.clone()).await.is_ok();
+    cluster.until("a healthy node sends no snapshot", is_supplied).await;
     let refusal = peer(1).snapshot(request).await.unwrap_err();
     assert!(refusal.message().starts_with("no state of g1"), "{refusal}");
     cluster.finish().await;
