@@ -523,6 +523,10 @@ impl StateMachine for Store {
         backlog::exists(self)
     }
 
+    fn is_watched(&self) -> bool {
+        self.watched().next().is_some()
+    }
+
     fn discarded(&mut self) -> Option<Box<dyn Send>> {
         self.discarded.take()
     }

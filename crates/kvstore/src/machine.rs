@@ -272,6 +272,10 @@ impl StateMachine for Machine {
         self.store().is_some_and(Store::has_backlog)
     }
 
+    fn is_watched(&self) -> bool {
+        self.store().is_some_and(Store::is_watched)
+    }
+
     fn age(answer: &mut Answer, idle_ms: u64) {
         if let Answer::Store(answer) = answer {
             answer.age(idle_ms);

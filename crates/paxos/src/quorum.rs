@@ -16,7 +16,7 @@ use bincode::{Decode, Encode};
 use crate::ids::{Incarnation, NodeId, Slot};
 use crate::mutants::{self, Mutant};
 
-/// Maximum number of voters in a group.
+/// Maximum number of voters in a group. A group that begins with more is **oversized**, and can only shrink.
 pub const VOTERS_MAX: usize = 7;
 
 /// An ordered set of nodes.
@@ -178,8 +178,12 @@ impl Members {
     /// Whether a group can have these members: it has voters, but not too many, and nobody is both a voter and a
     /// standby.
     pub(crate) fn are_valid(&self) -> bool {
+        self.are_valid_with(VOTERS_MAX)
+    }
+
+    fn are_valid_with(&self, voters_max: usize) -> bool {
         let is_both = |node| self.voters.contains(node);
-        (1..=VOTERS_MAX).contains(&self.voters.len()) && !self.standbys.iter().any(is_both)
+        (1..=voters_max).contains(&self.voters.len()) && !self.standbys.iter().any(is_both)
     }
 }
 
@@ -225,6 +229,11 @@ impl Membership {
         &self.members.voters
     }
 
+    /// Whether the group has more than [`VOTERS_MAX`] voters.
+    pub fn is_oversized(&self) -> bool {
+        self.voters().len() > VOTERS_MAX
+    }
+
     /// Whether `node` is a voter or a standby.
     pub fn contains(&self, node: NodeId) -> bool {
         self.members.voters.contains(node) || self.members.standbys.contains(node)
@@ -251,6 +260,9 @@ impl Membership {
     /// At most one voter changes, so that each quorum has a member in common with each quorum of the next
     /// membership. A leader of the next membership thus finds everything that may have been chosen above
     /// `slot` before (P4).
+    ///
+    /// A change of an oversized group must remove a voter. Logs of release 0.5.0 have changes that keep all voters of
+    /// such a group. They had no effect there, and must have none here (P5).
     pub fn next(&self, slot: Slot, change: &MembershipChange) -> Option<Membership> {
         let MembershipChange { after, members } = change;
         let next = || Membership { since: slot, members: members.clone() };
@@ -259,7 +271,8 @@ impl Membership {
         }
         let is_one_voter =
             self.voters().differences(&members.voters) <= 1 || mutants::is_on(Mutant::TwoVotersAtOnce);
-        (*after == self.since && is_one_voter && members.are_valid()).then(next)
+        let voters_max = VOTERS_MAX.max(self.voters().len().saturating_sub(1));
+        (*after == self.since && is_one_voter && members.are_valid_with(voters_max)).then(next)
     }
 
     /// The next step of `leader` towards the desired members. `able` are the members that answer and have
@@ -276,7 +289,8 @@ impl Membership {
             return Plan::Outdated;
         }
         let waiting = wanted.without(voters.nodes());
-        if desired.number > self.members.desired || waiting != self.members.standbys {
+        let is_new = desired.number > self.members.desired || waiting != self.members.standbys;
+        if is_new && !self.is_oversized() {
             return Plan::Propose(self.change(voters.clone(), desired));
         }
         if mutants::is_on(Mutant::TwoVotersAtOnce) && *voters.nodes() != wanted {
@@ -451,6 +465,15 @@ mod tests {
     }
 
     #[test]
+    fn an_oversized_group_can_only_lose_a_voter() {
+        let first = |count: u32| (1..=count).collect::<Vec<u32>>();
+        for size in [8, 9, 15] {
+            let takes_effect = |count| group(&first(size)).next(Slot(5), &change(0, &first(count))).is_some();
+            assert_eq!([size - 2, size - 1, size, size + 1].map(takes_effect), [false, true, false, false]);
+        }
+    }
+
+    #[test]
     fn a_standby_is_a_member_and_no_part_of_a_quorum() {
         let mut with_standby = change(0, &[1, 2]);
         with_standby.members.standbys = set(&[3]);
@@ -587,7 +610,7 @@ mod tests {
         /// it has the maximum size, one less.
         #[test]
         fn a_group_gets_any_members_and_stays_as_safe(
-            voters in btree_set(1_u32..12, 1..=VOTERS_MAX),
+            voters in btree_set(1_u32..12, 1..=VOTERS_MAX + 3),
             wanted in btree_set(1_u32..12, 1..=VOTERS_MAX),
         ) {
             let (voters, wanted): (Vec<u32>, Vec<u32>) = (voters.into_iter().collect(), wanted.into_iter().collect());

@@ -131,6 +131,7 @@ fn fuzz_log_records() {
 /// The shared network state of node 1 of three.
 pub(crate) fn network() -> Network {
     let myself = LocalNode {
+        joins: false,
         node: NodeId(1),
         incarnation: Incarnation(100),
         start: Start { boot: 3, number: 33 },

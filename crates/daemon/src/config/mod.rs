@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use monitoring::consul::Agent;
 use paxos::ids::{GroupId, NodeId};
 use paxos::limits::Limits;
+use paxos::quorum::VOTERS_MAX;
 use paxos::rsm::formats::Formats;
 use runtime::env::Env;
 use runtime::options::{Bounds, NodeAddress, NodeOptions};
@@ -297,14 +298,23 @@ impl Config {
         Ok(())
     }
 
-    /// Returns warnings about access that the configuration gives to other machines, or to other users of
-    /// this machine.
+    /// Returns warnings about too many founders, and about access that the configuration gives to other machines or to
+    /// other users of this machine.
     pub fn warnings(&self) -> Vec<String> {
         self.warnings_of(Program::Store)
     }
 
     pub(crate) fn warnings_of(&self, program: Program) -> Vec<String> {
         let mut warnings = Vec::new();
+        // Later, the list may also name the nodes that have joined.
+        let is_first_start = || !self.data_dir.join("identity").exists();
+        if !self.joins && self.nodes.len() > VOTERS_MAX && is_first_start() {
+            warnings.push(format!(
+                "nodes: if these {} nodes found a cluster, each stores all data, and none can be replaced until its groups \
+                 have shrunk to {VOTERS_MAX} voters; list three or five, and start the others with joins = true",
+                self.nodes.len()
+            ));
+        }
         let (client, http) = (&self.listen.client, &self.listen.http);
         let has_tokens = is_set(&self.auth.token_file) || is_set(&self.auth.file);
         let has_tls = self.tls.mode(Port::Client) == Mode::Require;

@@ -219,6 +219,10 @@ impl<S: StateMachine> StateMachine for BatchedStateMachine<S> {
         self.machine.has_backlog()
     }
 
+    fn is_watched(&self) -> bool {
+        self.machine.is_watched()
+    }
+
     fn age(answer: &mut S::Answer, idle_ms: u64) {
         S::age(answer, idle_ms);
     }

@@ -57,6 +57,9 @@ impl Formats {
     /// Adds the rules that finish [overdue work](crate::rsm::state_machine::StateMachine::has_backlog), such as dropping
     /// expired sessions without a request.
     pub const BACKLOG: Formats = Formats(12);
+    /// Adds changes of members that shrink an [oversized](crate::quorum::Membership::is_oversized) group. A change names
+    /// no formats, so it follows a batch that does.
+    pub const SHRINKING: Formats = Formats(12);
     /// The newest formats that the previous release can read. Equals [`Formats::NEWEST`] if this release adds none.
     pub const PREVIOUS: Formats = Formats::ROOM;
     /// The newest formats that this release can read.

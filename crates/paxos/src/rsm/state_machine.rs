@@ -163,6 +163,12 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
         false
     }
 
+    /// Whether clients wait for changes of the state at any replica. An idle leader then tells its followers at once
+    /// what is chosen, instead of with its next heartbeat.
+    fn is_watched(&self) -> bool {
+        false
+    }
+
     /// Whether the query may take long. It is then answered from a clone on another thread.
     fn is_long(_query: &Self::Query) -> bool {
         false

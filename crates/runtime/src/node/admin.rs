@@ -77,6 +77,15 @@ impl<S: StateMachine> Node<S> {
         if let Some(standby) = self.check_standbys(index, &desired) {
             return MembersProgress::Waiting(vec![(standby, Slot::default())]);
         }
+        let hosted = &self.hosted[index];
+        // An older release would ignore the change. It stops at this batch instead, which also marks each directory (P21).
+        if hosted.replica.membership().is_oversized() && hosted.applied_formats < Formats::SHRINKING {
+            // If no batch may be proposed now, the next one gets these formats.
+            if self.mark(Formats::SHRINKING).is_ok() && self.may_propose(index) {
+                self.propose_batch(index, 0, self.env().now());
+            }
+            return MembersProgress::Changing;
+        }
         self.step(index, Input::ChangeMembers(desired));
         self.hosted[index].members_progress.take().unwrap_or(MembersProgress::NotLeader(None))
     }
@@ -87,6 +96,12 @@ impl<S: StateMachine> Node<S> {
     fn member_below(&self, index: usize, desired: &DesiredMembers) -> Option<NodeId> {
         let membership = self.hosted[index].replica.membership();
         let wanted = desired.nodes();
+        let leaves = |node| membership.contains(node) && !wanted.contains(node);
+        if membership.is_oversized()
+            && let Some(old) = self.links.staying_peer_below(Formats::SHRINKING, leaves)
+        {
+            return Some(old);
+        }
         let is_up = |node: NodeId| self.links.get(node).is_some_and(Link::is_connected);
         let is_old = |node: NodeId| {
             let is_checked = membership.since > Slot(0) && membership.contains(node);

@@ -2,7 +2,7 @@
 //! Each part owns its state. The methods here are those that involve several parts.
 
 use paxos::ids::{Ballot, LogTime, MonotonicTime, NodeId, Slot};
-use paxos::io::{Delay, Input, MembersProgress, Output, Timer, TimerUpdate};
+use paxos::io::{Delay, Input, MembersProgress, Output, ReadId, Timer, TimerUpdate};
 use paxos::message::{Entry, Envelope, Message, Payload};
 use paxos::replica::Replica;
 use paxos::rsm::assembled::BatchedStateMachine;
@@ -44,6 +44,8 @@ pub(crate) struct GroupReplica<S: StateMachine> {
     pub(crate) digests: Digests,
     /// The last known change of the members.
     pub(crate) members_since: Slot,
+    /// The newest formats of the batches that were applied since the node started.
+    pub(crate) applied_formats: Formats,
     /// The answer to the last request to change the members.
     pub(crate) members_progress: Option<MembersProgress>,
     /// The ballot at which the replica led after its last step, if it did.
@@ -103,6 +105,7 @@ impl<S: StateMachine> GroupReplica<S> {
             backlog: Backlog::default(),
             digests: Digests::default(),
             members_since: Slot::default(),
+            applied_formats: Formats::BASE,
             members_progress: None,
             was_leading: None,
             leader_changes: LeaderChanges::default(),
@@ -232,6 +235,7 @@ impl<S: StateMachine> GroupReplica<S> {
                     if self.machine.trouble().is_some() {
                         break;
                     }
+                    self.applied_formats = self.applied_formats.max(Formats::needed_by(&payload.0));
                     self.writes.hand_out(*slot, &mut replies, &self.machine, now);
                     answered_reads += self.read_handler().serve_unblocked();
                 }
@@ -241,6 +245,22 @@ impl<S: StateMachine> GroupReplica<S> {
         }
         self.clock.on_applied(self.machine.log_time(), now);
         answered_reads
+    }
+
+    /// Starts a round of heartbeats if reads wait for one, or watchers at the followers do.
+    pub(crate) fn begin_round(&mut self) -> Option<ReadId> {
+        let chosen_end = self.replica.chosen_end();
+        // The next proposal would name the chosen slots anyway.
+        let is_idle =
+            self.replica.can_propose() && self.replica.in_flight() == 0 && self.writes.queue.is_empty();
+        if is_idle
+            && self.replica.voters().len() > 1
+            && self.machine.is_watched()
+            && let Some(round) = self.reads.begin_announcement(chosen_end)
+        {
+            return Some(round);
+        }
+        self.reads.begin_round(chosen_end)
     }
 
     pub(crate) fn read_handler(&mut self) -> ReadHandler<'_, S> {

@@ -96,6 +96,15 @@ impl Links {
     /// because one group's decisions may be passed to others. A node that is being replaced counts only while
     /// it is connected: nobody could upgrade one that is gone.
     pub(super) fn peer_below(&self, formats: Formats, replaces: Option<NodeId>) -> Option<NodeId> {
+        self.staying_peer_below(formats, |peer| replaces == Some(peer))
+    }
+
+    /// Like [`Links::peer_below`], if several nodes are about to leave.
+    pub(super) fn staying_peer_below(
+        &self,
+        formats: Formats,
+        leaves: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
         if formats == Formats::BASE {
             return None;
         }
@@ -107,7 +116,7 @@ impl Links {
         if formats <= upgrade.in_use && !upgrade.is_unmarked() {
             return None;
         }
-        let is_replaced = |peer| replaces == Some(peer) || self.network.replaced.lock().contains(&peer);
+        let is_replaced = |peer| leaves(peer) || self.network.replaced.lock().contains(&peer);
         let counts = |link: &&Link| link.is_connected() || !is_replaced(link.peer);
         let mut peers = self.all.iter().filter(counts).map(|link| link.peer);
         peers.find(|peer| self.network.formats_of(*peer) < formats)

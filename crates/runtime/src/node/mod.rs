@@ -675,7 +675,7 @@ impl<S: StateMachine> Node<S> {
 
     fn begin_rounds(&mut self) {
         for index in 0..self.hosted.len() {
-            if let Some(id) = self.hosted[index].reads.begin_round() {
+            if let Some(id) = self.hosted[index].begin_round() {
                 self.step(index, Input::Read(id));
             }
         }

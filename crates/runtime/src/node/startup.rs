@@ -49,7 +49,7 @@ use crate::peers::memory::{Memory, Start};
 use crate::peers::outbound::{AddressSource, IDENTIFY_FIRST, Link, identify};
 use crate::peers::snapshot::{SnapshotSource, send_state};
 use crate::peers::spool::Spool;
-use crate::peers::{LocalNode, Network, granted_us, joined};
+use crate::peers::{JOINS_KEY, LocalNode, Network, granted_us, joined};
 use crate::record::{GroupInstance, GroupInstances, LogRecord, NODE, Replayed};
 use crate::upgrade::{Hold, Upgrade};
 
@@ -245,6 +245,7 @@ async fn open<S: StateMachine>(
 fn myself(options: &NodeOptions, identity: &Identity) -> LocalNode {
     let own = options.nodes.iter().find(|node| node.id == options.node);
     LocalNode {
+        joins: !options.founders().contains(&options.node),
         node: options.node,
         incarnation: identity.incarnation(),
         // 0 stands for releases without start numbers.
@@ -431,12 +432,15 @@ impl<S: StateMachine> Node<S> {
 async fn seek(options: &NodeOptions, me: (NodeId, Incarnation)) -> Result<Genesis, String> {
     let founders = options.founders();
     let proposes = founders.iter().min() == Some(&me.0);
+    let mut has_warned = false;
     loop {
         let mut voters = vec![me];
+        let mut joiners = Vec::new();
         for node in options.nodes.iter().filter(|node| node.id != me.0) {
             let Ok((_, hello)) = identify(&options.env, node.id, &node.peer, IDENTIFY_FIRST).await else {
                 continue;
             };
+            let joins = hello.metadata().contains_key(JOINS_KEY);
             let hello = hello.into_inner();
             if hello.node != node.id.0 {
                 // The address may now belong to a node of another cluster.
@@ -445,11 +449,30 @@ async fn seek(options: &NodeOptions, me: (NodeId, Incarnation)) -> Result<Genesi
             if !hello.genesis.is_empty() {
                 return adopt(&hello.genesis, me);
             }
-            if founders.contains(&node.id) {
+            if !founders.contains(&node.id) {
+                continue;
+            }
+            // The configuration of this node doesn't say which of the others join.
+            if joins && founders.iter().min() == Some(&node.id) {
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(
+                        node = %node.id,
+                        "the node with the lowest id must create a new cluster, but it has joins = true"
+                    );
+                }
+            } else if joins {
+                joiners.push(node.id.0);
+            } else {
                 voters.push((node.id, Incarnation(hello.incarnation)));
             }
         }
-        if proposes && voters.len() == founders.len() {
+        if proposes && voters.len() + joiners.len() == founders.len() {
+            if !joiners.is_empty() {
+                tracing::warn!(
+                    ?joiners,
+                    "these nodes have joins = true, so the first groups have no replicas on them"
+                );
+            }
             return Ok(Genesis::new(voters, options.groups.clone(), options.genesis.clone()));
         }
         tokio::time::sleep(GENESIS_POLL).await;

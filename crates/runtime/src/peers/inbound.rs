@@ -13,6 +13,7 @@ use paxos::ids::{Generation, GroupId, NodeId, Slot};
 use paxos::message::{Envelope, Message, Payload};
 use rand::RngExt;
 use tokio_stream::Stream;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 use wire::v1;
 use wire::v1::peer_server::Peer;
@@ -196,7 +197,12 @@ impl Peer for PeerService {
 
     async fn identify(&self, _: Request<v1::IdentifyRequest>) -> Result<Response<v1::PeerHello>, Status> {
         let genesis = self.network.genesis.lock().as_ref().map(|g| g.encode()).unwrap_or_default();
-        Ok(self.with_upgrade(v1::PeerHello { genesis: genesis.into(), ..self.network.hello(None) }))
+        let mut response =
+            self.with_upgrade(v1::PeerHello { genesis: genesis.into(), ..self.network.hello(None) });
+        if self.network.myself.joins {
+            response.metadata_mut().insert(crate::peers::JOINS_KEY, MetadataValue::from_static("true"));
+        }
+        Ok(response)
     }
 }
 

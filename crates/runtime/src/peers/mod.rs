@@ -84,7 +84,12 @@ pub(crate) struct LocalNode {
     pub(crate) start: Start,
     /// `host:port` of its peer port according to its configuration; empty if unknown.
     pub(crate) address: String,
+    /// Whether it joins an existing cluster, according to its configuration.
+    pub(crate) joins: bool,
 }
+
+/// Metadata key with which a joining node answers `Identify`. A new Genesis leaves such a node out.
+pub(crate) const JOINS_KEY: &str = "synod-joins";
 
 /// Network faults that a demo cluster injects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -10,6 +10,8 @@
 //!    after each batch, and answers it when the lock is gone.
 //!
 //! A read under a lease skips all four steps. If the lease has ended or the key is locked, it becomes a quorum read.
+//!
+//! Heartbeats also name the chosen slots. So a round without reads lets watchers at the followers see a write at once.
 
 use std::sync::atomic::AtomicU64;
 
@@ -47,6 +49,8 @@ pub(crate) struct Reads<S: StateMachine> {
     /// Confirmed reads that wait for locks.
     blocked: Vec<PendingRead<S>>,
     last_round: u64,
+    /// The end of the chosen slots when the last round began.
+    announced_end: Slot,
 }
 
 impl<S: StateMachine> Default for Reads<S> {
@@ -57,6 +61,7 @@ impl<S: StateMachine> Default for Reads<S> {
             confirmed: Vec::new(),
             blocked: Vec::new(),
             last_round: 0,
+            announced_end: Slot::default(),
         }
     }
 }
@@ -72,14 +77,23 @@ impl<S: StateMachine> Reads<S> {
     }
 
     /// Starts a round of heartbeats for the waiting reads, unless too many rounds are in progress.
-    pub(crate) fn begin_round(&mut self) -> Option<ReadId> {
-        if self.waiting.is_empty() || self.rounds.len() >= ROUNDS_MAX {
-            return None;
-        }
+    pub(crate) fn begin_round(&mut self, chosen_end: Slot) -> Option<ReadId> {
+        let may_begin = !self.waiting.is_empty() && self.rounds.len() < ROUNDS_MAX;
+        may_begin.then(|| self.push_round(chosen_end))
+    }
+
+    /// Starts a round for the chosen slots that no round has announced, unless one is in progress.
+    pub(crate) fn begin_announcement(&mut self, chosen_end: Slot) -> Option<ReadId> {
+        let may_begin = self.announced_end < chosen_end && self.rounds.is_empty();
+        may_begin.then(|| self.push_round(chosen_end))
+    }
+
+    fn push_round(&mut self, chosen_end: Slot) -> ReadId {
+        self.announced_end = chosen_end;
         self.last_round += 1;
         let id = ReadId(self.last_round);
         self.rounds.push((id, std::mem::take(&mut self.waiting)));
-        Some(id)
+        id
     }
 
     fn take_round(&mut self, id: ReadId) -> Option<Vec<PendingRead<S>>> {

@@ -164,7 +164,7 @@ impl<S: StateMachine> Node<S> {
             let marked = self.identity.formats();
             self.refuse_queued(index, RefusedReason::DiskFull, |flags| flags.formats > marked);
         }
-        let rules = self.rules_for_batch(index);
+        let rules = self.rules_for_batch(index).max(self.formats_for_shrinking(index));
         let room = self.room_for_batch(index);
         let hosted = &mut self.hosted[index];
         let bytes_max = bytes_max.min(hosted.overload.batch_bytes());
@@ -177,6 +177,16 @@ impl<S: StateMachine> Node<S> {
         Counters::add(&self.shared.counters.batches, 1);
         Counters::add(&self.shared.counters.requests, requests as u64);
         self.step(index, Input::Propose(batch));
+    }
+
+    /// An oversized group can shrink once it has applied a batch with these formats.
+    fn formats_for_shrinking(&self, index: usize) -> Formats {
+        let is_in_use = self.identity.formats() >= Formats::SHRINKING;
+        if is_in_use && self.hosted[index].replica.membership().is_oversized() {
+            Formats::SHRINKING
+        } else {
+            Formats::BASE
+        }
     }
 
     /// The timestamp of the next batch of any group. All groups use the highest log time, because clients
