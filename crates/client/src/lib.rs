@@ -177,6 +177,8 @@ pub use results::{Number, Versioned, Written};
 pub use retry_budget::RetryBudget;
 pub use routing::{Group, Location, Member, Routing};
 pub use scan::{Pair, Scan};
+#[doc(hidden)]
+pub use shardmaster::FirstLayout;
 pub use shardmaster::Shardmaster;
 #[doc(hidden)]
 pub use snapshot::MirrorCalls;

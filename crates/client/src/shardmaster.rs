@@ -4,6 +4,9 @@
 //! Changes are safe to repeat: a change that was already made is reported as such. If a change was sent and
 //! no node answered, it may have been made, and the error's outcome says so.
 
+mod first_layout;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +25,7 @@ use crate::access::{Access, Authorized};
 use crate::call::Shared;
 use crate::error::{Cause, Error, ErrorKind, Outcome};
 use crate::metadata::{self, Reason};
+pub use first_layout::FirstLayout;
 
 /// Timeout of one node, short enough to leave time for others.
 const TRY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -183,6 +187,31 @@ impl Shardmaster {
     pub async fn remove_node(&self, node: u32, dry_run: bool) -> Result<MembersResponse, Error> {
         let request = RemoveNodeRequest { node, dry_run };
         self.ask(!dry_run, request, |mut node, request| async move { node.remove_node(request).await }).await
+    }
+
+    /// Like [`Shardmaster::remove_node`] for several nodes. None of them gets a replica of another, so each replica is
+    /// copied once. After an error, some of the nodes may be removed; repeat the call for the rest.
+    ///
+    /// # Errors
+    /// The same as for [`Shardmaster::remove_node`].
+    pub async fn remove_nodes(&self, nodes: &[u32], dry_run: bool) -> Result<MembersResponse, Error> {
+        let all = nodes.iter().map(u32::to_string).collect::<Vec<_>>().join(" ");
+        let remove = |mut node: ShardmasterClient<_>, request| {
+            let mut request = tonic::Request::new(request);
+            if let Ok(all) = all.parse() {
+                request.metadata_mut().insert(wire::REMOVED_WITH_KEY, all);
+            }
+            async move { node.remove_node(request).await }
+        };
+        let mut groups = BTreeMap::new();
+        for (index, node) in nodes.iter().enumerate() {
+            let removed = self.ask(!dry_run, RemoveNodeRequest { node: *node, dry_run }, remove).await;
+            let has_begun = index > 0 && !dry_run;
+            for group in removed.map_err(|error| with_outcome(error, has_begun))?.groups {
+                groups.insert(group.group, group);
+            }
+        }
+        Ok(MembersResponse { groups: groups.into_values().collect(), waiting: Vec::new() })
     }
 
     /// Sets whether a group keeps its members when the cluster spreads replicas.

@@ -26,6 +26,9 @@ const PUSHBACK_KEY: &str = "grpc-retry-pushback-ms";
 pub const STATE_FULL: &str = "no memory is left for more data on a node of the group (limits.state; `kvctl status` shows which): \
     delete keys, or give the nodes more memory";
 
+/// Follows [`STATE_FULL`] if the cluster has enough nodes for another group.
+pub const SPARE_NODES: &str = "some nodes store no data, and `kvctl group add` gives them a share";
+
 /// The reason why a call was refused before it reached the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rejected {

@@ -94,17 +94,18 @@ impl Layout {
         self.groups.iter().filter(|members| !self.leaving.contains(&members.group_ref.group))
     }
 
-    /// Ties changes to the desired members for which they were planned.
+    /// Ties changes to the desired members for which they were planned. A group may have several, one after another.
     pub fn planned(&self, changes: &[Change]) -> Vec<PlannedChange> {
-        let planned = |Change { group, add, remove }: &Change| {
+        let planned = |(index, Change { group, add, remove }): (usize, &Change)| {
             let members = self.groups.iter().find(|members| members.group_ref.group == *group)?;
+            let earlier = changes[..index].iter().filter(|change| change.group == *group).count();
             Some(PlannedChange {
                 group_ref: members.group_ref,
-                after: members.request_number,
+                after: members.request_number + earlier as u64,
                 add: add.clone(),
                 remove: *remove,
             })
         };
-        changes.iter().filter_map(planned).collect()
+        changes.iter().enumerate().filter_map(planned).collect()
     }
 }

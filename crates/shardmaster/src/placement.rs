@@ -2,8 +2,12 @@
 //! replicas over zones and nodes. The plan is a pure function of what the shardmaster's leader measures. It runs
 //! outside of `apply`, and results in ordinary changes of the desired members.
 //!
-//! A replica moves only if that leaves fewer pairs of its group in one zone, or equally many and a lower sum of the
-//! squares of the nodes' numbers of replicas. So the moves end, and no replica goes back and forth.
+//! A replica moves only if that lowers one of three sums, and raises none before it in this list. So the moves end, and
+//! no replica goes back and forth.
+//!
+//! 1. The pairs of a group's members that share a zone.
+//! 2. The squares of each node's number of data groups. The shardmaster stores almost nothing, so it doesn't count here.
+//! 3. The squares of each node's number of replicas.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +15,7 @@ use std::fmt;
 use std::time::Duration;
 
 use paxos::ids::{GroupId, NodeId};
+use paxos::quorum::VOTERS_MAX;
 
 use crate::ids::SHARDMASTER;
 use crate::refusal::group_name;
@@ -130,6 +135,33 @@ pub struct Plan {
     pub waiting: Vec<Waiting>,
 }
 
+/// The replicas on a node, as far as they count for the placement of one group. Fewer sort first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Load {
+    data_groups: usize,
+    replicas: usize,
+}
+
+impl Load {
+    /// Whether it evens out the loads to move a replica from here to `to`.
+    fn exceeds(self, to: Load) -> bool {
+        self.data_groups >= to.data_groups + 2 || self.replicas >= to.replicas + 2
+    }
+}
+
+/// Number of members of a new group, given those of the existing data groups.
+fn new_group_size(sizes: impl Iterator<Item = usize>) -> usize {
+    sizes.filter(|size| *size <= VOTERS_MAX).max().unwrap_or(MEMBERS_MIN)
+}
+
+/// Number of new groups that could have nodes to themselves, once the existing data groups of these sizes are spread.
+pub fn spare_groups(nodes: usize, sizes: &[usize]) -> usize {
+    let size = new_group_size(sizes.iter().copied());
+    // A smaller group first grows onto the spare nodes.
+    let needed: usize = sizes.iter().map(|size| MEMBERS_MIN.max(*size)).sum();
+    nodes.saturating_sub(needed) / size.max(MEMBERS_MIN)
+}
+
 impl Cluster {
     /// Plans the next change. Lost nodes come first.
     pub fn plan(&self, policy: &Policy) -> Plan {
@@ -153,18 +185,64 @@ impl Cluster {
         plan
     }
 
-    /// Plans the changes that give all replicas of a node to others.
+    /// Plans the changes that give all replicas of these nodes to the remaining ones.
     ///
     /// # Errors
-    /// The first group for which there is no other node.
-    pub fn removal(mut self, node: NodeId) -> Result<Vec<Change>, GroupId> {
+    /// The first node and group for which there is no other node.
+    pub fn removal(mut self, nodes: &[NodeId]) -> Result<Vec<Change>, (NodeId, GroupId)> {
+        for (_, node) in self.nodes.iter_mut().filter(|(id, _)| nodes.contains(id)) {
+            node.is_drained = true;
+        }
         let mut changes = Vec::new();
-        while let Some(group) = self.groups.iter().find(|group| group.desired.contains(&node)) {
-            let change = self.replacement(group, node).ok_or(group.id)?;
-            self.begin(&change);
-            changes.push(change);
+        for node in nodes {
+            while let Some(group) = self.groups.iter().find(|group| group.desired.contains(node)) {
+                let change = self.replacement(group, *node).ok_or((*node, group.id))?;
+                self.begin(&change);
+                changes.push(change);
+            }
         }
         Ok(changes)
+    }
+
+    /// Adds an empty group that is as large as the others, and returns its members.
+    ///
+    /// # Errors
+    /// The number of nodes that the group needs, if fewer are up and not drained.
+    pub fn add_group(&mut self, id: GroupId) -> Result<BTreeSet<NodeId>, usize> {
+        let size = new_group_size(self.data_groups().map(|group| group.desired.len()));
+        let mut group = Group {
+            id,
+            desired: BTreeSet::new(),
+            voters: BTreeSet::new(),
+            is_settled: true,
+            is_pinned: false,
+            has_leader: true,
+            state_bytes: 0,
+        };
+        while group.desired.len() < size {
+            let rank = |new: &NodeId| {
+                (self.is_reserved(*new), self.neighbours(&group, *new, None), self.load(&group, *new))
+            };
+            let new = self.candidates(&group).min_by_key(rank).ok_or(size)?;
+            group.desired.insert(new);
+        }
+        group.voters = group.desired.clone();
+        let members = group.desired.clone();
+        self.groups.push(group);
+        Ok(members)
+    }
+
+    /// Number of new groups that could have nodes to themselves. Nodes that are down or drained don't count.
+    pub fn spare_groups(&self) -> usize {
+        let is_usable = |id: NodeId, node: &Node| self.stores_data(id) || (node.is_up && !node.is_drained);
+        let nodes = self.nodes.iter().filter(|(id, node)| is_usable(**id, node)).count();
+        let sizes: Vec<usize> = self.data_groups().map(|group| group.desired.len()).collect();
+        spare_groups(nodes, &sizes)
+    }
+
+    /// Whether a node should be a member of a data group.
+    pub fn stores_data(&self, node: NodeId) -> bool {
+        self.data_groups().any(|group| group.desired.contains(&node))
     }
 
     /// Changes the desired members, as the shardmaster will.
@@ -211,7 +289,7 @@ impl Cluster {
     fn replacement(&self, group: &Group, old: NodeId) -> Option<Change> {
         let new = self.candidates(group).min_by_key(|new| {
             let neighbours = self.neighbours(group, *new, Some(old));
-            (!group.voters.contains(new), neighbours, self.is_reserved(*new), self.replicas_on(*new))
+            (!group.voters.contains(new), neighbours, self.is_reserved(*new), self.load(group, *new))
         })?;
         Some(Change { group: group.id, add: vec![new], remove: Some(old) })
     }
@@ -236,7 +314,7 @@ impl Cluster {
             while grown.desired.len() < MEMBERS_MIN {
                 let free = self.candidates(&grown).filter(|new| !self.is_reserved(*new));
                 let new =
-                    free.min_by_key(|new| (self.neighbours(&grown, *new, None), self.replicas_on(*new)))?;
+                    free.min_by_key(|new| (self.neighbours(&grown, *new, None), self.load(group, *new)))?;
                 grown.desired.insert(new);
             }
             let add = grown.desired.difference(&group.desired).copied().collect();
@@ -248,16 +326,18 @@ impl Cluster {
     /// leader carries out the plan.
     fn best_move(&self) -> Option<Change> {
         let movable = self.nodes.iter().filter(|(id, node)| !node.is_drained && !self.is_reserved(**id));
-        let replicas: BTreeMap<NodeId, usize> = movable.map(|(id, _)| (*id, self.replicas_on(*id))).collect();
+        let movable: Vec<NodeId> = movable.map(|(id, _)| *id).collect();
         let mut moves = Vec::new();
         // A smaller group can't survive a failure, so spreading it would let more nodes stop the cluster.
         for group in self.groups.iter().filter(|it| !it.is_pinned && it.desired.len() >= MEMBERS_MIN) {
+            let loads: BTreeMap<NodeId, Load> =
+                movable.iter().map(|id| (*id, self.load(group, *id))).collect();
             let pairs =
                 self.candidates(group).flat_map(|to| group.desired.iter().map(move |from| (*from, to)));
             for (from, to) in pairs {
-                let (Some(more), Some(fewer)) = (replicas.get(&from), replicas.get(&to)) else { continue };
+                let (Some(more), Some(fewer)) = (loads.get(&from), loads.get(&to)) else { continue };
                 let [before, after] = [from, to].map(|node| self.neighbours(group, node, Some(from)));
-                if after < before || (after == before && *more >= fewer + 2) {
+                if after < before || (after == before && more.exceeds(*fewer)) {
                     let rank = (Reverse(before - after), group.id == SHARDMASTER, *fewer, Reverse(*more));
                     moves.push((rank, group.id, from, to));
                 }
@@ -297,6 +377,16 @@ impl Cluster {
 
     fn members_down(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.nodes.iter().filter(|(id, node)| !node.is_up && self.replicas_on(**id) > 0).map(|(id, _)| *id)
+    }
+
+    fn load(&self, placed: &Group, node: NodeId) -> Load {
+        let is_data = |group: &Group| group.id != SHARDMASTER;
+        let data_groups = self.groups_on(node).filter(|group| is_data(placed) && is_data(group)).count();
+        Load { data_groups, replicas: self.replicas_on(node) }
+    }
+
+    fn data_groups(&self) -> impl Iterator<Item = &Group> + '_ {
+        self.groups.iter().filter(|group| group.id != SHARDMASTER)
     }
 
     fn replicas_on(&self, node: NodeId) -> usize {

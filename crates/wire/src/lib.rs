@@ -60,6 +60,10 @@ pub const TIMELINE_KEY: &str = "synod-timeline";
 /// Metadata key with which the holder of a lock marks its calls of the `Kv` service.
 pub const LOCK_TOKEN_KEY: &str = "synod-lock-token";
 
+/// Metadata key of `RemoveNode` with the ids of further nodes that are about to be removed, separated by spaces. The
+/// call moves their replicas, too. Releases before 0.6.0 ignore it.
+pub const REMOVED_WITH_KEY: &str = "synod-removed-with";
+
 /// Metadata key of calls that a test cluster spares from lost replies and delays. A gateway injects those itself.
 pub const NO_CLIENT_FAULTS_KEY: &str = "synod-no-client-faults";
 

@@ -184,7 +184,7 @@ impl GroupHosting {
         }
         let version = self.context.directory.version();
         if self.members_version < version
-            && let Some(Answer::Members { groups, replaced }) = self.ask_master(Query::Members, here).await
+            && let Some(Answer::Members { groups, replaced }) = self.members_since(version, here).await
         {
             self.handle.set_replaced(replaced.clone());
             self.context.directory.set_members(AllMembers { groups, replaced });
@@ -199,15 +199,26 @@ impl GroupHosting {
         true
     }
 
+    /// Reads members that are at least as new as this version of the table. They aren't read again until the next version.
+    async fn members_since(&self, version: u64, here: bool) -> Option<Answer> {
+        if !here && let Ok(answer) = self.groups.query(Query::Members, Duration::ZERO).await {
+            return Some(answer);
+        }
+        // The table may have come from the leader, and the local replica may lag or have been removed.
+        let local = self.read_replica(Query::Routing { newer_than: version - 1 }).await?;
+        if matches!(local, Answer::Unchanged) { None } else { self.read_replica(Query::Members).await }
+    }
+
     async fn ask_master(&self, query: Query, here: bool) -> Option<Answer> {
-        let has_replica = self.context.node.generation(SHARDMASTER).is_some();
         if !here && let Ok(answer) = self.groups.query(query.clone(), Duration::ZERO).await {
             return Some(answer);
         }
         // Without a majority, the local state is the best that this node can know.
-        if !has_replica {
-            return None;
-        }
+        self.read_replica(query).await
+    }
+
+    async fn read_replica(&self, query: Query) -> Option<Answer> {
+        self.context.node.generation(SHARDMASTER)?;
         match self.context.read(SHARDMASTER, machine::Query::Master(query)).await {
             Some(machine::Answer::Master(answer)) => Some(answer),
             _ => None,

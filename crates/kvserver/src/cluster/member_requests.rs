@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use daemon::refusal::status;
 use paxos::ids::{GroupId, Incarnation, NodeId};
+use paxos::quorum::VOTERS_MAX;
 use shardmaster::command::Command;
 use shardmaster::group::Member;
 use shardmaster::members::{GroupMembers, Layout};
@@ -19,8 +20,8 @@ pub(super) enum MemberRequest {
     Change { group: GroupId, add: Vec<NodeId>, remove: Vec<NodeId> },
     /// Gives all replicas of a node to another one.
     Replace { old: NodeId, new: NodeId },
-    /// Gives all replicas of a node to those that suit best.
-    Remove(NodeId),
+    /// Gives all replicas of a node to those that suit best, and also the replicas of the nodes that leave `with` it.
+    Remove { node: NodeId, with: BTreeSet<NodeId> },
 }
 
 /// The shardmaster command for a request, and the groups that it affects.
@@ -35,7 +36,7 @@ impl MemberRequest {
     pub(super) fn removed(&self) -> Option<NodeId> {
         match self {
             MemberRequest::Change { .. } => None,
-            MemberRequest::Replace { old, .. } | MemberRequest::Remove(old) => Some(*old),
+            MemberRequest::Replace { old, .. } | MemberRequest::Remove { node: old, .. } => Some(*old),
         }
     }
 
@@ -57,27 +58,26 @@ impl MemberRequest {
                 });
                 Ok(Prepared { command: Command::ReplaceNode { old, new }, groups: groups.collect() })
             }
-            MemberRequest::Remove(node) => removal(node, is_repeated, layout, cluster),
+            MemberRequest::Remove { node, mut with } => {
+                with.insert(node);
+                removal(node, &Vec::from_iter(with), is_repeated, layout, cluster)
+            }
         }
     }
 }
 
-fn removal(node: NodeId, is_repeated: bool, layout: &Layout, cluster: &Cluster) -> Result<Prepared, Status> {
-    // The operator will stop the node afterwards, and a group that is leaving gets no other members.
-    let is_needed = |members: &GroupMembers| {
-        let voters = members.present.voters();
-        is_up(cluster, node)
-            || 2 * voters.iter().filter(|voter| is_up(cluster, *voter)).count() <= voters.len()
-    };
-    let mut leaving =
-        layout.groups.iter().filter(|members| layout.leaving.contains(&members.group_ref.group));
-    if let Some(members) = leaving.find(|members| members.involves(node) && is_needed(members)) {
-        let group = group_name(members.group_ref.group);
-        return Err(precondition(&format!(
-            "{group} is leaving, and needs {node} until its shards have moved"
-        )));
+/// Moves the replicas of all `leaving` nodes, and removes `node`, which is one of them.
+fn removal(
+    node: NodeId,
+    leaving: &[NodeId],
+    is_repeated: bool,
+    layout: &Layout,
+    cluster: &Cluster,
+) -> Result<Prepared, Status> {
+    for node in leaving {
+        check_leaving_groups(*node, layout, cluster)?;
     }
-    let changes = cluster.clone().removal(node).map_err(|group| {
+    let changes = cluster.clone().removal(leaving).map_err(|(node, group)| {
         precondition(&format!(
             "no node can take the place of {node} in {}: add a node with enough room, or shrink the group with \
              `kvctl member remove --group {} {}`",
@@ -87,17 +87,57 @@ fn removal(node: NodeId, is_repeated: bool, layout: &Layout, cluster: &Cluster) 
         ))
     })?;
     let groups = layout.staying().filter_map(|members| {
-        let is_open = members.involves(node) || (!members.is_settled() && (is_repeated || !members.saved));
-        match changes.iter().find(|change| change.group == members.group_ref.group) {
-            Some(change) => Some(edited(members, &change.add, &[node])),
-            None => is_open.then(|| members.clone()),
+        let of_group = changes.iter().filter(|change| change.group == members.group_ref.group);
+        let add: Vec<NodeId> = of_group.flat_map(|change| change.add.iter().copied()).collect();
+        if !add.is_empty() {
+            return Some(edited(members, &add, leaving));
         }
+        let is_open = members.involves(node) || (!members.is_settled() && (is_repeated || !members.saved));
+        is_open.then(|| members.clone())
     });
     let command = Command::Place { changes: layout.planned(&changes), removes: Some(node) };
     Ok(Prepared { command, groups: groups.collect() })
 }
 
+/// The operator will stop a node after its removal, and a group that is leaving gets no other members.
+fn check_leaving_groups(node: NodeId, layout: &Layout, cluster: &Cluster) -> Result<(), Status> {
+    let is_needed = |members: &GroupMembers| {
+        let voters = members.present.voters();
+        is_up(cluster, node)
+            || 2 * voters.iter().filter(|voter| is_up(cluster, *voter)).count() <= voters.len()
+    };
+    let mut leaving =
+        layout.groups.iter().filter(|members| layout.leaving.contains(&members.group_ref.group));
+    match leaving.find(|members| members.involves(node) && is_needed(members)) {
+        Some(members) => {
+            let group = group_name(members.group_ref.group);
+            Err(precondition(&format!("{group} is leaving, and needs {node} until its shards have moved")))
+        }
+        None => Ok(()),
+    }
+}
+
 impl Prepared {
+    /// Checks that an oversized group shrinks to an allowed size. It can't get other members before.
+    pub(super) fn check_size(&self, layout: &Layout) -> Result<(), Status> {
+        for before in layout.staying().filter(|members| members.present.is_oversized()) {
+            let Some(after) = self.groups.iter().find(|it| it.group_ref == before.group_ref) else {
+                continue;
+            };
+            if after.desired.len() > VOTERS_MAX {
+                let group = before.group_ref.group;
+                return Err(precondition(&format!(
+                    "{} has {} voters, and must first shrink to {VOTERS_MAX} or fewer in one step: \
+                     `kvctl member remove --group {} NODE...`",
+                    group_name(group),
+                    before.present.voters().len(),
+                    group.0
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks that new members answer and aren't drained, and that each group that changes would keep a majority.
     pub(super) fn check(&self, cluster: &Cluster) -> Result<(), Status> {
         for before in &cluster.groups {

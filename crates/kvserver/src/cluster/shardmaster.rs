@@ -1,6 +1,7 @@
 //! The gRPC service of the shardmaster: changes of the assignment, ShardMaps, migrations, rebalancing, drained
 //! nodes, members of groups. Every node offers it, and forwards requests to the shardmaster's leader.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use shardmaster::refusal::Refusal;
 use shardmaster::tenants::{self, TenantCommand, TenantError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 use wire::codec::size::{RESPONSE_BYTES, fitting};
 use wire::v1;
@@ -88,7 +90,7 @@ impl ShardmasterService {
         }
     }
 
-    /// Replaces the states that the groups had when the map was created by their current states. Groups that
+    /// Replaces the states and nodes that the groups had when the map was created by their current ones. Groups that
     /// no longer exist are dropped.
     async fn with_present_states(&self, mut map: v1::ShardMap) -> Result<v1::ShardMap, Status> {
         let Answer::Routing(routing) = self.query(Query::Routing { newer_than: 0 }).await? else {
@@ -100,6 +102,7 @@ impl ShardmasterService {
             });
             if let Some(now) = now {
                 group.state = now.state.word().to_string();
+                group.nodes = now.members.iter().map(|member| member.node.0).collect();
             }
             now.is_some()
         });
@@ -135,6 +138,7 @@ impl ShardmasterService {
         let mut layout = self.layout(request.removed()).await?;
         let cluster = survey(context, &self.balancer, &layout).await;
         let prepared = request.prepare(&layout, &cluster)?;
+        prepared.check_size(&layout)?;
         if let Answer::DryRun(Reply::Refused(refusal)) =
             self.query(Query::DryRun(prepared.command.clone())).await?
         {
@@ -235,6 +239,16 @@ fn members_of(members: &GroupMembers, layout: &Layout) -> v1::GroupMembers {
         pinned: layout.pinned.contains(&members.group_ref.group),
         ..v1::GroupMembers::default()
     }
+}
+
+/// The further nodes that a request to remove a node names.
+fn removed_with(headers: &MetadataMap) -> Result<BTreeSet<NodeId>, Status> {
+    let Some(ids) = headers.get(wire::REMOVED_WITH_KEY) else { return Ok(BTreeSet::new()) };
+    let nodes =
+        ids.to_str().ok().and_then(|ids| ids.split(' ').map(|id| id.parse().ok().map(NodeId)).collect());
+    nodes.ok_or_else(|| {
+        Status::invalid_argument(format!("{} isn't a list of node ids", wire::REMOVED_WITH_KEY))
+    })
 }
 
 fn mismatched() -> Status {
@@ -470,8 +484,9 @@ impl Shardmaster for ShardmasterService {
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> Result<Response<v1::MembersResponse>, Status> {
+        let with = removed_with(request.metadata())?;
         let v1::RemoveNodeRequest { node, dry_run } = request.into_inner();
-        self.change_of_members(MemberRequest::Remove(NodeId(node)), dry_run).await
+        self.change_of_members(MemberRequest::Remove { node: NodeId(node), with }, dry_run).await
     }
 
     async fn tenants(

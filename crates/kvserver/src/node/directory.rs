@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use daemon::config::{self, Config};
-use daemon::refusal::{Rejected, STATE_FULL, group_unreachable, old_release, refusal, refusal_of};
+use daemon::refusal::{
+    Rejected, SPARE_NODES, STATE_FULL, group_unreachable, old_release, refusal, refusal_of,
+};
 use kvstore::command::ShardId;
 use kvstore::routing;
 use parking_lot::RwLock;
@@ -15,6 +17,7 @@ use paxos::ids::{Generation, GroupId, Incarnation, NodeId};
 use runtime::api::{Refused, RefusedReason};
 use shardmaster::ids::{Epoch, GroupRef, Owner, SHARDMASTER};
 use shardmaster::members::GroupMembers;
+use shardmaster::placement::spare_groups;
 use tokio::sync::Notify;
 use wire::v1;
 
@@ -122,6 +125,12 @@ impl Table {
     pub(crate) fn shards_of(&self, group: GroupId) -> impl Iterator<Item = ShardId> + '_ {
         let owned = move |(_, owner): &(ShardId, &Owner)| owner.group.group == group;
         (0..).map(ShardId).zip(&self.owners).filter(owned).map(|(shard, _)| shard)
+    }
+
+    /// Whether there are enough nodes for another group that shares none of them.
+    fn has_spare_nodes(&self) -> bool {
+        let sizes: Vec<usize> = self.groups.values().map(|group| group.members.len()).collect();
+        spare_groups(self.nodes.values().filter(|node| !node.is_gone()).count(), &sizes) > 0
     }
 
     /// `host:port` of the client port; empty if it isn't known.
@@ -271,6 +280,7 @@ impl Directory {
         let leader = refused
             .leader
             .filter(|leader| *leader != self.node || refused.reason != RefusedReason::NotLeader);
+        let with_advice;
         let (code, message) = match (refused.reason, leader) {
             (RefusedReason::NotLeader, Some(_)) => (v1::Code::NotLeader, "another node leads the group"),
             (RefusedReason::NotLeader, None) => {
@@ -281,6 +291,10 @@ impl Directory {
             }
             (RefusedReason::Busy, _) => (v1::Code::Busy, "a queue of the node is full"),
             (RefusedReason::DiskFull, _) => (v1::Code::DiskFull, "the node's disk is full"),
+            (RefusedReason::StateFull, _) if self.table().has_spare_nodes() => {
+                with_advice = format!("{STATE_FULL}; {SPARE_NODES}");
+                (v1::Code::TooLarge, with_advice.as_str())
+            }
             (RefusedReason::StateFull, _) => (v1::Code::TooLarge, STATE_FULL),
             (RefusedReason::TooLarge, _) => (v1::Code::TooLarge, "the request is too large for a log entry"),
             (RefusedReason::Stopping, _) => (v1::Code::Stopping, "the node is stopping"),

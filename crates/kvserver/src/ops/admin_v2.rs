@@ -1,8 +1,9 @@
-//! The admin service of the package `synod.v2`: the upgrade, overloads, and one injected fault. It never needs a quorum.
+//! The admin service of the package `synod.v2`: the upgrade, overloads, known nodes, and one injected fault. It never needs a quorum.
 
 use std::sync::Arc;
 
 use daemon::ports::connections::{Connection, Connections};
+use paxos::ids::NodeId;
 use paxos::rsm::formats::Formats;
 use runtime::api::ReplicaStatus;
 use runtime::upgrade::{Hold, Upgrade};
@@ -10,6 +11,7 @@ use tonic::{Request, Response, Status};
 use wire::v2;
 
 use crate::node::context::NodeContext;
+use crate::node::directory::{Directory, NodeEntry};
 
 /// The release that reads [`Formats::PREVIOUS`].
 const PREVIOUS_RELEASE: &str = "0.5.0";
@@ -33,6 +35,7 @@ impl v2::admin_server::Admin for AdministrationV2 {
         Ok(Response::new(v2::StatusResponse {
             upgrade: Some(encode(&self.context.node.handle().upgrade())),
             overloads: status.replicas.iter().filter_map(overload_of).collect(),
+            nodes: known_nodes(&self.context.directory),
         }))
     }
 
@@ -56,6 +59,17 @@ impl v2::admin_server::Admin for AdministrationV2 {
         connections.close_others(request.extensions().get::<Arc<Connection>>().map(|own| own.number()));
         Ok(Response::new(v2::DisconnectResponse {}))
     }
+}
+
+fn known_nodes(directory: &Directory) -> Vec<v2::KnownNode> {
+    let table = directory.table();
+    let masters = directory.masters();
+    let known = |(node, entry): (&NodeId, &NodeEntry)| v2::KnownNode {
+        node: node.0,
+        client_address: entry.client.clone(),
+        has_shardmaster: masters.contains(node),
+    };
+    table.nodes.iter().filter(|(_, entry)| !entry.is_gone()).map(known).collect()
 }
 
 fn overload_of(replica: &ReplicaStatus) -> Option<v2::Overload> {

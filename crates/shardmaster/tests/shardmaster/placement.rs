@@ -82,6 +82,56 @@ fn replicas_spread_over_zones_and_nodes() {
     }
 }
 
+#[test]
+fn the_shardmaster_takes_no_place_of_a_data_group() {
+    for before in ["123 123 123 123", "123 456 456 789", "789 123 123 456"] {
+        let mut cluster = cluster("---------", before);
+        settle(&mut cluster, &POLICY);
+        assert!((1..=9).all(|node| cluster.stores_data(NodeId(node))), "{}", members(&cluster));
+    }
+}
+
+#[test]
+fn a_new_group_gets_the_nodes_with_the_least_data() {
+    let cases = [
+        ("unused nodes", "---------", "123 123", "456"),
+        ("nodes that have only the shardmaster", "------", "123 456", "123"),
+        ("a node in each zone", "abcaabbcc", "123 123", "468"),
+        ("as many as the others have", "-------", "123 12345", "14567"),
+        ("three, beside an oversized group", "---------", "123456789 123456789", "123"),
+        ("no nodes of a pinned group", "------", "123 123 123 456!", "123"),
+    ];
+    for (what, zones, before, expected) in cases {
+        let mut cluster = cluster(zones, before);
+        cluster.add_group(GroupId(9)).unwrap();
+        assert_eq!(members(&cluster), format!("{before} {expected}"), "{what}");
+    }
+    let mut three = cluster("---", "123 123");
+    node(&mut three, 2).is_drained = true;
+    assert_eq!(three.add_group(GroupId(2)), Err(3));
+}
+
+#[test]
+fn only_nodes_that_no_group_will_need_are_spare() {
+    let spare = |zones, groups| cluster(zones, groups).spare_groups();
+    assert_eq!(spare("-----", "123 123"), 0);
+    assert_eq!(spare("---------", "123 456"), 2);
+    assert_eq!(spare("---------", "123 123 123 123"), 0);
+    assert_eq!(spare("---", "1 1"), 0);
+    let mut six = cluster("------", "123 123");
+    assert_eq!(six.spare_groups(), 1);
+    silence(&mut six, 6, 1);
+    assert_eq!(six.spare_groups(), 0);
+}
+
+#[test]
+fn nodes_that_leave_together_get_no_replicas_from_each_other() {
+    let leaving: Vec<NodeId> = (4..=9).map(NodeId).collect();
+    let changes = cluster("---------", "123 123 456 789").removal(&leaving).unwrap();
+    let added: Vec<u32> = changes.iter().flat_map(|change| &change.add).map(|node| node.0).collect();
+    assert_eq!(added, [1, 2, 3, 1, 2, 3]);
+}
+
 type Edit = fn(&mut Cluster);
 
 #[test]
@@ -139,19 +189,45 @@ fn a_lost_node_is_replaced_unless_that_could_do_harm() {
 }
 
 #[test]
+fn a_drained_node_replaces_no_lost_one() {
+    let mut cluster = cluster("-----", "123");
+    silence(&mut cluster, 3, 10);
+    node(&mut cluster, 4).is_drained = true;
+    settle(&mut cluster, &POLICY);
+    assert_eq!(members(&cluster), "125");
+}
+
+#[test]
+fn a_full_node_gets_not_even_an_empty_group() {
+    let mut cluster = cluster("----", "1");
+    cluster.groups[0].state_bytes = 0;
+    node(&mut cluster, 2).room_bytes = 0;
+    settle(&mut cluster, &POLICY);
+    assert_eq!(members(&cluster), "134");
+}
+
+#[test]
+fn a_silent_node_without_replicas_delays_no_change() {
+    let mut cluster = cluster("----", "1");
+    silence(&mut cluster, 4, 60);
+    assert_eq!(settle(&mut cluster, &POLICY), "");
+    assert_eq!(members(&cluster), "123");
+}
+
+#[test]
 fn a_removal_needs_room_for_all_replicas_together() {
     let mut five = cluster("-----", "123 123! 124");
-    let changes = five.clone().removal(NodeId(1)).unwrap();
+    let changes = five.clone().removal(&[NodeId(1)]).unwrap();
     for change in &changes {
         five.begin(change);
     }
     assert_eq!(members(&five), "235 234 245");
-    assert_eq!(five.removal(NodeId(1)), Ok(Vec::new()));
+    assert_eq!(five.removal(&[NodeId(1)]), Ok(Vec::new()));
 
     let mut four = cluster("----", "123 123 123");
     node(&mut four, 4).room_bytes = 250;
-    assert_eq!(four.removal(NodeId(1)), Err(GroupId(2)));
-    assert_eq!(cluster("---", "12 123").removal(NodeId(1)), Err(GroupId(1)));
+    assert_eq!(four.removal(&[NodeId(1)]), Err((NodeId(1), GroupId(2))));
+    assert_eq!(cluster("---", "12 123").removal(&[NodeId(1)]), Err((NodeId(1), GroupId(1))));
 }
 
 proptest! {

@@ -7,6 +7,20 @@ pub struct StatusResponse {
     pub upgrade: ::core::option::Option<Upgrade>,
     #[prost(message, repeated, tag = "2")]
     pub overloads: ::prost::alloc::vec::Vec<Overload>,
+    /// The nodes of the cluster, as far as this node knows. Empty from release 0.5.0.
+    #[prost(message, repeated, tag = "3")]
+    pub nodes: ::prost::alloc::vec::Vec<KnownNode>,
+}
+/// A node that hasn't been removed from the cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KnownNode {
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    #[prost(string, tag = "2")]
+    pub client_address: ::prost::alloc::string::String,
+    /// whether it is a voter of the shardmaster
+    #[prost(bool, tag = "3")]
+    pub has_shardmaster: bool,
 }
 /// The state of the cluster's upgrade, as far as the node knows.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
