@@ -19,7 +19,9 @@ use crate::clients::admission::{self, Admitted};
 use crate::clients::executor::Executor;
 use crate::clients::large::{LargeAnswers, with_room};
 use crate::clients::results::{self, Finished, Results};
+use crate::extensions::await_changes;
 use crate::groups::answer::{Responder, answered_by, check_group};
+use crate::groups::client::LONG_POLL_KEY;
 use crate::groups::members;
 use crate::load::LoadReporter;
 use crate::node::context::{NodeContext, cluster_bytes};
@@ -114,8 +116,11 @@ impl InterGroupService {
 impl Groups for InterGroupService {
     async fn submit(&self, request: Request<v1::GroupCall>) -> Result<Response<v1::GroupAnswer>, Status> {
         let sender = Sender::of(&request);
-        let call = request.into_inner();
+        let (headers, _, call) = request.into_parts();
         let handlers = self.linked(sender, call.from, &call.cluster)?;
+        if headers.contains_key(LONG_POLL_KEY) {
+            await_changes(&handlers.context, &call).await;
+        }
         let is_for_master = GroupId(call.group) == SHARDMASTER;
         let mut answer = handlers.responder.answer(call).await;
         if is_for_master && let Some(Answered::Refusal(refusal)) = &answer.result {

@@ -18,6 +18,7 @@ use crate::stats::cost::Cost;
 // Watches send the changes of keys to clients.
 pub(crate) use watch::changelogs::ChangelogTrimmer;
 pub(crate) use watch::feeds::{Feeds, WATCHERS_MAX};
+pub(crate) use watch::long_poll::await_changes;
 pub(crate) use watch::{Responses, begin as begin_watch, check_cluster_of as check_watch_cursor};
 
 // Cluster snapshots and backups have a gRPC service of their own.

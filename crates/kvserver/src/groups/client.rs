@@ -34,6 +34,7 @@ use rand::RngExt;
 use runtime::api::{Call, CallResult, Sink};
 use shardmaster::ids::{GroupRef, SHARDMASTER};
 use tokio::time::{Instant, sleep, timeout};
+use tonic::metadata::MetadataValue;
 use tonic::transport::Endpoint;
 use tonic::{Code, Response, Status};
 use wire::channel::Channel;
@@ -72,6 +73,10 @@ const CALLS_MAX: usize = 8;
 const DOWN_AFTER: Duration = Duration::from_millis(1000);
 /// How often a group that is down is probed.
 const PROBE: Duration = Duration::from_millis(200);
+/// Metadata key of a read that the leader may delay until its answer has news.
+pub(crate) const LONG_POLL_KEY: &str = "synod-long-poll";
+/// Maximum delay of such a read. A longer one would hide a silent leader for longer.
+pub(crate) const LONG_POLL_WAIT: Duration = Duration::from_millis(500);
 
 /// The reason why a call failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -93,13 +98,18 @@ pub(crate) type TakeAnswers = Arc<dyn Fn(Vec<(OutboundMessage, Option<TxnAnswer>
 /// The contents of a call to a group. They are the same in every try.
 enum GroupCall {
     One(Kind),
+    /// A read with [`LONG_POLL_KEY`].
+    Poll(Kind),
     Writes(Vec<Bytes>),
 }
 
 impl GroupCall {
     fn bytes(&self) -> usize {
         match self {
-            GroupCall::One(Kind::Write(bytes) | Kind::Read(bytes)) => bytes.len(),
+            GroupCall::One(kind) | GroupCall::Poll(kind) => {
+                let (Kind::Write(bytes) | Kind::Read(bytes)) = kind;
+                bytes.len()
+            }
             GroupCall::Writes(writes) => writes.iter().map(Bytes::len).sum(),
         }
     }
@@ -244,6 +254,15 @@ impl GroupClient {
     /// [`GroupClientError::NotExecuted`].
     pub(crate) async fn query_store(&self, to: GroupRef, query: Query) -> Result<Answer, GroupClientError> {
         match self.read(to, &machine::Query::Store(query), Duration::ZERO).await? {
+            Some(machine::Answer::Store(answer)) => Ok(answer),
+            _ => Err(GroupClientError::NotExecuted(unreadable())),
+        }
+    }
+
+    /// Like [`GroupClient::query_store`], but the leader may delay its answer until it has news.
+    pub(crate) async fn poll_store(&self, to: GroupRef, query: Query) -> Result<Answer, GroupClientError> {
+        let call = GroupCall::Poll(Kind::Read(machine::Query::Store(query).encode().into()));
+        match found_in(to.group, self.call(to, &call, Duration::ZERO).await?) {
             Some(machine::Answer::Store(answer)) => Ok(answer),
             _ => Err(GroupClientError::NotExecuted(unreadable())),
         }
@@ -417,13 +436,14 @@ impl GroupClient {
     ) -> Result<Vec<v1::GroupAnswer>, NoAnswer> {
         let lost = |why: &str| NoAnswer {
             leader: None,
-            may_be_executed: !matches!(call, GroupCall::One(Kind::Read(_))),
+            may_be_executed: !matches!(call, GroupCall::One(Kind::Read(_)) | GroupCall::Poll(_)),
             why: why.to_string(),
             refusal: None,
         };
         let is_arriving = Arc::new(AtomicBool::new(false));
         let mut answers = pin!(self.answers_of(node, to, call, &is_arriving));
-        let mut result = timeout(TRY_TIMEOUT + wire::transfer_time(call.bytes()), &mut answers).await;
+        let wait = if matches!(call, GroupCall::Poll(_)) { LONG_POLL_WAIT } else { Duration::ZERO };
+        let mut result = timeout(wait + TRY_TIMEOUT + wire::transfer_time(call.bytes()), &mut answers).await;
         if result.is_err() && is_arriving.load(Ordering::Relaxed) {
             result = timeout(DOWNLOAD_TIMEOUT, answers).await;
         }
@@ -475,11 +495,18 @@ impl GroupClient {
             Some(groups_at(self.channel_with_faults(node).await?.flag_response(is_arriving.clone())))
         };
         let (expected, answers) = match call {
-            GroupCall::One(kind) => {
+            GroupCall::One(kind) | GroupCall::Poll(kind) => {
+                let is_poll = matches!(call, GroupCall::Poll(_));
                 let call = v1::GroupCall { group, generation, from, cluster, kind: Some(kind.clone()) };
                 let answer = match &mut remote {
                     None => Ok(self.responder.answer(call).await),
-                    Some(remote) => remote.submit(call).await.map(Response::into_inner),
+                    Some(remote) => {
+                        let mut request = tonic::Request::new(call);
+                        if is_poll {
+                            request.metadata_mut().insert(LONG_POLL_KEY, MetadataValue::from_static("true"));
+                        }
+                        remote.submit(request).await.map(Response::into_inner)
+                    }
                 };
                 (1, answer.map(|answer| vec![answer]))
             }

@@ -1,48 +1,49 @@
 //! Notifies the watchers on this node of the shards that have changes for them.
 //!
-//! One task reads the watched keys that have changed in all shards: each change once, however many clients watch.
+//! One task for each group reads the watched keys that have changed: each change once, however many clients watch.
 //! It finds the watchers of a key by the key and by its prefixes, and only *marks* the shard for them. Each
 //! watcher then reads the changes itself, from the version up to which it has seen them. So the node keeps nothing
 //! for a client that reads slowly, and a change can't be lost between a client's old and new position (P11).
 //!
 //! The changes come from the replicas on this node, whether they lead or not: whatever they have applied is chosen.
-//! Groups that have no replica here are asked through their leaders, a few times a second.
+//! The leaders of other groups get a [long poll](super::long_poll). No group waits for another.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::hash::{BuildHasherDefault, DefaultHasher};
-use std::sync::Arc;
+mod follower;
+mod subscription;
+#[cfg(test)]
+mod tests;
+mod watchers;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use daemon::refusal::{old_release, refusal, status_of};
 use kvstore::command::ShardId;
 use kvstore::machine;
-use kvstore::query::{Answer, CHANGES_BYTES_MAX, Change, KeyFilter, Query, ShardChanges, WatchedKeys};
+use kvstore::query::{Answer, KeyFilter, Query, ShardChanges, WatchedKeys};
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
 use paxos::rsm::formats::Formats;
 use shardmaster::ids::{GroupRef, Owner};
 use tokio::sync::Notify;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
-use tonic::{Code, Status};
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Status;
 use wire::v1;
 
-use crate::groups::client::GroupClient;
+use crate::groups::client::{GroupClient, GroupClientError};
 use crate::node::context::NodeContext;
 use crate::node::directory::NodeEntry;
+use follower::Follower;
+pub(crate) use subscription::{Found, Subscription};
+use watchers::{Marks, Watchers};
 
 /// Maximum number of watchers on a node.
 pub(crate) const WATCHERS_MAX: usize = 16_384;
-/// Minimum time between two reads of the changed keys. More changes are then read at once.
-const PAUSE: Duration = Duration::from_millis(1);
-/// Each change of a watched shard makes the next pause longer, up to a maximum. A read visits every watched shard,
-/// which takes time from the writers of a busy node.
-const PAUSE_PER_CHANGE: Duration = Duration::from_micros(100);
-const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// Long waits for changes end on a grid with this spacing. Quiet watchers then get their progress messages together,
 /// and those on one connection share a system call.
 const WAKE_GRID: Duration = Duration::from_millis(500);
-/// How often groups without a replica on this node are asked, and how often leaders are checked.
+/// How often leaders are checked, and how often a leader of a release without long polls is asked for changes.
 pub(crate) const TICK: Duration = Duration::from_millis(200);
 /// Time after which the command to watch a shard is repeated while it has watchers. Its effect lasts more than twice
 /// as long, because a frozen shard ignores the command, and may serve again later.
@@ -60,8 +61,6 @@ pub(crate) const RETRY_MIN: Duration = Duration::from_millis(5);
 pub(crate) const RETRY_MAX: Duration = Duration::from_millis(200);
 /// How long to wait for the answer of another node.
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Number of changes that are read without a detour through another thread.
-const FEW_CHANGES: u64 = 2_000;
 
 /// The watched shards of a node, and their watchers.
 pub(crate) struct Feeds {
@@ -70,17 +69,22 @@ pub(crate) struct Feeds {
     state: Mutex<State>,
     /// The origin of [`WAKE_GRID`].
     created: Instant,
-    /// Notified when there are watchers.
-    begun: Notify,
-    /// Held while a command to watch shards is under way, so that many new watchers need only a few.
-    recording: tokio::sync::Mutex<()>,
+    /// Notified when the watched shards or their owners have changed.
+    rerouted: Notify,
 }
 
 #[derive(Default)]
 struct State {
     shards: BTreeMap<ShardId, Feed>,
     watchers: Watchers,
-    /// Number of changes in the watched shards since the last pause.
+    /// The groups that have watched shards. Each has a [`Follower`].
+    groups: BTreeMap<GroupRef, GroupFeed>,
+    /// For each group, a lock that is held while a command to watch shards is under way. So many new watchers need
+    /// only a few commands.
+    recording: BTreeMap<GroupRef, Weak<tokio::sync::Mutex<()>>>,
+    /// Number of reads of changed keys so far.
+    reads: u64,
+    /// Number of changes in the watched shards so far.
     changes: u64,
     /// Owners of shards that are newer than the routing table. No table corrects the destination of a cancelled move, so
     /// an owner is forgotten if it doesn't serve the shard or doesn't answer. The source then names it again, or serves.
@@ -100,6 +104,22 @@ struct State {
     nodes: Arc<[String]>,
 }
 
+/// A group with watched shards.
+#[derive(Default)]
+struct GroupFeed {
+    shards: Vec<ShardId>,
+    /// Notified when there are other shards to read.
+    changed: Arc<Notify>,
+}
+
+/// A read of the changed keys in some shards.
+struct KeysRead {
+    number: u64,
+    /// The shards, with the versions after which to read.
+    shards: Vec<(ShardId, Option<u64>)>,
+    filter: KeyFilter,
+}
+
 /// A shard with watchers.
 #[derive(Default)]
 struct Feed {
@@ -111,130 +131,48 @@ struct Feed {
     previous: bool,
     /// The watchers that came after the last read of changed keys began. Its filter may have left out their keys.
     newcomers: Vec<Arc<Marks>>,
+    /// The number of that read. After a move, an earlier one may still be under way in another group.
+    read: u64,
     /// When the last command to watch the shard was executed.
     recorded: Option<Instant>,
 }
 
-/// All watchers, by what they watch.
-#[derive(Default)]
-struct Watchers {
-    count: usize,
-    /// Every changed key is looked up here. The hasher has no random state, so that simulations repeat.
-    by_key: HashMap<Vec<u8>, Vec<Arc<Marks>>, BuildHasherDefault<DefaultHasher>>,
-    /// By the length of the prefix, then by the prefix.
-    by_prefix: BTreeMap<usize, BTreeMap<Vec<u8>, Vec<Arc<Marks>>>>,
-    /// A filter for all watched keys. `None` if the watchers have changed since it was made.
-    filter: Option<KeyFilter>,
-}
-
-/// The shards with changes that a watcher hasn't read, each with a version up to which nothing concerns it.
-#[derive(Default)]
-struct Marks {
-    shards: Mutex<BTreeMap<ShardId, u64>>,
-    woken: Notify,
-}
-
-impl Marks {
-    fn mark(&self, shard: ShardId, after: u64) {
-        if let Entry::Vacant(entry) = self.shards.lock().entry(shard) {
-            entry.insert(after);
-            self.woken.notify_one();
-        }
-    }
-}
-
-impl Watchers {
-    fn of(&mut self, keys: &WatchedKeys) -> &mut Vec<Arc<Marks>> {
-        self.filter = None;
-        match keys {
-            WatchedKeys::Key(key) => self.by_key.entry(key.clone()).or_default(),
-            WatchedKeys::Prefix(prefix) => {
-                self.by_prefix.entry(prefix.len()).or_default().entry(prefix.clone()).or_default()
-            }
-        }
-    }
-
-    fn remove(&mut self, keys: &WatchedKeys, marks: &Arc<Marks>) {
-        self.count -= 1;
-        let watchers = self.of(keys);
-        watchers.retain(|other| !Arc::ptr_eq(other, marks));
-        if watchers.is_empty() {
-            match keys {
-                WatchedKeys::Key(key) => {
-                    self.by_key.remove(key);
-                }
-                WatchedKeys::Prefix(prefix) => {
-                    if let Some(of_length) = self.by_prefix.get_mut(&prefix.len()) {
-                        of_length.remove(prefix);
-                    }
-                    self.by_prefix.retain(|_, of_length| !of_length.is_empty());
-                }
-            }
-        }
-    }
-
-    fn filter(&mut self) -> KeyFilter {
-        let make = || {
-            if self.by_prefix.is_empty() {
-                KeyFilter::of(self.by_key.keys().map(Vec::as_slice))
-            } else {
-                KeyFilter::default()
-            }
-        };
-        self.filter.get_or_insert_with(make).clone()
-    }
-
-    /// Marks a shard for the watchers of a key.
-    fn mark(&self, shard: ShardId, after: u64, key: &[u8]) {
-        let prefixes =
-            self.by_prefix.iter().filter_map(|(length, prefixes)| prefixes.get(key.get(..*length)?));
-        let watchers = self.by_key.get(key).into_iter().chain(prefixes).flatten();
-        for marks in watchers {
-            marks.mark(shard, after);
-        }
-    }
-
-    fn mark_all(&self, shard: ShardId, after: u64) {
-        for marks in self.all() {
-            marks.mark(shard, after);
-        }
-    }
-
-    fn wake_all(&self) {
-        for marks in self.all() {
-            marks.woken.notify_one();
-        }
-    }
-
-    fn all(&self) -> impl Iterator<Item = &Arc<Marks>> {
-        let prefixes = self.by_prefix.values().flat_map(BTreeMap::values);
-        self.by_key.values().chain(prefixes).flatten()
-    }
-}
-
 impl State {
-    /// Begins a read of changed keys. Returns the shards with the versions after which to read, and the filter.
-    fn begin_read(&mut self) -> (Vec<(ShardId, Option<u64>)>, KeyFilter) {
-        let shards = self.shards.iter_mut().filter_map(|(shard, feed)| {
+    /// Begins a read of the changed keys in a group.
+    fn begin_read(&mut self, owner: GroupRef) -> KeysRead {
+        self.reads += 1;
+        let mut shards = Vec::new();
+        for shard in self.groups.get(&owner).iter().flat_map(|group| &group.shards) {
+            let Some(feed) = self.shards.get_mut(shard) else { continue };
             feed.newcomers = Vec::new();
-            Some((*shard, Some(feed.seen?).filter(|_| !feed.has_gap)))
-        });
-        (shards.collect(), self.watchers.filter())
+            feed.read = self.reads;
+            if let Some(seen) = feed.seen {
+                shards.push((*shard, (!feed.has_gap).then_some(seen)));
+            }
+        }
+        KeysRead { number: self.reads, shards, filter: self.watchers.filter() }
     }
 
-    fn note_owner(&mut self, shard: ShardId, owner: Option<Owner>) {
-        match owner {
+    /// Returns whether there is a new owner. The return to the former one waits for a tick, because the two groups of a
+    /// frozen shard send readers back and forth.
+    fn note_owner(&mut self, shard: ShardId, owner: Option<Owner>) -> bool {
+        let before = match owner {
             Some(owner) => self.moved.insert(shard, owner),
             None => self.moved.remove(&shard),
         };
+        owner.is_some() && before != owner
     }
 }
 
 impl Feeds {
     pub(crate) fn new(groups: Arc<GroupClient>) -> Arc<Feeds> {
-        let (state, begun, recording) = Default::default();
-        let (context, created) = (groups.context.clone(), Instant::now());
-        Arc::new(Feeds { context, groups, state, created, begun, recording })
+        Arc::new(Feeds {
+            context: groups.context.clone(),
+            groups,
+            state: Mutex::default(),
+            created: Instant::now(),
+            rerouted: Notify::new(),
+        })
     }
 
     /// Returns the end of a wait that begins now. A long wait is cut short to end on the grid.
@@ -262,39 +200,55 @@ impl Feeds {
     pub(crate) async fn run(self: Arc<Feeds>) {
         tokio::select! {
             biased;
-            () = self.follow_changes() => {}
+            () = self.follow_owners() => {}
             () = self.find_lagging() => {}
         }
     }
 
-    async fn follow_changes(&self) {
-        let mut updates = self.context.node.updates();
-        let mut tick = interval(TICK);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    /// Keeps a follower running for each group that has watched shards.
+    async fn follow_owners(self: &Arc<Feeds>) {
         loop {
-            if self.state.lock().shards.is_empty() {
-                self.begun.notified().await;
-            }
-            let is_tick = tokio::select! {
+            let version = self.context.directory.version();
+            let has_watchers = self.assign_shards();
+            self.check_leaders();
+            self.nodes();
+            // Watchers that come and go during the pause cause one assignment.
+            sleep(follower::PAUSE).await;
+            tokio::select! {
                 biased;
-                _ = tick.tick() => true,
-                changed = updates.changed() => match changed {
-                    Ok(()) => false,
-                    Err(_) => return,
-                },
-            };
-            if is_tick {
-                self.check_leaders();
-                self.nodes();
-                self.renew().await;
+                () = self.rerouted.notified() => {}
+                _ = self.context.directory.newer_than(version), if has_watchers => {}
+                () = sleep(TICK), if has_watchers => {}
             }
-            while !self.read_changed_keys(is_tick).await {
-                tokio::task::yield_now().await;
-            }
-            let changes = std::mem::take(&mut self.state.lock().changes);
-            let changes = u32::try_from(changes).unwrap_or(u32::MAX);
-            sleep((PAUSE_PER_CHANGE * changes).clamp(PAUSE, PAUSE_MAX)).await;
         }
+    }
+
+    /// Gives each watched shard to the follower of its present owner. Returns whether there are any.
+    fn assign_shards(self: &Arc<Feeds>) -> bool {
+        let watched: Vec<ShardId> = self.state.lock().shards.keys().copied().collect();
+        let has_watchers = !watched.is_empty();
+        let by_owner = self.by_owner(watched, |shard| *shard);
+        let mut followers = Vec::new();
+        {
+            let State { groups, silent, .. } = &mut *self.state.lock();
+            for (_, group) in groups.extract_if(.., |owner, _| !by_owner.contains_key(owner)) {
+                group.changed.notify_one();
+            }
+            silent.retain(|group, _| by_owner.keys().any(|owner| owner.group == *group));
+            for (owner, shards) in by_owner {
+                let group = groups.entry(owner).or_default();
+                if group.shards.is_empty() {
+                    followers.push(Follower::new(self.clone(), owner, group.changed.clone()));
+                } else if group.shards != shards {
+                    group.changed.notify_one();
+                }
+                group.shards = shards;
+            }
+        }
+        for follower in followers {
+            self.context.env.spawn(follower.run());
+        }
+        has_watchers
     }
 
     /// Compares the replicas on this node with their leaders. A replica that knows its leader may still apply nothing.
@@ -356,27 +310,6 @@ impl Feeds {
         Ok(())
     }
 
-    /// Reads the keys that have changed since the last call, and marks their shards. Returns whether these were
-    /// all.
-    async fn read_changed_keys(&self, also_elsewhere: bool) -> bool {
-        let (shards, filter) = self.state.lock().begin_read();
-        let mut is_complete = true;
-        for (owner, shards) in self.by_owner(shards, |(shard, _)| *shard) {
-            if !also_elsewhere && !self.is_here(owner) {
-                continue;
-            }
-            let (count, keys) = (shards.len(), WatchedKeys::Prefix(Vec::new()));
-            let query = Query::Changes { shards, keys, previous: false, keys_only: Some(filter.clone()) };
-            let answer = self.read(owner, query, false).await;
-            self.note_answer(owner, answer.is_some());
-            if let Some(Answer::Changes(by_shard)) = answer {
-                is_complete &= by_shard.len() == count;
-                is_complete &= self.mark(by_shard);
-            }
-        }
-        is_complete
-    }
-
     fn note_answer(&self, owner: GroupRef, has_answered: bool) {
         let silent = &mut self.state.lock().silent;
         if has_answered || self.is_here(owner) {
@@ -386,18 +319,21 @@ impl Feeds {
         }
     }
 
-    /// Marks shards for the watchers of the changed keys. Returns whether there are no more of them.
-    fn mark(&self, by_shard: Vec<(ShardId, ShardChanges)>) -> bool {
+    /// Marks shards for the watchers of the keys that a read has found. Returns whether there are no more of them.
+    fn mark(&self, read: &KeysRead, by_shard: Vec<(ShardId, ShardChanges)>) -> bool {
         let state = &mut *self.state.lock();
-        let mut is_complete = true;
+        let mut is_complete = by_shard.len() == read.shards.len();
         for (shard, shard_changes) in by_shard {
-            let Some(feed) = state.shards.get_mut(&shard) else { continue };
+            // A later read has forgotten the watchers whose keys the filter of this one lacks (P11).
+            let Some(feed) = state.shards.get_mut(&shard).filter(|feed| feed.read == read.number) else {
+                continue;
+            };
             let Some(before) = feed.seen else { continue };
             match shard_changes {
                 ShardChanges::Changes { through, changes, more } => {
                     feed.seen = Some(through.max(before));
                     is_complete &= !more;
-                    state.changes = state.changes.saturating_add(through.saturating_sub(before));
+                    state.changes = state.changes.wrapping_add(through.saturating_sub(before));
                     if through > before {
                         for marks in &feed.newcomers {
                             marks.mark(shard, before);
@@ -420,7 +356,11 @@ impl Feeds {
                     }
                 }
                 ShardChanges::Behind => {}
-                ShardChanges::Elsewhere(owner) => state.note_owner(shard, owner),
+                ShardChanges::Elsewhere(owner) => {
+                    if state.note_owner(shard, owner) {
+                        self.rerouted.notify_one();
+                    }
+                }
             }
         }
         is_complete
@@ -443,19 +383,18 @@ impl Feeds {
 
     /// Repeats the commands to watch shards before their effect ends. The first command may have come from another
     /// node, or from an earlier watcher.
-    async fn renew(&self) {
+    async fn renew(&self, owner: GroupRef) {
         let is_due = |feed: &Feed| {
             feed.seen.is_some() && feed.recorded.is_none_or(|recorded| recorded.elapsed() >= RENEW)
         };
         let due: Vec<ShardId> = {
             let state = self.state.lock();
-            state.shards.iter().filter(|(_, feed)| is_due(feed)).map(|(shard, _)| *shard).collect()
+            let shards = state.groups.get(&owner).into_iter().flat_map(|group| &group.shards);
+            shards.copied().filter(|shard| state.shards.get(shard).is_some_and(is_due)).collect()
         };
-        for (owner, shards) in self.by_owner(due, |shard| *shard) {
-            // Waiting for such a group would delay the changes of all others.
-            if !self.is_down(owner.group) {
-                self.record(owner, shards).await;
-            }
+        // A local replica may still apply changes, which the command would delay.
+        if !due.is_empty() && !self.is_down(owner.group) {
+            self.record(owner, due).await;
         }
     }
 
@@ -485,7 +424,9 @@ impl Feeds {
     /// Makes the group record the changes of a shard, and of all others with watchers. Returns the reason if it
     /// can't.
     pub(crate) async fn begin_recording(&self, shard: ShardId) -> Option<Status> {
-        let _turn = self.recording.lock().await;
+        let (owner, _) = self.by_owner(vec![shard], |shard| *shard).pop_first()?;
+        let lock = self.recording_lock(owner);
+        let _turn = lock.lock().await;
         let is_recent = |feed: &Feed| feed.recorded.is_some_and(|recorded| recorded.elapsed() < RECORD_AGAIN);
         let shards: Vec<ShardId> = {
             let state = self.state.lock();
@@ -498,11 +439,18 @@ impl Feeds {
         if let Some(old) = self.context.too_old_for(Formats::CHANGELOGS, None) {
             return Some(status_of(&old_release(old)));
         }
-        let of_group = self.by_owner(shards, |shard| *shard).into_iter();
-        for (owner, shards) in of_group.filter(|(_, shards)| shards.contains(&shard)) {
+        if let Some(shards) = self.by_owner(shards, |shard| *shard).remove(&owner) {
             self.record(owner, shards).await;
         }
         None
+    }
+
+    fn recording_lock(&self, owner: GroupRef) -> Arc<tokio::sync::Mutex<()>> {
+        let locks = &mut self.state.lock().recording;
+        locks.retain(|_, lock| lock.strong_count() > 0);
+        let lock = locks.get(&owner).and_then(Weak::upgrade).unwrap_or_default();
+        locks.insert(owner, Arc::downgrade(&lock));
+        lock
     }
 
     /// Groups items by the present owner of their shard.
@@ -525,7 +473,9 @@ impl Feeds {
 
     /// Records the owner that a group has named for a shard.
     pub(crate) fn note_owner(&self, shard: ShardId, owner: Option<Owner>) {
-        self.state.lock().note_owner(shard, owner);
+        if self.state.lock().note_owner(shard, owner) {
+            self.rerouted.notify_one();
+        }
     }
 
     fn is_here(&self, group: GroupRef) -> bool {
@@ -548,10 +498,21 @@ impl Feeds {
 
     /// Reads from the group's leader, linearizably.
     pub(crate) async fn read_at_leader(&self, from: GroupRef, query: Query) -> Option<Answer> {
-        let answer = timeout(REMOTE_TIMEOUT, self.groups.query_store(from, query)).await;
-        let answer = answer.ok().and_then(Result::ok);
+        self.await_answer(from, REMOTE_TIMEOUT, self.groups.query_store(from, query)).await
+    }
+
+    async fn await_answer(
+        &self,
+        from: GroupRef,
+        within: Duration,
+        call: impl Future<Output = Result<Answer, GroupClientError>>,
+    ) -> Option<Answer> {
+        let answer = timeout(within, call).await.ok().and_then(Result::ok);
         if answer.is_none() {
-            self.state.lock().moved.retain(|_, owner| owner.group != from);
+            let moved = &mut self.state.lock().moved;
+            if moved.extract_if(.., |_, owner| owner.group == from).count() > 0 {
+                self.rerouted.notify_one();
+            }
         }
         answer
     }
@@ -564,403 +525,11 @@ impl Feeds {
         previous: bool,
         from: &BTreeMap<ShardId, u64>,
     ) -> Option<Subscription> {
-        let shards = keys.shards(self.context.directory.shards());
-        // The watcher's first response has the present nodes, so only later changes concern it.
-        self.nodes();
-        let state = &mut *self.state.lock();
-        if state.watchers.count >= WATCHERS_MAX {
-            return None;
-        }
-        let marks = Arc::<Marks>::default();
-        state.watchers.count += 1;
-        state.watchers.of(&keys).push(marks.clone());
-        let mut places = BTreeMap::new();
-        for shard in shards {
-            let feed = state.shards.entry(shard).or_default();
-            feed.watchers += 1;
-            feed.previous |= previous;
-            feed.newcomers.push(marks.clone());
-            let place = Place { seen: from.get(&shard).copied(), needs: feed.seen, is_behind: true };
-            places.insert(shard, place);
-        }
-        self.begun.notify_one();
-        let (feeds, began, node_changes) = (self.clone(), Instant::now(), state.node_changes);
-        Some(Subscription {
-            feeds,
-            keys,
-            previous,
-            marks,
-            places,
-            turn: 0,
-            began,
-            stuck_since: None,
-            node_changes,
-        })
-    }
-}
-
-/// The position of a watcher in a shard.
-#[derive(Clone, Copy, Debug)]
-struct Place {
-    /// It has seen all changes through this version. `None` if it has no position in the shard.
-    seen: Option<u64>,
-    /// Marks are complete after this version, so the watcher itself must read until there. `None` until anybody has
-    /// read the shard.
-    needs: Option<u64>,
-    /// Whether it has to read the shard.
-    is_behind: bool,
-}
-
-impl Place {
-    fn is_due(&self) -> bool {
-        self.is_behind && self.seen.is_some()
-    }
-}
-
-/// A watcher's access to the changes. Dropping it ends the watch.
-pub(crate) struct Subscription {
-    pub(crate) feeds: Arc<Feeds>,
-    pub(crate) keys: WatchedKeys,
-    pub(crate) previous: bool,
-    marks: Arc<Marks>,
-    places: BTreeMap<ShardId, Place>,
-    /// Number of reads so far. Each one begins with another shard, so that a busy one doesn't fill all answers.
-    turn: usize,
-    began: Instant,
-    /// Since when each read has left out a shard that can't be read.
-    stuck_since: Option<Instant>,
-    /// The last change of the nodes for which a wait was ended.
-    node_changes: u64,
-}
-
-/// The result of a watcher's read of a shard.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Found {
-    Changes(Vec<Change>),
-    /// Changes after the last seen version are no longer kept.
-    Gap,
-}
-
-impl Found {
-    fn bytes(&self) -> usize {
-        match self {
-            Found::Changes(changes) => changes.iter().map(Change::bytes).sum(),
-            Found::Gap => 0,
-        }
-    }
-}
-
-impl Subscription {
-    /// Waits for changes, but not longer than `wait` once the watcher has seen everything there is.
-    ///
-    /// # Errors
-    /// A status that sends the client to another node.
-    pub(crate) async fn next(&mut self, wait: Duration) -> Result<Vec<(ShardId, Found)>, Status> {
-        // A watcher that always finds changes of one group never waits, but must notice the trouble of another.
-        if !wait.is_zero() && self.began.elapsed() >= STUCK {
-            self.check_leaders()?;
-        }
-        let (mut until, mut pause) = (None, RETRY_MIN);
-        loop {
-            self.take_marks();
-            if !self.places.values().any(Place::is_due) {
-                self.stuck_since = None;
-                let now = Instant::now();
-                let left = until
-                    .get_or_insert_with(|| self.feeds.deadline(now, wait))
-                    .saturating_duration_since(now);
-                if left.is_zero() || self.has_new_nodes() {
-                    return Ok(Vec::new());
-                }
-                // Every stream gets some time, so that changes of the other groups arrive if no node knows a leader.
-                if self.began.elapsed() >= LEADERLESS {
-                    self.check_leaders()?;
-                }
-                let _in_time = timeout(left, self.marks.woken.notified()).await;
-                pause = RETRY_MIN;
-                continue;
-            }
-            let (found, stuck) = self.read().await;
-            let is_stuck = stuck.is_some();
-            self.check_stuck(stuck)?;
-            if !found.is_empty() {
-                return Ok(found);
-            }
-            if is_stuck {
-                sleep(pause).await;
-                pause = (pause * 2).min(RETRY_MAX);
-            }
-        }
-    }
-
-    /// Fails if a shard couldn't be read for a while, even if changes of other shards have arrived meanwhile.
-    fn check_stuck(&mut self, stuck: Option<Status>) -> Result<(), Status> {
-        let Some(why) = stuck else {
-            self.stuck_since = None;
-            return Ok(());
-        };
-        // Nodes that have just started may not have connected to each other yet.
-        let time_limit = if why.code() == Code::FailedPrecondition { OLD_RELEASE } else { STUCK };
-        if self.stuck_since.get_or_insert_with(Instant::now).elapsed() >= time_limit {
-            return Err(why);
-        }
-        Ok(())
-    }
-
-    fn has_new_nodes(&mut self) -> bool {
-        let changes = self.feeds.state.lock().node_changes;
-        std::mem::replace(&mut self.node_changes, changes) != changes
-    }
-
-    /// The versions through which the watcher has seen all changes, of the shards in which it has a position.
-    pub(crate) fn seen(&self) -> BTreeMap<ShardId, u64> {
-        self.places.iter().filter_map(|(shard, place)| Some((*shard, place.seen?))).collect()
-    }
-
-    /// The version through which the watcher has seen a shard.
-    pub(crate) fn seen_of(&self, shard: ShardId) -> Option<u64> {
-        self.places.get(&shard)?.seen
-    }
-
-    /// Goes on with the changes of a shard after this version.
-    pub(crate) fn begin_at(&mut self, shard: ShardId, version: u64) {
-        if let Some(place) = self.places.get_mut(&shard) {
-            place.seen = Some(version);
-            place.is_behind = true;
-        }
-        self.stuck_since = None;
-    }
-
-    pub(crate) fn shards(&self) -> impl Iterator<Item = ShardId> + '_ {
-        self.places.keys().copied()
-    }
-
-    /// Reads a page of a shard's pairs.
-    pub(crate) async fn state(&self, shard: ShardId, after: Option<Vec<u8>>) -> Option<Answer> {
-        let (owner, _) = self.feeds.by_owner(vec![shard], |shard| *shard).pop_first()?;
-        let answer =
-            self.feeds.read(owner, Query::State { shard, keys: self.keys.clone(), after }, true).await;
-        if let Some(Answer::WrongGroup { owner, .. }) = &answer {
-            self.feeds.note_owner(shard, *owner);
-        }
-        answer
-    }
-
-    /// Fails if one of the groups has had no leader for a while, hasn't answered, or lags on this node.
-    fn check_leaders(&self) -> Result<(), Status> {
-        let troubles: BTreeMap<GroupId, &str> = {
-            let state = self.feeds.state.lock();
-            let groups = state.leaderless.iter().chain(&state.silent);
-            let long = groups.filter(|(_, since)| since.elapsed() >= LEADERLESS);
-            let leaderless = long.map(|(group, _)| (*group, "has no leader, as far as this node knows"));
-            let lagging = state.lagging.iter().map(|group| (*group, "lags behind its leader on this node"));
-            lagging.chain(leaderless).collect()
-        };
-        if troubles.is_empty() {
-            return Ok(());
-        }
-        let owners = self.feeds.by_owner(self.places.keys().copied().collect(), |shard| *shard);
-        match owners.keys().find_map(|owner| troubles.get_key_value(&owner.group)) {
-            None => Ok(()),
-            Some((group, trouble)) => Err(no_leader(&format!("{group} {trouble}"))),
-        }
-    }
-
-    /// Finds out which shards have to be read.
-    fn take_marks(&mut self) {
-        let state = self.feeds.state.lock();
-        let mut marked = std::mem::take(&mut *self.marks.shards.lock());
-        for (shard, place) in &mut self.places {
-            let Some(feed) = state.shards.get(shard) else { continue };
-            match marked.remove(shard) {
-                Some(after) => {
-                    if !place.is_behind {
-                        place.seen = place.seen.max(Some(after));
-                    }
-                    place.needs = place.needs.max(feed.seen);
-                    place.is_behind = true;
-                }
-                // Nothing up to there concerns this watcher.
-                None if !place.is_behind => place.seen = place.seen.max(feed.seen),
-                None => {}
-            }
-        }
-    }
-
-    /// Reads the shards in which the watcher is behind. Also returns the reason if one of them can't be read now.
-    async fn read(&mut self) -> (Vec<(ShardId, Found)>, Option<Status>) {
-        let behind = self.places.iter().filter(|(_, place)| place.is_due());
-        let mut shards: Vec<_> = behind.map(|(shard, place)| (*shard, place.seen)).collect();
-        self.turn = self.turn.wrapping_add(1);
-        let first = self.turn % shards.len().max(1);
-        shards.rotate_left(first);
-        let (mut found, mut stuck) = (Vec::new(), None);
-        let count = shards.len();
-        let by_owner = self.feeds.by_owner(shards, |(shard, _)| *shard);
-        if by_owner.values().map(Vec::len).sum::<usize>() < count {
-            stuck = Some(no_leader("the groups of some shards aren't known here"));
-        }
-        let mut by_owner: Vec<_> = by_owner.into_iter().collect();
-        let first = self.turn % by_owner.len().max(1);
-        by_owner.rotate_left(first);
-        let mut bytes = 0;
-        for (owner, shards) in by_owner {
-            // The other groups come with the next response. Each one may add a large change.
-            if bytes >= CHANGES_BYTES_MAX {
-                break;
-            }
-            let is_long = shards.iter().any(|(shard, seen)| self.is_far_behind(*shard, *seen));
-            let (keys, previous) = (self.keys.clone(), self.previous);
-            let query = Query::Changes { shards, keys, previous, keys_only: None };
-            let Some(Answer::Changes(by_shard)) = self.feeds.read(owner, query, is_long).await else {
-                stuck = Some(no_leader(&format!("{} doesn't answer", owner.group)));
-                continue;
-            };
-            for (shard, shard_changes) in by_shard {
-                match self.take(shard, shard_changes) {
-                    Ok(None) => {}
-                    Ok(Some(new)) => {
-                        bytes += new.bytes();
-                        found.push((shard, new));
-                    }
-                    Err(ShardChanges::Unwatched) => {
-                        let why = self.feeds.begin_recording(shard).await;
-                        stuck = stuck.or(why).or_else(|| Some(no_leader("a shard can't be watched yet")));
-                    }
-                    Err(_) => stuck = stuck.or_else(|| Some(no_leader("this node is behind the client"))),
-                }
-            }
-        }
-        (found, stuck)
-    }
-
-    /// Whether it takes long to read the changes after a version.
-    fn is_far_behind(&self, shard: ShardId, seen: Option<u64>) -> bool {
-        let Some(seen) = seen else { return false };
-        let newest = self.feeds.state.lock().shards.get(&shard).and_then(|feed| feed.seen);
-        newest.is_none_or(|newest| newest.saturating_sub(seen) > FEW_CHANGES)
-    }
-
-    /// Takes the changes of a shard. Returns them as an error if the shard can't be read now.
-    fn take(&mut self, shard: ShardId, shard_changes: ShardChanges) -> Result<Option<Found>, ShardChanges> {
-        let state = &mut *self.feeds.state.lock();
-        let (Some(place), Some(feed)) = (self.places.get_mut(&shard), state.shards.get_mut(&shard)) else {
-            return Ok(None);
-        };
-        match shard_changes {
-            ShardChanges::Changes { through, mut changes, more } => {
-                // The changelog has previous values if any watcher of the shard wants them.
-                if !self.previous {
-                    for change in &mut changes {
-                        change.previous = None;
-                    }
-                }
-                let needs = *place.needs.get_or_insert(*feed.seen.get_or_insert(through));
-                place.seen = place.seen.max(Some(through));
-                place.is_behind = more || through < needs;
-                if place.is_behind && !more && changes.is_empty() {
-                    // This replica lags behind one that was read before. Reading it again at once would spin.
-                    return Err(ShardChanges::Behind);
-                }
-                Ok((!changes.is_empty()).then_some(Found::Changes(changes)))
-            }
-            ShardChanges::Gap => Ok(Some(Found::Gap)),
-            ShardChanges::Elsewhere(owner) => {
-                state.note_owner(shard, owner);
-                Err(ShardChanges::Elsewhere(owner))
-            }
-            ShardChanges::Unwatched | ShardChanges::Behind => Err(shard_changes),
-        }
-    }
-}
-
-impl Drop for Subscription {
-    fn drop(&mut self) {
-        let state = &mut *self.feeds.state.lock();
-        state.watchers.remove(&self.keys, &self.marks);
-        for shard in self.places.keys() {
-            if let Entry::Occupied(mut feed) = state.shards.entry(*shard) {
-                feed.get_mut().watchers -= 1;
-                if feed.get().watchers == 0 {
-                    feed.remove();
-                }
-            }
-        }
+        Subscription::begin(self, keys, previous, from)
     }
 }
 
 /// The status for a client that should try another node.
 pub(crate) fn no_leader(why: &str) -> Status {
     status_of(&refusal(v1::Code::NoLeader, why, v1::Outcome::NotExecuted))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::fake::FakeNode;
-
-    fn nothing(through: u64) -> ShardChanges {
-        ShardChanges::Changes { through, changes: Vec::new(), more: false }
-    }
-
-    #[test]
-    fn a_changelog_outlasts_one_ignored_renewal() {
-        assert!((RENEW + STUCK) * 2 < Duration::from_millis(kvstore::limits::CHANGELOG_KEEP_MS));
-    }
-
-    #[tokio::test]
-    async fn a_watcher_that_comes_during_a_filtered_read_reads_those_changes_itself() {
-        let feeds = FakeNode::parts(&Arc::default(), |_| {}).feeds;
-        let watch =
-            |key: &str| feeds.subscribe(WatchedKeys::Key(key.into()), false, &BTreeMap::new()).unwrap();
-        let mut early = watch("{a}early");
-        let shard = early.shards().next().unwrap();
-        early.take(shard, nothing(5)).unwrap();
-
-        let (_, filter) = feeds.state.lock().begin_read();
-        let mut late = watch("{a}late");
-        late.take(shard, nothing(6)).unwrap();
-        feeds.mark(vec![(shard, nothing(9))]);
-
-        let place = |watcher: &mut Subscription| {
-            watcher.take_marks();
-            (watcher.places[&shard].seen, watcher.places[&shard].is_behind)
-        };
-        assert_eq!([place(&mut early), place(&mut late)], [(Some(9), false), (Some(6), true)]);
-        assert_ne!(feeds.state.lock().begin_read().1, filter, "the next read includes the new key");
-    }
-
-    #[tokio::test]
-    async fn a_replica_that_lags_behind_an_earlier_read_makes_the_watcher_wait() {
-        let feeds = FakeNode::parts(&Arc::default(), |_| {}).feeds;
-        let watch = || feeds.subscribe(WatchedKeys::Key("a".into()), false, &BTreeMap::new()).unwrap();
-        let mut early = watch();
-        let shard = early.shards().next().unwrap();
-        early.take(shard, nothing(9)).unwrap();
-        let mut late = watch();
-        assert_eq!(late.take(shard, nothing(5)), Err(ShardChanges::Behind));
-        assert_eq!(late.take(shard, nothing(9)), Ok(None));
-    }
-
-    #[tokio::test]
-    async fn long_waits_end_together_and_never_late() {
-        let feeds = FakeNode::parts(&Arc::default(), |_| {}).feeds;
-        let end_ms = |now_ms, wait_ms| {
-            let [now, wait] = [now_ms, wait_ms].map(Duration::from_millis);
-            (feeds.deadline(feeds.created + now, wait) - feeds.created).as_millis()
-        };
-        assert_eq!([0, 1, 499, 500].map(|now_ms| end_ms(now_ms, 5_000)), [5_000, 5_000, 5_000, 5_500]);
-        assert_eq!([0, 20].map(|wait_ms| end_ms(499, wait_ms)), [499, 519]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_busy_watcher_leaves_a_node_that_lags_in_another_group() {
-        let feeds = FakeNode::parts(&Arc::default(), |_| {}).feeds;
-        let unread = BTreeMap::from([(ShardId(0), 0)]);
-        let mut watcher = feeds.subscribe(WatchedKeys::Prefix(Vec::new()), false, &unread).unwrap();
-        feeds.state.lock().lagging.insert(GroupId(2));
-        sleep(STUCK).await;
-        let status = timeout(TICK, watcher.next(STUCK)).await.unwrap().unwrap_err();
-        assert_eq!(status.code(), Code::Unavailable);
-    }
 }

@@ -13,6 +13,7 @@
 
 pub(super) mod changelogs;
 pub(super) mod feeds;
+pub(super) mod long_poll;
 mod outbox;
 mod positions;
 

@@ -1,0 +1,139 @@
+//! Follows the changes of one group, from its replica on this node or else from its leader.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::lifecycle::Phase;
+use kvstore::query::{Answer, Query, WatchedKeys};
+use shardmaster::ids::GroupRef;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::{Feeds, KeysRead, REMOTE_TIMEOUT, TICK};
+use crate::extensions::watch::long_poll::has_progress;
+use crate::groups::client::LONG_POLL_WAIT;
+
+/// Minimum time between two reads of the changed keys. More changes are then read at once.
+pub(super) const PAUSE: Duration = Duration::from_millis(1);
+/// Each change of a watched shard, in any group, makes the next pause longer, up to a maximum. A read visits every watched shard,
+/// which takes time from the writers of a busy node.
+const PAUSE_PER_CHANGE: Duration = Duration::from_micros(100);
+const PAUSE_MAX: Duration = Duration::from_millis(50);
+
+/// The task that marks the shards of one group for their watchers.
+pub(super) struct Follower {
+    feeds: Arc<Feeds>,
+    owner: GroupRef,
+    /// Notified when the group has other shards to read, or none.
+    changed: Arc<Notify>,
+    /// Whether the last poll was abandoned. The next read then doesn't wait and isn't abandoned, so that watchers who
+    /// come and go can't keep all answers away.
+    was_interrupted: bool,
+}
+
+/// What must happen before the next read.
+enum Next {
+    /// Nothing: the last answer had no room for all changes.
+    Now,
+    Pause,
+    /// A change of a local replica, or else a tick.
+    Update,
+    /// A tick. The leader didn't answer, or answered a poll at once without news.
+    Tick,
+}
+
+impl Follower {
+    pub(super) fn new(feeds: Arc<Feeds>, owner: GroupRef, changed: Arc<Notify>) -> Follower {
+        Follower { feeds, owner, changed, was_interrupted: false }
+    }
+
+    /// Runs until the group has no watched shards, or the node stops.
+    pub(super) async fn run(mut self) {
+        let context = self.feeds.context.clone();
+        let mut updates = context.node.updates();
+        let mut renewed_at = Instant::now();
+        let mut counted = self.feeds.state.lock().changes;
+        while self.is_needed() && context.lifecycle.phase() <= Phase::Serving {
+            if renewed_at.elapsed() >= TICK {
+                renewed_at = Instant::now();
+                self.feeds.renew(self.owner).await;
+            }
+            let tick = Instant::now() + TICK;
+            updates.mark_unchanged();
+            let next = self.read_changed_keys().await;
+            if matches!(next, Next::Now) {
+                tokio::task::yield_now().await;
+                continue;
+            }
+            sleep(self.pause(&mut counted)).await;
+            let woken = async {
+                tokio::select! {
+                    biased;
+                    () = self.changed.notified() => {}
+                    Ok(()) = updates.changed(), if matches!(next, Next::Update) => {}
+                }
+            };
+            if !matches!(next, Next::Pause) {
+                let _early = timeout_at(tick, woken).await;
+            }
+        }
+    }
+
+    /// Whether this task still follows the group. One that lost all its shards for a moment has a new follower.
+    fn is_needed(&self) -> bool {
+        let state = self.feeds.state.lock();
+        state.groups.get(&self.owner).is_some_and(|group| Arc::ptr_eq(&group.changed, &self.changed))
+    }
+
+    /// The pause for the changes that weren't `counted` yet.
+    fn pause(&self, counted: &mut u64) -> Duration {
+        let total = self.feeds.state.lock().changes;
+        let changes = u32::try_from(total.wrapping_sub(*counted)).unwrap_or(u32::MAX);
+        *counted = total;
+        (PAUSE_PER_CHANGE * changes).clamp(PAUSE, PAUSE_MAX)
+    }
+
+    /// Reads the keys that have changed since the last call, and marks their shards.
+    async fn read_changed_keys(&mut self) -> Next {
+        let read = self.feeds.state.lock().begin_read(self.owner);
+        if read.shards.is_empty() {
+            return Next::Tick;
+        }
+        let is_here = self.feeds.is_here(self.owner);
+        let may_wait = !std::mem::take(&mut self.was_interrupted);
+        let answer = if is_here || !may_wait {
+            self.feeds.read(self.owner, query_of(&read), false).await
+        } else {
+            let poll = self.feeds.groups.poll_store(self.owner, query_of(&read));
+            tokio::select! {
+                biased;
+                answer = self.feeds.await_answer(self.owner, LONG_POLL_WAIT + REMOTE_TIMEOUT, poll) => answer,
+                () = self.changed.notified() => {
+                    self.was_interrupted = true;
+                    return Next::Pause;
+                }
+            }
+        };
+        self.feeds.note_answer(self.owner, answer.is_some());
+        let Some(Answer::Changes(by_shard)) = answer else { return Next::Tick };
+        let polls_again = !may_wait || has_progress(&read.shards, &by_shard);
+        if !self.feeds.mark(&read, by_shard) {
+            Next::Now
+        } else if is_here {
+            Next::Update
+        } else if polls_again {
+            Next::Pause
+        } else {
+            Next::Tick
+        }
+    }
+}
+
+fn query_of(read: &KeysRead) -> Query {
+    Query::Changes {
+        shards: read.shards.clone(),
+        keys: WatchedKeys::Prefix(Vec::new()),
+        previous: false,
+        keys_only: Some(read.filter.clone()),
+    }
+}

@@ -1,0 +1,95 @@
+//! Tests how marks, followers and watchers interact.
+
+use tonic::Code;
+
+use super::*;
+use crate::fake::FakeNode;
+
+fn nothing(through: u64) -> ShardChanges {
+    ShardChanges::Changes { through, changes: Vec::new(), more: false }
+}
+
+fn begin_read(feeds: &Feeds, shard: ShardId) -> KeysRead {
+    let owner = feeds.context.directory.table().owner(shard).unwrap().group;
+    let state = &mut *feeds.state.lock();
+    state.groups.entry(owner).or_default().shards = vec![shard];
+    state.begin_read(owner)
+}
+
+#[tokio::test]
+async fn an_overtaken_read_moves_no_watcher_past_its_changes() {
+    let feeds = FakeNode::parts(&Arc::default(), |_| {}).feeds;
+    let watch = |key: &str| feeds.subscribe(WatchedKeys::Key(key.into()), false, &BTreeMap::new()).unwrap();
+    let mut early = watch("{a}early");
+    let shard = early.shards().next().unwrap();
+    early.take(shard, nothing(5)).unwrap();
+
+    let overtaken = begin_read(&feeds, shard);
+    let mut late = watch("{a}late");
+    late.take(shard, nothing(6)).unwrap();
+    begin_read(&feeds, shard);
+    feeds.mark(&overtaken, vec![(shard, nothing(9))]);
+
+    late.take_marks();
+    assert_eq!(late.seen_of(shard), Some(6));
+}
+
+#[test]
+fn a_changelog_outlasts_one_ignored_renewal() {
+    assert!((RENEW + STUCK) * 2 < Duration::from_millis(kvstore::limits::CHANGELOG_KEEP_MS));
+}
+
+#[tokio::test]
+async fn a_watcher_that_comes_during_a_filtered_read_reads_those_changes_itself() {
+    let feeds = FakeNode::parts(&Arc::default(), |_| {}).feeds;
+    let watch = |key: &str| feeds.subscribe(WatchedKeys::Key(key.into()), false, &BTreeMap::new()).unwrap();
+    let mut early = watch("{a}early");
+    let shard = early.shards().next().unwrap();
+    early.take(shard, nothing(5)).unwrap();
+
+    let read = begin_read(&feeds, shard);
+    let mut late = watch("{a}late");
+    late.take(shard, nothing(6)).unwrap();
+    feeds.mark(&read, vec![(shard, nothing(9))]);
+
+    let place = |watcher: &mut Subscription| {
+        watcher.take_marks();
+        (watcher.places[&shard].seen, watcher.places[&shard].is_behind)
+    };
+    assert_eq!([place(&mut early), place(&mut late)], [(Some(9), false), (Some(6), true)]);
+    assert_ne!(begin_read(&feeds, shard).filter, read.filter, "the next read includes the new key");
+}
+
+#[tokio::test]
+async fn a_replica_that_lags_behind_an_earlier_read_makes_the_watcher_wait() {
+    let feeds = FakeNode::parts(&Arc::default(), |_| {}).feeds;
+    let watch = || feeds.subscribe(WatchedKeys::Key("a".into()), false, &BTreeMap::new()).unwrap();
+    let mut early = watch();
+    let shard = early.shards().next().unwrap();
+    early.take(shard, nothing(9)).unwrap();
+    let mut late = watch();
+    assert_eq!(late.take(shard, nothing(5)), Err(ShardChanges::Behind));
+    assert_eq!(late.take(shard, nothing(9)), Ok(None));
+}
+
+#[tokio::test]
+async fn long_waits_end_together_and_never_late() {
+    let feeds = FakeNode::parts(&Arc::default(), |_| {}).feeds;
+    let end_ms = |now_ms, wait_ms| {
+        let [now, wait] = [now_ms, wait_ms].map(Duration::from_millis);
+        (feeds.deadline(feeds.created + now, wait) - feeds.created).as_millis()
+    };
+    assert_eq!([0, 1, 499, 500].map(|now_ms| end_ms(now_ms, 5_000)), [5_000, 5_000, 5_000, 5_500]);
+    assert_eq!([0, 20].map(|wait_ms| end_ms(499, wait_ms)), [499, 519]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_watcher_leaves_a_node_that_lags_in_another_group() {
+    let feeds = FakeNode::parts(&Arc::default(), |_| {}).feeds;
+    let unread = BTreeMap::from([(ShardId(0), 0)]);
+    let mut watcher = feeds.subscribe(WatchedKeys::Prefix(Vec::new()), false, &unread).unwrap();
+    feeds.state.lock().lagging.insert(GroupId(2));
+    sleep(STUCK).await;
+    let status = timeout(TICK, watcher.next(STUCK)).await.unwrap().unwrap_err();
+    assert_eq!(status.code(), Code::Unavailable);
+}
