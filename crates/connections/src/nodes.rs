@@ -9,6 +9,7 @@ use cmdline::failure::{Exit, Failure};
 use cmdline::settings::Endpoints;
 use launcher::cluster::DemoDirectory;
 use parking_lot::Mutex;
+use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::{Response, Status};
@@ -20,6 +21,7 @@ use wire::v1::{
     MembersRequest, MembersResponse, MigrationsRequest, MigrationsResponse, NodesRequest, RegisteredNode,
     Routing, RoutingRequest, StatusRequest, StatusResponse,
 };
+use wire::v2::KnownNode;
 use wire::v2::admin_client::AdminClient as AdminV2;
 
 use crate::context::Context;
@@ -42,6 +44,18 @@ impl Node {
     }
 }
 
+impl From<&KnownNode> for Node {
+    fn from(known: &KnownNode) -> Node {
+        Node { id: Some(known.node), address: known.client_address.clone() }
+    }
+}
+
+impl From<&RegisteredNode> for Node {
+    fn from(registered: &RegisteredNode) -> Node {
+        Node { id: Some(registered.node), address: registered.client_address.clone() }
+    }
+}
+
 /// Options of a call to a node.
 #[derive(Clone, Debug)]
 pub struct CallOptions {
@@ -51,12 +65,22 @@ pub struct CallOptions {
     pub access: Access,
     /// The endpoint through which nodes are reached if their own addresses fail.
     relay: Arc<Mutex<Option<Relay>>>,
+    /// The connection to each node, if the calls share them.
+    channels: Option<Arc<Mutex<BTreeMap<String, SharedChannel>>>>,
 }
+
+type SharedChannel = Arc<OnceCell<Channel>>;
 
 impl CallOptions {
     /// Options for a demo cluster, which uses no TLS and needs no credentials.
     pub fn plain(within: Duration) -> CallOptions {
-        CallOptions { within, access: Access::default(), relay: Arc::default() }
+        CallOptions { within, access: Access::default(), relay: Arc::default(), channels: None }
+    }
+
+    /// Makes all calls to a node share one connection. The node is verified only once, so this suits one round of calls.
+    #[must_use]
+    pub fn sharing_connections(self) -> CallOptions {
+        CallOptions { channels: Some(Arc::default()), ..self }
     }
 
     /// Connects to the admin service of a node.
@@ -76,6 +100,13 @@ impl CallOptions {
     }
 
     async fn channel(&self, node: &Node) -> Result<Channel, Failure> {
+        let Some(channels) = &self.channels else { return self.connect(node).await };
+        let key = format!("{} {}", node.name(), node.address);
+        let shared = channels.lock().entry(key).or_default().clone();
+        shared.get_or_try_init(|| self.connect(node)).await.cloned()
+    }
+
+    async fn connect(&self, node: &Node) -> Result<Channel, Failure> {
         let relay = self.relay.lock().clone();
         match relay.zip(node.id) {
             Some((relay, id)) => relay.connect(id, &node.address, self.within, &self.access).await,
@@ -100,13 +131,20 @@ impl CallOptions {
 /// Returns the options for a call to one node.
 pub fn reach(context: &Context) -> CallOptions {
     let (within, access) = (context.settings.node_timeout, context.settings.access.clone());
-    CallOptions { within, access, relay: context.relay.clone() }
+    CallOptions { within, access, relay: context.relay.clone(), channels: None }
 }
 
-/// Returns all nodes, ordered by id. They come from the routing table of the first node that answers and, for
-/// a demo cluster, also from its directory. If no node answers, returns the endpoints themselves, but fails
+/// Returns the voters of all groups and of the shardmaster, ordered by id. They come from the first node that answers
+/// and, for a demo cluster, also from its directory. If no node answers, returns the endpoints themselves, but fails
 /// if one of them rejected this client.
 pub async fn discover(context: &Context) -> Result<Vec<Node>, Failure> {
+    let (mut nodes, known) = discover_known(context).await?;
+    add_missing(&mut nodes, known.iter().filter(|node| node.has_shardmaster).map(Node::from));
+    Ok(nodes)
+}
+
+/// Returns the nodes of [`discover`] that a routing table names, and all nodes that its node knows.
+async fn discover_known(context: &Context) -> Result<(Vec<Node>, Vec<KnownNode>), Failure> {
     let known: Vec<Node> = match &context.settings.endpoints {
         Endpoints::Demo(directory) => {
             let nodes = DemoDirectory::open(directory)?.running()?.nodes;
@@ -114,43 +152,61 @@ pub async fn discover(context: &Context) -> Result<Vec<Node>, Failure> {
         }
         _ => context.endpoints()?.into_iter().map(|address| Node { id: None, address }).collect(),
     };
-    let reach = reach(context);
+    let reach = reach(context).sharing_connections();
     let mut asked = JoinSet::new();
     for node in &known {
         let address = node.address.clone();
         let ask = |mut node: AdminClient<Authorized>| async move {
             let response = node.get_routing(RoutingRequest {}).await?;
             let relay = Relay::at(&address, response.metadata());
-            Ok(response.map(|routing| (routing, relay)))
+            Ok(response.map(|routing| (routing, relay, address)))
         };
         asked.spawn(call(node.address.clone(), reach.clone(), ask));
     }
     let mut refused = None;
     while let Some(answer) = asked.join_next().await {
         match answer {
-            Ok(Ok((routing, relay))) if !routing.groups.is_empty() => {
+            Ok(Ok((routing, relay, address))) if !routing.groups.is_empty() => {
                 // The nodes of a demo are on this machine.
                 *context.relay.lock() = relay.filter(|_| !context.speaks_to_demo());
-                return Ok(with_members(&known, &routing));
+                return Ok((with_members(&known, &routing), nodes_known_to(address, &reach).await));
             }
             Ok(Err(failure)) if failure.exit() == Exit::NotAllowed => refused = Some(failure),
             Ok(Ok(_) | Err(_)) | Err(_) => {}
         }
     }
-    refused.map_or(Ok(known), Err)
+    refused.map_or(Ok((known, Vec::new())), Err)
 }
 
-/// Like [`discover`], with the registered nodes that are in no routing table. Also returns all registered nodes.
+/// Asks a node for all nodes of its cluster. There are none if its release doesn't tell, or this client may not ask.
+async fn nodes_known_to(address: String, reach: &CallOptions) -> Vec<KnownNode> {
+    let status = reach.limit(async {
+        let mut admin = reach.admin_v2(&Node { id: None, address }).await?;
+        Ok(admin.status(wire::v2::StatusRequest {}).await?.into_inner())
+    });
+    status.await.map(|status| status.nodes).unwrap_or_default()
+}
+
+/// Like [`discover`], with the nodes that have no replica. Also returns the registered nodes, if the shardmaster answers.
 pub async fn discover_all(context: &Context) -> Result<(Vec<Node>, Vec<RegisteredNode>), Failure> {
-    let mut all = discover(context).await?;
-    let registered = registered(&all, &reach(context)).await.unwrap_or_default();
-    for entry in &registered {
-        if !all.iter().any(|node| node.id == Some(entry.node)) {
-            all.push(Node { id: Some(entry.node), address: entry.client_address.clone() });
+    let (mut all, known) = discover_known(context).await?;
+    add_missing(&mut all, known.iter().filter(|node| node.has_shardmaster).map(Node::from));
+    let registered = registered(&all, &reach(context)).await;
+    match &registered {
+        Some(registered) => add_missing(&mut all, registered.iter().map(Node::from)),
+        // This list may also have nodes that a configuration names, and that never started.
+        None => add_missing(&mut all, known.iter().map(Node::from)),
+    }
+    Ok((all, registered.unwrap_or_default()))
+}
+
+fn add_missing(nodes: &mut Vec<Node>, others: impl Iterator<Item = Node>) {
+    for other in others {
+        if !nodes.iter().any(|node| node.id == other.id) {
+            nodes.push(other);
         }
     }
-    all.sort_by_key(|node| node.id);
-    Ok((all, registered))
+    nodes.sort_by_key(|node| node.id);
 }
 
 /// Returns the members of all groups, and the known nodes that have an id.
@@ -223,18 +279,14 @@ pub async fn members(nodes: &[Node], reach: &CallOptions) -> Option<MembersRespo
     first_answer(nodes, reach, |mut node| async move { node.members(MembersRequest {}).await }).await
 }
 
-/// Returns the members that aren't among the known nodes. A routing table names neither standbys nor nodes that have
-/// only a replica of the shardmaster.
-pub fn other_members(known: &[Node], registered: &[RegisteredNode], members: &MembersResponse) -> Vec<Node> {
-    let is_member =
-        |id: &u32| members.groups.iter().any(|it| it.voters.contains(id) || it.desired.contains(id));
+/// Returns the registered nodes that aren't among the known ones, such as standbys and nodes without a replica.
+pub fn others(known: &[Node], registered: &[RegisteredNode]) -> Vec<Node> {
     let is_known = |entry: &RegisteredNode| {
         known.iter().any(|node| {
             node.id == Some(entry.node) || (node.id.is_none() && node.address == entry.client_address)
         })
     };
-    let others = registered.iter().filter(|entry| is_member(&entry.node) && !is_known(entry));
-    others.map(|entry| Node { id: Some(entry.node), address: entry.client_address.clone() }).collect()
+    registered.iter().filter(|entry| !is_known(entry)).map(Node::from).collect()
 }
 
 /// Sends a call for the shardmaster to all nodes, and returns the first answer.

@@ -72,11 +72,14 @@ pub struct NodeConfig {
     /// Whether a new cluster waits for a backup to be restored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_backup: bool,
+    /// Whether the node joins the cluster, instead of being one of its founders.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub joins: bool,
     /// The name of the cluster.
     pub cluster_name: Option<String>,
     /// The addresses of this node.
     pub listen: Addresses,
-    /// All nodes of the cluster.
+    /// The founders of the cluster, and this node.
     pub nodes: Vec<Peer>,
     /// The table `[faults]`.
     pub faults: Faults,
@@ -185,6 +188,11 @@ impl DemoDirectory {
     /// Returns the path of the file that a console keeps locked while it has clients on this cluster.
     pub fn load_lock_path(&self) -> PathBuf {
         self.0.join("load.lock")
+    }
+
+    /// Returns the path of the file that exists until the groups of a new demo are on their nodes.
+    pub fn spreading_path(&self) -> PathBuf {
+        self.0.join("spreading")
     }
 
     /// Returns the path of the log of the demo's console.
@@ -366,6 +374,7 @@ mod tests {
             tls: None,
             auth: None,
             awaits_backup: false,
+            joins: false,
             node: 1,
             data_dir: "/d/n1/data".into(),
             shards: 256,

@@ -346,7 +346,10 @@ impl ShardmasterLink {
             return;
         };
         let mut known = live.nodes();
-        known.extend(nodes::other_members(&known, registered, answer.get_ref()));
+        let groups = &answer.get_ref().groups;
+        let is_member = |id: u32| groups.iter().any(|it| it.voters.contains(&id) || it.desired.contains(&id));
+        let others = nodes::others(&known, registered);
+        known.extend(others.into_iter().filter(|node| node.id.is_some_and(is_member)));
         let members = overview::members(answer.into_inner(), registered);
         known.retain(|node| node.id.is_some_and(|id| members.has(id)));
         live.set_nodes(known);

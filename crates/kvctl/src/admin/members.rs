@@ -41,8 +41,8 @@ pub(crate) enum Change {
     Group { group: u32, add: Vec<u32>, remove: Vec<u32> },
     /// Replaces a node in all groups.
     Node { old: u32, new: u32 },
-    /// Gives the replicas of a node to others.
-    Removal { node: u32 },
+    /// Gives the replicas of these nodes to others.
+    Removal { nodes: Vec<u32> },
 }
 
 impl Change {
@@ -56,7 +56,16 @@ impl Change {
                 shardmaster.change_members(*group, add, remove, dry_run).await
             }
             Change::Node { old, new } => shardmaster.replace_node(*old, *new, dry_run).await,
-            Change::Removal { node } => shardmaster.remove_node(*node, dry_run).await,
+            Change::Removal { nodes } => shardmaster.remove_nodes(nodes, dry_run).await,
+        }
+    }
+
+    /// The nodes that leave the cluster.
+    fn removed(&self) -> &[u32] {
+        match self {
+            Change::Group { .. } => &[],
+            Change::Node { old, .. } => std::slice::from_ref(old),
+            Change::Removal { nodes } => nodes,
         }
     }
 }
@@ -70,10 +79,10 @@ pub(crate) async fn change(change: &Change, args: &MembersArgs, context: &Contex
     // This fails if the change is impossible, before anything is announced.
     let mut planned = request(true).await?.groups;
     let mut already = planned.iter().all(|group| group.settled);
-    if already && let Change::Node { old: node, .. } | Change::Removal { node } = change {
+    if already && !change.removed().is_empty() {
         // A node without replicas still has to be removed.
         let nodes = deadline.retry(async || Ok(shardmaster.nodes().await?)).await?.nodes;
-        already = nodes.iter().all(|registered| registered.node != *node);
+        already = nodes.iter().all(|registered| !change.removed().contains(&registered.node));
     }
     if !context.is_json() {
         output::data(announcement(&planned).as_bytes())?;

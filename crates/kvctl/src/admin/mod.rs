@@ -4,4 +4,5 @@ pub(crate) mod json;
 pub(crate) mod legacy;
 pub(crate) mod members;
 pub(crate) mod names;
+pub(crate) mod placement;
 pub(crate) mod releases;

@@ -14,7 +14,7 @@ use views::states::Role;
 use wire::v1::{ReplicaStatus, StatusResponse};
 
 use crate::admin::members::{self, Change, MembersArgs};
-use crate::admin::names::{self, NodeName, group_name};
+use crate::admin::names::{self, NodeList, NodeName, group_name};
 use crate::admin::releases;
 use crate::deadline::Deadline;
 use crate::failure::{Exit, Failure};
@@ -62,16 +62,17 @@ pub(crate) enum NodeCommand {
         #[command(flatten)]
         args: MembersArgs,
     },
-    /// Move the replicas of a node to other nodes, and remove it permanently
+    /// Move the replicas of nodes to other nodes, and remove them permanently
     #[command(
-        after_help = "Examples:\n  kvctl node remove n5 --wait\n  kvctl node remove n5 --dry-run\n\nEach group \
-        keeps its number of members. The node may be up or down. Its id can't be used again. The cluster makes the \
-        change by itself: Ctrl-C ends only the wait, and you can repeat the command at any time."
+        after_help = "Examples:\n  kvctl node remove n5 --wait\n  kvctl node remove n4 n5 n6 --dry-run\n\nEach group \
+        keeps its number of members. Name all nodes in one command, so that each replica is copied only once. A node \
+        may be up or down. Its id can't be used again. The cluster makes the change by itself: Ctrl-C ends only the \
+        wait, and you can repeat the command at any time."
     )]
     Remove {
-        /// Node to remove permanently
-        #[arg(value_name = "N", value_parser = names::node_id)]
-        node: u32,
+        /// Nodes to remove permanently
+        #[arg(required = true, value_name = "N", value_parser = names::node_id_list)]
+        nodes: Vec<NodeList<u32>>,
         #[command(flatten)]
         args: MembersArgs,
     },
@@ -110,8 +111,8 @@ pub(crate) async fn run(command: &NodeCommand, context: &Context) -> Result<(), 
         NodeCommand::Replace { old, new, args } => {
             members::change(&Change::Node { old: *old, new: *new }, args, context).await
         }
-        NodeCommand::Remove { node, args } => {
-            members::change(&Change::Removal { node: *node }, args, context).await
+        NodeCommand::Remove { nodes, args } => {
+            members::change(&Change::Removal { nodes: names::joined(nodes) }, args, context).await
         }
         NodeCommand::Resume { node, wait, args } => change(*node, false, *wait, args, context).await,
     }

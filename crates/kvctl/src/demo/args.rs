@@ -3,15 +3,20 @@
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
 
+use paxos::quorum::VOTERS_MAX;
+
 /// Flags of `kvctl demo`.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct DemoArgs {
     /// Number of nodes [default: 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=9))]
     pub(super) nodes: Option<u32>,
-    /// Number of shard groups, each with a replica on every node [default: 2]
+    /// Number of shard groups [default: 2]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(super) groups: Option<u32>,
+    /// Number of replicas of each group, spread evenly over the nodes [default: one on every node]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=VOTERS_MAX as i64))]
+    pub(super) replicas: Option<u32>,
     /// Number of shards in the key space [default: 256]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub(super) shards: Option<u32>,

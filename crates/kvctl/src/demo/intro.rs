@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use launcher::cluster::{ACCESS_FILE, CERTS, DemoNode, NodeConfig};
 use launcher::ports;
+use paxos::quorum::VOTERS_MAX;
 use serde_json::json;
 
 use super::tls::USER;
@@ -91,9 +92,19 @@ impl Intro<'_> {
         } else {
             Default::default()
         };
+        let replicas = self.first.nodes.len();
+        let layout = if replicas > VOTERS_MAX {
+            format!(
+                "  warning     each of the {replicas} nodes stores all data; --replicas 3 shares it out\n"
+            )
+        } else if replicas < nodes.len() {
+            format!("  replicas    {replicas} of each group (`group list` shows their nodes)\n")
+        } else {
+            String::new()
+        };
         format!(
             "Synod demo: {} nodes, {} shard groups, {} shards, ready in {:.1} s\n\n  \
-             endpoints   {}\n{moved}  http        {}\n{redis}{console}{users}  data        {kept}\n\nTry:\n  \
+             endpoints   {}\n{moved}  http        {}\n{redis}{console}{users}{layout}  data        {kept}\n\nTry:\n  \
              {prefix}put greeting hello\n  {prefix}status\n  \
              {prefix}fault kill --node 1      (then: get greeting; fault start --node 1)\n{as_user}\n\
              Laboratory: run `cargo lab` to step through the protocol message by message\n\

@@ -39,7 +39,7 @@ use args::DemoArgs;
 use console::DemoConsole;
 use gateway::DemoGateway;
 use intro::Intro;
-use plan::plan;
+use plan::{first_layout, plan};
 
 /// Maximum time for the start of a process. A test runner may start dozens of demos on a few cores.
 const START_WITHIN: Duration = Duration::from_secs(60);
@@ -217,14 +217,14 @@ impl Demo {
             }
         }
         let endpoints: Vec<String> = self.nodes.iter().map(|node| node.client.clone()).collect();
+        let spreading = self.home.spreading_path();
+        if spreading.exists() {
+            let master = self.connect(&endpoints).await?.shardmaster();
+            first_layout(configs).establish(&master, &endpoints, START_WITHIN).await?;
+            fs::remove_file(&spreading).map_err(|e| Failure::local(spreading.display(), &e))?;
+        }
         if let Some((path, contents)) = backup {
-            let options = ClientOptions {
-                endpoints: endpoints.clone(),
-                timeout: cluster::READY_WITHIN,
-                access: Settings::load(&Flags::default(), Some(self.home.path()))?.access,
-                ..ClientOptions::default()
-            };
-            backup::restore_all(path, &contents, None, &Client::connect(options).await?, &Tally::default())
+            backup::restore_all(path, &contents, None, &self.connect(&endpoints).await?, &Tally::default())
                 .await?;
         }
         if args.redis {
@@ -232,6 +232,16 @@ impl Demo {
         }
         let redis = self.gateway.as_ref().map(|gateway| gateway.address.clone());
         self.home.write(&DemoFile { v: 1, endpoints, nodes: self.nodes.clone(), redis })
+    }
+
+    async fn connect(&self, endpoints: &[String]) -> Result<Client, Failure> {
+        let options = ClientOptions {
+            endpoints: endpoints.to_vec(),
+            timeout: cluster::READY_WITHIN,
+            access: Settings::load(&Flags::default(), Some(self.home.path()))?.access,
+            ..ClientOptions::default()
+        };
+        Ok(Client::connect(options).await?)
     }
 
     fn not_ready(&self, node: &DemoNode, runs: bool) -> Failure {

@@ -1,6 +1,7 @@
 //! Creates the configuration of a demo's nodes, or reads it from the demo's directory.
 
-use launcher::cluster::{DemoDirectory, Faults, NodeConfig, Peer};
+use client::FirstLayout;
+use launcher::cluster::{DemoDirectory, Faults, NodeConfig, Peer, replace_file};
 use launcher::ports;
 
 use super::args::DemoArgs;
@@ -24,7 +25,7 @@ pub(super) fn plan(home: &DemoDirectory, args: &DemoArgs) -> Result<(Vec<NodeCon
         return plan_new(home, args);
     }
     for config in &configs {
-        check_known(home, args, config, configs.len())?;
+        check_known(home, args, config, first_layout(&configs))?;
         if let Some(taken) = ports::first_taken(&config.listen) {
             return Err(ports::port_taken(taken).hint(format!(
                 "node {} of {} comes back on the ports in its node.toml",
@@ -36,13 +37,25 @@ pub(super) fn plan(home: &DemoDirectory, args: &DemoArgs) -> Result<(Vec<NodeCon
     Ok((configs, false))
 }
 
+/// Returns the shape with which the demo of these nodes began.
+pub(super) fn first_layout(configs: &[NodeConfig]) -> FirstLayout {
+    let founders = configs.iter().filter(|config| !config.joins).count();
+    FirstLayout { nodes: configs.len() as u32, groups: configs[0].groups, replicas: founders as u32 }
+}
+
 fn plan_new(home: &DemoDirectory, args: &DemoArgs) -> Result<(Vec<NodeConfig>, bool), Failure> {
     let groups = args.groups.unwrap_or(DEFAULT_GROUPS);
     let shards = args.shards.unwrap_or(DEFAULT_SHARDS);
     if groups > shards {
         return Err(Failure::usage(format!("{groups} groups can't share {shards} shards")));
     }
-    let (addresses, moved) = ports::choose(args.nodes.unwrap_or(DEFAULT_NODES), args.base_port)?;
+    let nodes = args.nodes.unwrap_or(DEFAULT_NODES);
+    let replicas = args.replicas.unwrap_or(nodes);
+    if replicas > nodes {
+        return Err(Failure::usage(format!("{replicas} replicas don't fit on {nodes} nodes"))
+            .hint(format!("add --nodes {replicas}")));
+    }
+    let (addresses, moved) = ports::choose(nodes, args.base_port)?;
     let peers: Vec<Peer> = (1..).zip(addresses).map(|(id, addresses)| Peer { id, addresses }).collect();
     let config = |peer: &Peer| NodeConfig {
         node: peer.id,
@@ -51,7 +64,8 @@ fn plan_new(home: &DemoDirectory, args: &DemoArgs) -> Result<(Vec<NodeConfig>, b
         groups,
         awaits_backup: args.restore.is_some(),
         listen: peer.addresses.clone(),
-        nodes: peers.clone(),
+        joins: peer.id > replicas,
+        nodes: peers.iter().filter(|other| other.id <= replicas || other.id == peer.id).cloned().collect(),
         faults: Faults { enabled: true },
         cluster_name: None,
         tls: None,
@@ -59,7 +73,10 @@ fn plan_new(home: &DemoDirectory, args: &DemoArgs) -> Result<(Vec<NodeConfig>, b
     };
     let mut configs: Vec<NodeConfig> = peers.iter().map(config).collect();
     if args.tls {
-        super::tls::secure(home, &mut configs)?;
+        super::tls::secure(home, &peers, &mut configs)?;
+    }
+    if replicas < nodes {
+        replace_file(&home.spreading_path(), b"")?;
     }
     configs.iter().try_for_each(|config| home.write_config(config))?;
     Ok((configs, moved))
@@ -70,7 +87,7 @@ fn check_known(
     home: &DemoDirectory,
     args: &DemoArgs,
     config: &NodeConfig,
-    count: usize,
+    layout: FirstLayout,
 ) -> Result<(), Failure> {
     let path = home.config_path(config.node);
     if config.data_dir != home.data_path(config.node) {
@@ -89,9 +106,9 @@ fn check_known(
         let message = format!("{} contains a cluster without TLS", home.path().display());
         return Err(Failure::usage(message).hint("omit --tls, or choose another --data-dir"));
     }
-    let count = u32::try_from(count).unwrap_or(u32::MAX);
     let given = [
-        ("nodes", args.nodes, count),
+        ("nodes", args.nodes, layout.nodes),
+        ("replicas", args.replicas, layout.replicas),
         ("groups", args.groups, config.groups),
         ("shards", args.shards, config.shards),
     ];
@@ -118,6 +135,7 @@ mod tests {
             restore: None,
             nodes,
             groups: None,
+            replicas: None,
             shards: None,
             data_dir: None,
             base_port: Some(0),
@@ -141,6 +159,20 @@ mod tests {
 
         let (again, _) = plan(&home, &args(None)).unwrap();
         assert_eq!(again, first);
+    }
+
+    #[test]
+    fn only_as_many_nodes_as_replicas_found_the_cluster() {
+        let directory = tempfile::tempdir().unwrap();
+        let home = DemoDirectory::open(directory.path()).unwrap();
+        let with_replicas = |replicas| plan(&home, &DemoArgs { replicas: Some(replicas), ..args(Some(5)) });
+        assert_eq!(with_replicas(6).unwrap_err().exit(), Exit::Usage);
+        let (configs, _) = with_replicas(3).unwrap();
+        assert_eq!(first_layout(&configs), FirstLayout { nodes: 5, groups: 2, replicas: 3 });
+        let listed = |config: &NodeConfig| config.nodes.iter().map(|peer| peer.id).collect::<Vec<_>>();
+        assert_eq!(listed(&configs[0]), [1, 2, 3]);
+        assert_eq!(listed(&configs[4]), [1, 2, 3, 5]);
+        assert!(with_replicas(5).unwrap_err().report().contains("cluster of 3 replicas"));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use launcher::cluster::{ACCESS_FILE, CERTS, DemoDirectory, NodeConfig, replace_file};
+use launcher::cluster::{ACCESS_FILE, CERTS, DemoDirectory, NodeConfig, Peer, replace_file};
 
 use crate::authority::{AUTHORITY, AUTHORITY_DAYS, Authority, Terms, paths};
 use crate::commands::certs;
@@ -25,10 +25,14 @@ read = ["catalog/"]
 "#;
 
 /// Writes the files, and adds them to the configurations of a new demo.
-pub(super) fn secure(home: &DemoDirectory, configs: &mut [NodeConfig]) -> Result<(), Failure> {
+pub(super) fn secure(
+    home: &DemoDirectory,
+    nodes: &[Peer],
+    configs: &mut [NodeConfig],
+) -> Result<(), Failure> {
     let (directory, access) = (home.path().join(CERTS), home.path().join(ACCESS_FILE));
     let terms = Terms { days: AUTHORITY_DAYS, renew: false };
-    certs::create(&directory, CLUSTER, &configs[0].nodes, &[], terms)?;
+    certs::create(&directory, CLUSTER, nodes, &[], terms)?;
     Authority::open(&directory)?.user(USER, terms)?;
     if !access.exists() {
         replace_file(&access, ACCESS.as_bytes())?;

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
+use connections::nodes::{self, Node};
 use launcher::cluster::{self, DemoNode};
 use launcher::process::{self, State};
 use rustix::process::Signal;
+use wire::v1::RoutingRequest;
+use wire::v1::admin_client::AdminClient;
 
 use super::Demo;
 use crate::failure::{Exit, Failure};
@@ -71,7 +74,7 @@ impl Demo<'_> {
             tokio::spawn(async move { child.wait().await });
             started.push(DemoNode { pid, ..(*node).clone() });
         }
-        if !self.has_majority(&started) {
+        if !self.has_majority(&started).await {
             for node in &started {
                 message(format!(
                     "node {} (pid {}) started; it will be ready once a majority is running",
@@ -110,12 +113,23 @@ impl Demo<'_> {
         Ok(fitting)
     }
 
-    /// Whether enough nodes run to elect leaders, including those in `started`.
-    fn has_majority(&self, started: &[DemoNode]) -> bool {
-        let runs = |node: &&DemoNode| {
-            started.iter().any(|new| new.id == node.id) || self.home.state(node) == State::Running
+    /// Whether enough nodes run to elect the leaders that the `started` nodes need.
+    async fn has_majority(&self, started: &[DemoNode]) -> bool {
+        let is_started = |id: u32| started.iter().any(|new| new.id == id);
+        let running = self.file.nodes.iter().filter(|node| self.home.state(node) == State::Running);
+        let running: Vec<Node> = running
+            .filter(|node| !is_started(node.id))
+            .map(|node| Node { id: Some(node.id), address: node.client.clone() })
+            .collect();
+        let runs = |id: u32| is_started(id) || running.iter().any(|node| node.id == Some(id));
+        let is_majority = |ids: Vec<u32>| ids.iter().filter(|id| runs(**id)).count() > ids.len() / 2;
+        let ask = |mut node: AdminClient<_>| async move { node.get_routing(RoutingRequest {}).await };
+        let tables = nodes::on_all(&running, &nodes::reach(self.context), ask).await;
+        let Some(table) = tables.into_iter().flatten().max_by_key(|table| table.version) else {
+            return is_majority(self.file.nodes.iter().map(|node| node.id).collect());
         };
-        self.file.nodes.iter().filter(runs).count() > self.file.nodes.len() / 2
+        let groups = table.groups.iter().map(|group| Vec::from_iter(group.members.iter().map(|it| it.node)));
+        groups.filter(|members| members.iter().copied().any(is_started)).all(is_majority)
     }
 
     fn print_nodes(&self, nodes: &[&DemoNode], did: &str) -> Result<(), Failure> {

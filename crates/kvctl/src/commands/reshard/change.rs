@@ -22,7 +22,7 @@ const POLL: Duration = Duration::from_millis(100);
 pub(crate) struct ChangeArgs {
     /// Wait until the shards of this change have moved, or a later change assigns them elsewhere
     #[arg(long, conflicts_with = "dry_run")]
-    wait: bool,
+    pub(super) wait: bool,
     /// Maximum time to wait
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration, requires = "wait")]
     wait_timeout: Duration,
@@ -31,12 +31,18 @@ pub(crate) struct ChangeArgs {
     pub(crate) dry_run: bool,
 }
 
+impl ChangeArgs {
+    pub(super) fn deadline(&self, context: &Context) -> Deadline {
+        Deadline::after(self.wait.then_some(self.wait_timeout), context.settings.output)
+    }
+}
+
 /// Selects the migrations of a change that was made earlier, because the response to a repeated change lists
 /// no shards.
 #[derive(Clone, Debug)]
 pub(crate) enum MigrationFilter {
-    /// Migrations to a group that joined.
-    To(u32),
+    /// Migrations to groups that joined.
+    To(Vec<u32>),
     /// Migrations from a group that left.
     From(u32),
     /// Migrations of these shards to a group.
@@ -46,7 +52,7 @@ pub(crate) enum MigrationFilter {
 impl MigrationFilter {
     fn holds(&self, migration: &Migration) -> bool {
         match self {
-            MigrationFilter::To(group) => migration.to == *group,
+            MigrationFilter::To(groups) => groups.contains(&migration.to),
             MigrationFilter::From(group) => migration.from == *group,
             MigrationFilter::Shards(shards, to) => migration.to == *to && shards.contains(&migration.shard),
         }
@@ -61,7 +67,7 @@ pub(crate) async fn make(
     args: &ChangeArgs,
     context: &Context,
 ) -> Result<(), Failure> {
-    let deadline = Deadline::after(args.wait.then_some(args.wait_timeout), context.settings.output);
+    let deadline = args.deadline(context);
     let shardmaster = deadline.retry(async || context.client().await).await?.shardmaster();
     let change = deadline.retry(async || Ok(request(&shardmaster).await?)).await?;
     if args.wait {
@@ -118,7 +124,7 @@ pub(crate) fn table(changes: &[ShardChange]) -> comfy_table::Table {
     table
 }
 
-async fn wait(
+pub(super) async fn wait(
     change: &ChangeResponse,
     of: &MigrationFilter,
     deadline: &Deadline,

@@ -5,6 +5,7 @@ use connections::context::Context;
 use serde_json::json;
 
 use super::change::{self, ChangeArgs, MigrationFilter};
+use super::group_add;
 use crate::admin::names::{self, NodeList};
 use crate::failure::Failure;
 use crate::output;
@@ -12,6 +13,19 @@ use crate::output;
 /// The commands of `group`.
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum GroupCommand {
+    /// Create groups on the nodes that store the least, and give them their share of the shards
+    #[command(
+        after_help = "Examples:\n  kvctl group add --wait\n  kvctl group add --count 2 --dry-run\n\nA new group has as \
+        many replicas as the others. It adds room only if it gets nodes of its own; `kvctl status` says when it would. \
+        Each call adds further groups, so after Ctrl-C, wait with `kvctl migration watch`."
+    )]
+    Add {
+        /// Number of groups
+        #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=63))]
+        count: u32,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
     /// Create a group on the given nodes and assign its share of the shards to it
     #[command(
         after_help = "Examples:\n  kvctl group join g3 n1 n2 n3 --wait\n  kvctl group join g3 n1 n2 n3 --dry-run"
@@ -42,11 +56,18 @@ pub(crate) enum GroupCommand {
 
 pub(crate) async fn run(command: &GroupCommand, context: &Context) -> Result<(), Failure> {
     match command {
+        GroupCommand::Add { count, change: args } => group_add::run(*count, args, context).await,
         GroupCommand::Join { group, nodes, change: args } => {
             let nodes = names::joined(nodes);
             let join = async |shardmaster: &Shardmaster| shardmaster.join(*group, &nodes, args.dry_run).await;
-            change::make(&format!("adding group {group}"), join, &MigrationFilter::To(*group), args, context)
-                .await
+            change::make(
+                &format!("adding group {group}"),
+                join,
+                &MigrationFilter::To(vec![*group]),
+                args,
+                context,
+            )
+            .await
         }
         GroupCommand::Leave { group, change: args } => {
             let leave = async |shardmaster: &Shardmaster| shardmaster.leave(*group, args.dry_run).await;

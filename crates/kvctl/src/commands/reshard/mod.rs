@@ -4,6 +4,7 @@
 pub(crate) mod change;
 pub(crate) mod config;
 pub(crate) mod group;
+mod group_add;
 pub(crate) mod migration;
 pub(crate) mod rebalance;
 pub(crate) mod shard;

@@ -23,6 +23,7 @@ use wire::v2;
 
 use crate::admin::json::{members_json, migration_json};
 use crate::admin::names::group_name;
+use crate::admin::placement;
 use crate::admin::releases::Releases;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, hex};
@@ -85,7 +86,7 @@ struct ClusterStatus {
 impl ClusterStatus {
     async fn take(context: &Context) -> Result<ClusterStatus, Failure> {
         let mut nodes = nodes::discover(context).await?;
-        let reach = nodes::reach(context);
+        let reach = nodes::reach(context).sharing_connections();
         let tables =
             nodes::on_all(
                 &nodes,
@@ -105,8 +106,8 @@ impl ClusterStatus {
         );
         let routing = tables.into_iter().flatten().max_by_key(|table| table.version);
         let mut faults: Vec<_> = faults.into_iter().map(Result::ok).collect();
-        if let (Some(registered), Some(members)) = (&registered, &members) {
-            let others = nodes::other_members(&nodes, registered, members);
+        if let Some(registered) = &registered {
+            let others = nodes::others(&nodes, registered);
             let (more_answers, more_details) =
                 tokio::join!(nodes::statuses(&others, &reach), admin_v2::statuses(&others, &reach));
             answers.extend(more_answers);
@@ -122,6 +123,19 @@ impl ClusterStatus {
     fn releases(&self) -> Releases {
         let upgrades = self.details.iter().flatten().filter_map(|details| details.upgrade.as_ref());
         Releases::new(self.answers.iter().flatten(), upgrades)
+    }
+
+    /// Suggests new groups if there are enough nodes without data.
+    fn advice(&self) -> Option<String> {
+        let is_drained = |node| self.drained.iter().flatten().any(|drained| *drained == node);
+        let cluster = placement::cluster(self.answers.iter().flatten(), is_drained, self.members.as_ref()?);
+        let command = match cluster.spare_groups() {
+            0 => return None,
+            1 => "kvctl group add".to_owned(),
+            count => format!("kvctl group add --count {count}"),
+        };
+        let unused = cluster.nodes.keys().filter(|node| !cluster.stores_data(**node)).count();
+        Some(format!("{unused} nodes store no data: `{command}` gives them a share"))
     }
 
     fn nobody(&self) -> Option<Failure> {

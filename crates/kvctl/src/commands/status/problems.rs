@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use connections::nodes::leader_of;
 use connections::states::{is_healthy, is_stopped};
-use wire::v1::{CatchUpPhase, Faults, ReplicaStatus};
+use paxos::quorum::VOTERS_MAX;
+use shardmaster::ids::SHARDMASTER;
+use wire::v1::{CatchUpPhase, Faults, GroupMembers, ReplicaStatus};
 
 use super::{ClusterStatus, hashes};
 use crate::admin::names::group_name;
@@ -29,11 +31,20 @@ impl ClusterStatus {
         if members.is_empty() {
             return vec!["no node has started its replicas yet".to_owned()];
         }
+        // A routing table doesn't list the shardmaster, which may have nodes of its own.
+        if self.routing.is_some() && self.members.is_none() && !members.contains_key(&SHARDMASTER.0) {
+            let known = self.details.iter().flatten().flat_map(|details| &details.nodes);
+            let voters = known.filter(|node| node.has_shardmaster).map(|node| node.node);
+            members.insert(SHARDMASTER.0, voters.collect());
+        }
         let leaderless = members.iter().filter(|(group, _)| leader_of(**group, &self.answers).is_none());
         leaderless
             .map(|(group, members)| {
                 let reached = groups.get(group).map_or(0, BTreeMap::len);
                 let name = group_name(*group);
+                if members.is_empty() {
+                    return format!("{name} doesn't answer");
+                }
                 format!("{name} has no leader ({reached} of {} replicas reachable)", members.len())
             })
             .chain(self.awaited_backup())
@@ -60,9 +71,16 @@ impl ClusterStatus {
             (working == majority)
                 .then(|| format!("one more failure would stop {} ({why})", group_name(group)))
         };
-        let unhealthy = self.answers.iter().flatten().filter(|status| !is_healthy(status));
+        let unhealthy =
+            self.answers.iter().flatten().filter(|status| !is_healthy(status) && self.is_member(status.node));
         let conditions = unhealthy.map(|status| format!("n{}: {}", status.node, status.condition));
         self.groups().into_iter().filter_map(risk).chain(conditions).chain(self.differences()).collect()
+    }
+
+    /// Whether a node may belong to a group.
+    fn is_member(&self, node: u32) -> bool {
+        let has_node = |group: &GroupMembers| group.voters.contains(&node) || group.desired.contains(&node);
+        self.members.as_ref().is_none_or(|members| members.groups.iter().any(has_node))
     }
 
     /// Returns the differences between the states of replicas.
@@ -105,6 +123,18 @@ impl ClusterStatus {
         strays
     }
 
+    /// Names the groups that can't replace a node because they have too many voters.
+    fn oversized(&self) -> Option<String> {
+        let groups = self.members.iter().flat_map(|members| &members.groups);
+        let names: Vec<String> = groups
+            .filter(|group| group.desired.len() > VOTERS_MAX)
+            .map(|group| group_name(group.group))
+            .collect();
+        let advice = "no node can be replaced before they shrink (`kvctl member remove`)";
+        (!names.is_empty())
+            .then(|| format!("more than {VOTERS_MAX} voters in {}: {advice}", names.join(", ")))
+    }
+
     /// Returns the problems that the cluster tolerates.
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
@@ -118,6 +148,7 @@ impl ClusterStatus {
             }
         }
         warnings.extend(self.differences());
+        warnings.extend(self.oversized());
         warnings.extend(self.releases().warning());
         for (node, details) in self.nodes.iter().zip(&self.details) {
             let overloads = details.iter().flat_map(|details| &details.overloads);

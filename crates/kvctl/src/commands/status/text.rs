@@ -38,6 +38,9 @@ impl ClusterStatus {
         if let Some(changes) = self.members.as_ref().map(under_way).filter(|lines| !lines.is_empty()) {
             let _ = writeln!(text, "\n{}", changes.join("\n"));
         }
+        if let Some(advice) = self.advice() {
+            let _ = writeln!(text, "\n{advice}");
+        }
         for node in self.drained.iter().flatten() {
             let led: Vec<String> = self
                 .groups()

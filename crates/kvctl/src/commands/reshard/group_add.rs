@@ -1,0 +1,122 @@
+//! `group add`: chooses ids and nodes for new groups, and creates them.
+
+use client::Shardmaster;
+use connections::context::Context;
+use connections::nodes;
+use connections::tally::Work;
+use paxos::ids::GroupId;
+use serde_json::json;
+use shardmaster::limits::Limits;
+use shardmaster::placement::Cluster;
+use wire::v1::ChangeResponse;
+
+use super::change::{self, ChangeArgs, MigrationFilter};
+use crate::admin::placement;
+use crate::deadline::Deadline;
+use crate::failure::{Exit, Failure};
+use crate::output;
+
+/// A group that the command adds.
+struct NewGroup {
+    id: u32,
+    nodes: Vec<u32>,
+    /// Whether one of its nodes has another data group.
+    shares_nodes: bool,
+}
+
+pub(super) async fn run(count: u32, args: &ChangeArgs, context: &Context) -> Result<(), Failure> {
+    let deadline = args.deadline(context);
+    let shardmaster = deadline.retry(async || context.client().await).await?.shardmaster();
+    let groups = plan(deadline.retry(async || survey(&shardmaster, context).await).await?, count)?;
+    if !context.is_json() {
+        output::data(announcement(&groups).as_bytes())?;
+    }
+    let mut config = 0;
+    for (index, group) in groups.iter().enumerate() {
+        let created = create(group, args.dry_run, &deadline, &shardmaster).await;
+        let has_begun = index > 0 && !args.dry_run;
+        config = created.map_err(|failure| if has_begun { failure.partly() } else { failure })?.config;
+    }
+    if args.wait {
+        context.tally.begin(Work::Waiting);
+        let ids = groups.iter().map(|group| group.id).collect();
+        // The answer to a retried join lists no shards, so the migrations themselves say what to wait for.
+        let all = ChangeResponse { config, already: true, changes: Vec::new() };
+        change::wait(&all, &MigrationFilter::To(ids), &deadline, &shardmaster).await?;
+    }
+    if context.is_json() {
+        let groups: Vec<_> =
+            groups.iter().map(|group| json!({ "id": group.id, "nodes": group.nodes })).collect();
+        let config = (!args.dry_run).then_some(config);
+        return output::object(
+            json!({ "config": config, "dry_run": args.dry_run, "waited": args.wait, "groups": groups }),
+        );
+    }
+    output::line(if args.dry_run {
+        "nothing was changed"
+    } else if args.wait {
+        "done"
+    } else {
+        "the shards will move in the background (`kvctl migration watch`)"
+    })
+}
+
+async fn survey(shardmaster: &Shardmaster, context: &Context) -> Result<Cluster, Failure> {
+    let members = shardmaster.members().await?;
+    let registered = shardmaster.nodes().await?.nodes;
+    let (all, _) = nodes::discover_all(context).await?;
+    let statuses = nodes::statuses(&all, &nodes::reach(context)).await;
+    let is_registered = |id: u32| registered.iter().any(|entry| entry.node == id);
+    let is_drained = |id: u32| registered.iter().any(|entry| entry.node == id && entry.drained);
+    let usable = statuses.iter().flatten().filter(|status| is_registered(status.node));
+    Ok(placement::cluster(usable, is_drained, &members))
+}
+
+fn plan(mut cluster: Cluster, count: u32) -> Result<Vec<NewGroup>, Failure> {
+    // One of the groups is the shardmaster's.
+    let present = cluster.groups.len().saturating_sub(1) as u64;
+    let max = Limits::default().groups_max;
+    if present + u64::from(count) > max {
+        let message = format!("the cluster has {present} groups, and may have at most {max}");
+        return Err(Failure::new(Exit::Precondition, "PRECONDITION", message));
+    }
+    let mut groups = Vec::new();
+    for _ in 0..count {
+        let last = cluster.groups.iter().map(|group| group.id.0).max().unwrap_or(0);
+        let id = last.saturating_add(1);
+        let before = cluster.clone();
+        let nodes = cluster.add_group(GroupId(id)).map_err(|needed| {
+            let message = format!("a new group needs {needed} nodes that are healthy and aren't drained");
+            Failure::new(Exit::Precondition, "PRECONDITION", message).hint("`kvctl status` shows the nodes")
+        })?;
+        let shares_nodes = nodes.iter().any(|node| before.stores_data(*node));
+        groups.push(NewGroup { id, nodes: nodes.into_iter().map(|node| node.0).collect(), shares_nodes });
+    }
+    Ok(groups)
+}
+
+fn announcement(groups: &[NewGroup]) -> String {
+    let line = |group: &NewGroup| {
+        let nodes: Vec<String> = group.nodes.iter().map(|node| format!("n{node}")).collect();
+        let note = if group.shares_nodes { " (shared with other groups)" } else { "" };
+        format!("group {}: {}{note}\n", group.id, nodes.join(" "))
+    };
+    groups.iter().map(line).collect()
+}
+
+/// Joins a group and unpins it, so that the cluster may move it like its first groups.
+async fn create(
+    group: &NewGroup,
+    dry_run: bool,
+    deadline: &Deadline,
+    shardmaster: &Shardmaster,
+) -> Result<ChangeResponse, Failure> {
+    let joined =
+        deadline.retry(async || Ok(shardmaster.join(group.id, &group.nodes, dry_run).await?)).await?;
+    if !dry_run {
+        let hint = format!("group {0} exists; `kvctl member unpin --group {0}` completes it", group.id);
+        let unpinned = deadline.retry(async || Ok(shardmaster.pin(group.id, false).await?)).await;
+        unpinned.map_err(|failure| failure.partly().hint(hint))?;
+    }
+    Ok(joined)
+}
