@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::FirstLayout;
 use kvserver::config::{Config, Listen, NodeEntry};
+use paxos::quorum::VOTERS_MAX;
 use runtime::observe::Observer;
 use runtime::options::Bounds;
 use simulated::{World, WorldOptions};
@@ -26,6 +28,7 @@ pub struct Builder {
     mode: Option<Mode>,
     groups: u16,
     replicas: u32,
+    nodes: Option<u32>,
     spares: u32,
     configure: fn(&mut Config),
     shards: u16,
@@ -43,6 +46,7 @@ impl Default for Builder {
             mode,
             groups: 2,
             replicas: 3,
+            nodes: None,
             spares: 0,
             configure: |_| (),
             shards: 16,
@@ -69,10 +73,17 @@ impl Builder {
         self
     }
 
-    /// Number of nodes, 3 by default. They are numbered from 1. Each has a replica of every group and of the
-    /// shardmaster.
+    /// Number of replicas of every group and of the shardmaster, 3 by default. Without [`Builder::nodes`], this is also the
+    /// number of nodes. They are numbered from 1.
     pub fn replicas(mut self, replicas: u32) -> Builder {
         self.replicas = replicas;
+        self
+    }
+
+    /// Number of nodes over which the groups are spread. The shardmaster and group 1 have the first nodes, and each further
+    /// group has the next ones. So `nodes(9).groups(3)` puts group 2 on the nodes 4, 5 and 6.
+    pub fn nodes(mut self, nodes: u32) -> Builder {
+        self.nodes = Some(nodes);
         self
     }
 
@@ -151,7 +162,20 @@ impl Builder {
         if self.replicas == 0 || self.replicas > 15 {
             return Err(Error::Invalid(format!("{} replicas: from 1 to 15 are possible", self.replicas)));
         }
-        if self.spares > 15 - self.replicas {
+        let layout = self.layout();
+        if !(self.replicas..=15).contains(&layout.nodes) {
+            return Err(Error::Invalid(format!(
+                "{} nodes: from {} to 15 are possible",
+                layout.nodes, self.replicas
+            )));
+        }
+        let is_spread = layout.nodes > layout.replicas;
+        if is_spread && self.replicas as usize > VOTERS_MAX {
+            let message =
+                format!("{} replicas: on more nodes, at most {VOTERS_MAX} are possible", self.replicas);
+            return Err(Error::Invalid(message));
+        }
+        if self.spares > 15 - layout.nodes {
             return Err(Error::Invalid(format!("{} spares: a cluster has at most 15 nodes", self.spares)));
         }
         let mut tries = 0;
@@ -159,14 +183,25 @@ impl Builder {
             tries += 1;
             match self.try_start(mode, place.clone(), &replay).await {
                 Err(Error::Node(..)) if tries < TRIES => {}
-                Ok(cluster) => {
+                Ok(mut cluster) => {
                     cluster.wait().leaders().await?;
                     self.await_registered(&cluster).await?;
+                    if is_spread {
+                        let master = cluster.client().await?.shardmaster();
+                        layout.establish(&master, &cluster.endpoints(), self.timeout).await?;
+                        cluster.wait().leaders().await?;
+                        cluster.layout = Some(layout);
+                    }
                     return Ok(cluster);
                 }
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    fn layout(&self) -> FirstLayout {
+        let nodes = self.nodes.unwrap_or(self.replicas);
+        FirstLayout { nodes, groups: self.groups.into(), replicas: self.replicas }
     }
 
     async fn try_start(&self, mode: Mode, place: HostKind, replay: &Replay) -> Result<TestCluster, Error> {
@@ -199,13 +234,14 @@ impl Builder {
     }
 
     fn configs(&self, mode: Mode, dir: &Path) -> Result<Vec<Config>, Error> {
+        let count = self.layout().nodes + self.spares;
         let mut configs = match mode {
             Mode::Live | Mode::Process => {
-                let nodes = free_entries(self.replicas + self.spares);
+                let nodes = free_entries(count);
                 let nodes = nodes.map_err(|error| Error::io("ports on loopback", error))?;
                 configs(nodes, dir, self.groups, self.shards)
             }
-            Mode::Sim => simulated_configs(self.replicas + self.spares, self.groups, self.shards),
+            Mode::Sim => simulated_configs(count, self.groups, self.shards),
         };
         for config in &mut configs {
             config.joins = config.node > self.replicas;

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use client::{Access, Client, ClientOptions};
+use client::{Access, Client, ClientOptions, FirstLayout};
 use history::prng::Prng;
 use kvserver::config::Config;
 use simulated::World;
@@ -49,6 +49,8 @@ pub struct TestCluster {
     mode: Mode,
     timeout: Duration,
     configs: Vec<Config>,
+    /// Set if the groups began on different nodes.
+    layout: Option<FirstLayout>,
     recorder: Recorder,
     replay: Replay,
 }
@@ -78,7 +80,19 @@ impl TestCluster {
     ) -> TestCluster {
         let (access, clients) = (place.access(), AtomicU64::new(0));
         let recorder = Recorder::default();
-        TestCluster { driver, dir, place, access, clients, mode, timeout, configs, recorder, replay }
+        TestCluster {
+            driver,
+            dir,
+            place,
+            access,
+            clients,
+            mode,
+            timeout,
+            configs,
+            layout: None,
+            recorder,
+            replay,
+        }
     }
 
     // ------------------------------------------------------------------------------------------ properties
@@ -468,12 +482,13 @@ impl TestCluster {
     // ------------------------------------------------------------------------------------------ shards
 
     /// Adds a group with a replica on every node, and assigns it its share of the shards. [`Wait::settled`]
-    /// waits until they have moved.
+    /// waits until they have moved. After [`Builder::nodes`], the group gets its nodes by the rule of the first groups.
     ///
     /// # Errors
     /// [`Error::Client`] if the shardmaster refuses.
     pub async fn join(&self, group: u32) -> Result<(), Error> {
-        self.client().await?.shardmaster().join(group, &self.nodes(), false).await?;
+        let nodes = self.layout.map_or_else(|| self.nodes(), |layout| layout.members(group));
+        self.client().await?.shardmaster().join(group, &nodes, false).await?;
         Ok(())
     }
 

@@ -8,5 +8,6 @@ mod modes;
 mod overload;
 mod own_state_machine;
 mod placement;
+mod sharded;
 mod sim;
 mod slow_links;

@@ -21,14 +21,14 @@ async fn start(replicas: u32, spares: u32, configure: fn(&mut Config)) -> (TestC
 }
 
 /// The voters of each group, such as `123 124`. A group that is changing has a `*`.
-async fn members(master: &Shardmaster) -> String {
+pub(crate) async fn members(master: &Shardmaster) -> String {
     let groups = master.members().await.unwrap().groups.into_iter().map(|group| {
         group.voters.iter().map(u32::to_string).collect::<String>() + if group.settled { "" } else { "*" }
     });
     groups.collect::<Vec<_>>().join(" ")
 }
 
-async fn await_members(master: &Shardmaster, expected: &str) {
+pub(crate) async fn await_members(master: &Shardmaster, expected: &str) {
     let began = Instant::now();
     while members(master).await != expected {
         assert!(began.elapsed() < 4 * LONG, "not {expected}: {:#?}", master.members().await);
@@ -37,7 +37,7 @@ async fn await_members(master: &Shardmaster, expected: &str) {
 }
 
 /// Like `await_members`, while clients work. They must not notice anything.
-async fn work_until(cluster: &TestCluster, master: &Shardmaster, expected: &str) {
+pub(crate) async fn work_until(cluster: &TestCluster, master: &Shardmaster, expected: &str) {
     let workload = cluster.workload().clients(2).operations(u64::MAX).pause(Duration::from_millis(200));
     let changed = async {
         await_members(master, expected).await;
