@@ -1,4 +1,5 @@
 //! The table in `docs/explanation/guarantees.md`. Each test is one of its columns, and checks all its rows.
+//! Each runs on one node, and on separate groups.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -17,19 +18,45 @@ const READ: Consistency = Consistency::Linearizable;
 const HOUR: Duration = Duration::from_secs(3600);
 const LOCK: ClaimOptions = ClaimOptions { ttl: HOUR, wait: Duration::ZERO };
 
-/// Starts a node whose tenant `shop` may have two keys. It writes no key.
-fn start(plan: Plan) -> Nodes {
-    start_at(plan, &addresses(1))
+#[derive(Clone, Copy)]
+enum Layout {
+    OneNode,
+    /// The shardmaster and two groups have a node each. Clients know only a fourth node.
+    Separate,
 }
 
-fn start_at(plan: Plan, addresses: &[Ipv4Addr]) -> Nodes {
-    let mut nodes = Nodes::at(plan, addresses.to_vec());
-    nodes.start_all();
-    until("the node takes tenants", TIMEOUT, || {
-        let set = ["-e", &nodes.endpoint(1), "tenant", "set", "shop", "--prefix", "shop/", "--keys", "2"];
-        tests::kvctl_alone(&set).status.success().then_some(())
-    });
-    nodes
+/// A cluster whose tenant `shop` may have two keys. It begins without keys.
+struct Cluster {
+    nodes: Nodes,
+}
+
+impl Cluster {
+    fn start(layout: Layout, plan: Plan) -> Cluster {
+        Cluster::start_at(layout, plan, &addresses(1))
+    }
+
+    fn start_at(layout: Layout, plan: Plan, addresses: &[Ipv4Addr]) -> Cluster {
+        let mut nodes = Nodes::at(plan, addresses.to_vec());
+        nodes.start_all();
+        let first = nodes.endpoint(1);
+        let succeed = |line: &str| {
+            let arguments = Vec::from_iter(["-e", &first].into_iter().chain(line.split(' ')));
+            until(line, TIMEOUT, || tests::kvctl_alone(&arguments).status.success().then_some(()));
+        };
+        succeed("tenant set shop --prefix shop/ --keys 2");
+        if matches!(layout, Layout::Separate) {
+            for _ in 0..3 {
+                nodes.add_registered_node();
+            }
+            succeed("member replace --group 1 1 --with 2 --wait");
+            succeed("member replace --group 2 1 --with 3 --wait");
+        }
+        Cluster { nodes }
+    }
+
+    fn endpoints(&self) -> Vec<String> {
+        self.nodes.endpoints().pop().into_iter().collect()
+    }
 }
 
 /// A program that relies on every guarantee. The methods check one row each.
@@ -140,16 +167,15 @@ async fn increment(endpoints: &[String]) -> Result<i64, Error> {
 }
 
 /// Two clusters after their first round, without a process that takes further ones.
-fn pair() -> ([Nodes; 2], Mirror) {
-    let clusters = [(); 2].map(|()| start(Plan::new(1)));
+fn pair(layout: Layout) -> ([Cluster; 2], Mirror) {
+    let clusters = [(); 2].map(|()| Cluster::start(layout, Plan::new(1)));
     let mirror = Mirror::new(&clusters[0].endpoints(), &clusters[1].endpoints());
     drop(mirror.start());
     (clusters, mirror)
 }
 
-#[test]
-fn in_a_switchover() {
-    let (_clusters, mirror) = pair();
+fn check_switchover(layout: Layout) {
+    let (_clusters, mirror) = pair(layout);
     let program = Program::begin(&mirror.endpoints);
     mirror.switch_to("target");
     program.tenant_is_full();
@@ -160,10 +186,8 @@ fn in_a_switchover() {
     program.lock_is_held();
 }
 
-#[test]
-#[ignore = "slow: fails over and rejoins"]
-fn in_a_failover() {
-    let (_clusters, mirror) = pair();
+fn check_failover(layout: Layout) {
+    let (_clusters, mirror) = pair(layout);
     let mut program = Program::begin(&mirror.endpoints);
     mirror.ok("verify");
     let lost = program.write_more();
@@ -180,11 +204,9 @@ fn in_a_failover() {
     program.key_keeps_its_time_and_expires();
 }
 
-#[test]
-#[ignore = "slow: replaces a cluster"]
-fn in_a_restore() {
+fn check_restore(layout: Layout) {
     let addresses = addresses(1);
-    let old = start_at(Plan::new(1), &addresses);
+    let old = Cluster::start_at(layout, Plan::new(1), &addresses);
     let (endpoints, dir) = (old.endpoints(), tempfile::tempdir().unwrap());
     let file = dir.path().join("backup").display().to_string();
     let mut program = Program::begin(&endpoints);
@@ -193,7 +215,7 @@ fn in_a_restore() {
     let mut running =
         program.runtime.block_on(program.client.watch(watched(), WatchOptions::default())).unwrap();
     drop(old);
-    let _new = start_at(Plan::new(1).with("--awaits_backup=true"), &addresses);
+    let _new = Cluster::start_at(layout, Plan::new(1).with("--awaits_backup=true"), &addresses);
     kvctl(&endpoints, &["backup", "restore", &file]);
     program.restart(&endpoints);
     let event =
@@ -207,10 +229,8 @@ fn in_a_restore() {
     program.lost_lock_is_granted_again_with_a_higher_token(lost);
 }
 
-#[test]
-#[ignore = "slow: fills a node"]
-fn in_a_full_store() {
-    let nodes = start(Plan::new(1).with("--limits.state=16MiB"));
+fn check_full_store(layout: Layout) {
+    let nodes = Cluster::start(layout, Plan::new(1).with("--limits.state=16MiB"));
     let (endpoints, program) = (nodes.endpoints(), Program::begin(&nodes.endpoints()));
     let put = |key: u8| program.runtime.block_on(program.client.put(&[0, key], &[0; 500_000]));
     let (last, refusal) = (0..=255).find_map(|key| Some((key, put(key).err()?))).unwrap();
@@ -228,10 +248,8 @@ fn in_a_full_store() {
     program.tenant_is_full();
 }
 
-#[test]
-#[ignore = "slow: waits for rates"]
-fn under_throttling() {
-    let nodes = start(Plan::new(1));
+fn check_throttling(layout: Layout) {
+    let nodes = Cluster::start(layout, Plan::new(1));
     let endpoints = nodes.endpoints();
     for (name, prefix) in [("app", "app/"), ("shop", "shop/")] {
         kvctl(
@@ -249,4 +267,63 @@ fn under_throttling() {
     program.key_keeps_its_time_and_expires();
     program.lock_is_held();
     program.tenant_is_full();
+}
+
+#[test]
+fn in_a_switchover() {
+    check_switchover(Layout::OneNode);
+}
+
+#[test]
+#[ignore = "slow: starts four nodes for each cluster"]
+fn in_a_switchover_on_separate_groups() {
+    check_switchover(Layout::Separate);
+}
+
+#[test]
+#[ignore = "slow: fails over and rejoins"]
+fn in_a_failover() {
+    check_failover(Layout::OneNode);
+}
+
+#[test]
+#[ignore = "slow: starts four nodes for each cluster"]
+fn in_a_failover_on_separate_groups() {
+    check_failover(Layout::Separate);
+}
+
+#[test]
+#[ignore = "slow: replaces a cluster"]
+fn in_a_restore() {
+    check_restore(Layout::OneNode);
+}
+
+#[test]
+#[ignore = "slow: starts four nodes for each cluster"]
+fn in_a_restore_on_separate_groups() {
+    check_restore(Layout::Separate);
+}
+
+#[test]
+#[ignore = "slow: fills a node"]
+fn in_a_full_store() {
+    check_full_store(Layout::OneNode);
+}
+
+#[test]
+#[ignore = "slow: starts four nodes for each cluster"]
+fn in_a_full_store_on_separate_groups() {
+    check_full_store(Layout::Separate);
+}
+
+#[test]
+#[ignore = "slow: waits for rates"]
+fn under_throttling() {
+    check_throttling(Layout::OneNode);
+}
+
+#[test]
+#[ignore = "slow: starts four nodes for each cluster"]
+fn under_throttling_on_separate_groups() {
+    check_throttling(Layout::Separate);
 }

@@ -38,6 +38,7 @@ mod roles;
 mod rotation;
 mod salvage;
 mod security;
+mod sharded;
 mod short_terms;
 mod situations;
 mod small_limits;

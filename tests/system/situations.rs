@@ -25,8 +25,28 @@ const PATIENCE: Duration = Duration::from_millis(500);
 /// Number of increments of an action that counts.
 const COUNT: i64 = 8;
 
+/// The situations that also run on separate groups. The others concern the first node, or whole clusters.
+const OF_GROUPS: [&str; 6] = [
+    "a node is down",
+    "a node is cut off",
+    "a group has no majority",
+    "the tenant is full",
+    "the tenant is throttled",
+    "the lock is overwritten",
+];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Layout {
+    /// As few nodes as the situation needs.
+    Small,
+    /// Two groups on three nodes each. The clients know only a seventh node, which has no replica.
+    Separate,
+}
+
 /// The clusters of one situation.
 struct World {
+    /// The nodes without which group 2 has no majority.
+    majority: &'static [u32],
     _mirroring: Option<Process>,
     mirror: Option<Mirror>,
     _secondary: Option<Demo>,
@@ -39,16 +59,24 @@ struct World {
 }
 
 impl World {
-    fn start(situation: &str) -> World {
+    fn start(situation: &str, layout: Layout) -> World {
         let start = |nodes| Demo::start(&["--nodes", nodes, "--groups", "1", "--shards", "4"]);
         let has_three_nodes = situation.starts_with("a node") || situation.starts_with("a group");
-        let demo = start(if has_three_nodes { "3" } else { "1" });
+        let demo = match layout {
+            Layout::Small => start(if has_three_nodes { "3" } else { "1" }),
+            Layout::Separate => Demo::start(&["--nodes", "7", "--replicas", "3", "--shards", "4"]),
+        };
         let secondary = situation.starts_with("the mirror").then(|| start("1"));
         let mirror =
             secondary.as_ref().map(|secondary| Mirror::new(&demo.endpoints(), &secondary.endpoints()));
-        let endpoints = mirror.as_ref().map_or_else(|| demo.endpoints(), |mirror| mirror.endpoints.clone());
+        let mut endpoints =
+            mirror.as_ref().map_or_else(|| demo.endpoints(), |mirror| mirror.endpoints.clone());
+        if layout == Layout::Separate {
+            endpoints.drain(..6);
+        }
         let mirroring = mirror.as_ref().map(Mirror::start);
         let mut world = World {
+            majority: if layout == Layout::Separate { &[4, 5] } else { &[3] },
             _mirroring: mirroring,
             mirror,
             _secondary: secondary,
@@ -59,7 +87,9 @@ impl World {
             runtime: runtime(),
         };
         if situation == "a group has no majority" {
-            world.kvctl("group join g2 n3 --wait");
+            if layout == Layout::Small {
+                world.kvctl("group join g2 n3 --wait");
+            }
             world.tag = world.find_tag(1);
             world.stuck_tag = world.find_tag(2);
         }
@@ -84,7 +114,7 @@ impl World {
             "the user has no role" => self.restrict_first_node("anonymous", "NOT_ALLOWED"),
             "a node is down" | "all nodes are down" => self.kvctl("fault kill 1"),
             "a node is cut off" => self.kvctl("fault isolate n1"),
-            "a group has no majority" => self.kvctl("fault pause 3"),
+            "a group has no majority" => self.on_majority("pause"),
             "the tenant is full" => self.kvctl("tenant set shop --prefix shop/ --keys 0"),
             "the tenant is throttled" => self.throttle(),
             "the mirror has switched over" => drop(self.mirror.as_ref().unwrap().switch_to("target")),
@@ -103,9 +133,15 @@ impl World {
     fn end(&self, situation: &str) {
         match situation {
             "all nodes are down" => self.kvctl("fault start 1"),
-            "a group has no majority" => self.kvctl("fault resume 3"),
+            "a group has no majority" => self.on_majority("resume"),
             "the tenant is full" | "the tenant is throttled" => self.kvctl("tenant remove shop"),
             _ => panic!("unknown end of the situation: {situation}"),
+        }
+    }
+
+    fn on_majority(&self, fault: &str) {
+        for node in self.majority {
+            self.kvctl(&format!("fault {fault} {node}"));
         }
     }
 
@@ -261,8 +297,8 @@ impl User {
     }
 }
 
-fn check(situation: &str, rows: &[[&'static str; 3]]) {
-    let world = World::start(situation);
+fn check(situation: &str, rows: &[[&'static str; 3]], layout: Layout) {
+    let world = World::start(situation, layout);
     let prepare = |row| world.runtime.block_on(User::prepare(&world, row)).unwrap();
     let users: Vec<User> = (0..rows.len()).map(prepare).collect();
     world.begin(situation, &users);
@@ -287,14 +323,25 @@ fn check(situation: &str, rows: &[[&'static str; 3]]) {
     }
 }
 
+fn check_table(layout: Layout) {
+    let lines = TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let mut rows: Vec<[&str; 3]> =
+        lines.map(|line| Vec::from_iter(line.split('|').map(str::trim)).try_into().unwrap()).collect();
+    rows.retain(|row| layout == Layout::Small || OF_GROUPS.contains(&row[0]));
+    assert!(!rows.is_empty());
+    for rows in rows.chunk_by(|one, next| one[0] == next[0]) {
+        check(rows[0][0], rows, layout);
+    }
+}
+
 #[test]
 #[ignore = "slow: starts a cluster for each situation"]
 fn the_rust_client_reacts_as_the_table_says() {
-    let lines = TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let rows: Vec<[&str; 3]> =
-        lines.map(|line| Vec::from_iter(line.split('|').map(str::trim)).try_into().unwrap()).collect();
-    assert!(!rows.is_empty());
-    for rows in rows.chunk_by(|one, next| one[0] == next[0]) {
-        check(rows[0][0], rows);
-    }
+    check_table(Layout::Small);
+}
+
+#[test]
+#[ignore = "slow: starts a cluster for each situation"]
+fn the_table_holds_on_separate_groups() {
+    check_table(Layout::Separate);
 }

@@ -149,8 +149,15 @@ class User:
 class World:
     """The clusters of one situation."""
 
-    def __init__(self, situation: str, stack: ExitStack) -> None:
-        if situation.startswith("the mirror"):
+    def __init__(self, situation: str, stack: ExitStack, *, separate: bool) -> None:
+        # The nodes without which group 2 has no majority.
+        self.majority = (4, 5) if separate else (3,)
+        if separate:
+            # Two groups have three nodes each. The clients know only the seventh node, which has no replica.
+            layout = ("--nodes", "7", "--replicas", "3", "--shards", "4")
+            self.cluster = stack.enter_context(Cluster(stack.enter_context(tempfile.TemporaryDirectory()), *layout))
+            self.endpoints = self.cluster.endpoints[6:]
+        elif situation.startswith("the mirror"):
             self.mirror = stack.enter_context(start_mirror())
             self.endpoints = self.mirror.source + self.mirror.target
         else:
@@ -167,7 +174,8 @@ class World:
         # Hash tags for the keys of the users, and for those of the group without a majority.
         self.tag = self.stuck_tag = ""
         if situation == "a group has no majority":
-            self.kvctl("group join g2 n3 --wait")
+            if not separate:
+                self.kvctl("group join g2 n3 --wait")
             places = json.loads(self.cluster.kvctl("-o", "json", "locate", *(f"{{{n}}}" for n in range(32))))["keys"]
             tags = {place["group"]: place["key"] for place in places}
             self.tag, self.stuck_tag = tags[1], tags[2]
@@ -186,7 +194,8 @@ class World:
             case "a node is cut off":
                 self.kvctl("fault isolate n1")
             case "a group has no majority":
-                self.cluster.pause(3)
+                for node in self.majority:
+                    self.cluster.pause(node)
             case "the tenant is full":
                 self.kvctl("tenant set shop --prefix shop/ --keys 0")
             case "the tenant is throttled":
@@ -206,7 +215,8 @@ class World:
             case "all nodes are down":
                 self.cluster.restart(1)
             case "a group has no majority":
-                self.cluster.resume(3)
+                for node in self.majority:
+                    self.cluster.resume(node)
             case "the tenant is full" | "the tenant is throttled":
                 self.kvctl("tenant remove shop")
             case _:
@@ -243,9 +253,22 @@ def await_error(code: str, endpoints: list[str], call: Callable[[Client], object
 @pytest.mark.parametrize("connect", [Client, bridge.connect], ids=["blocking", "asyncio"])
 def test_the_client_reacts_as_the_table_says(situation: str, connect: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(globals(), "Client", connect)
+    check(situation, separate=False)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "situation",
+    dict.fromkeys(row[0] for row in ROWS if row[0].startswith(("a node is", "a group", "the tenant", "the lock"))),
+)
+def test_the_table_holds_on_separate_groups(situation: str) -> None:
+    check(situation, separate=True)
+
+
+def check(situation: str, *, separate: bool) -> None:
     rows = [row for row in ROWS if row[0] == situation]
     with ThreadPoolExecutor(len(rows)) as pool, ExitStack() as stack:
-        world = World(situation, stack)
+        world = World(situation, stack, separate=separate)
         users = [User(world, row) for row in range(len(rows))]
         for user in users:
             stack.enter_context(user.client)
