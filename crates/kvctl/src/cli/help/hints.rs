@@ -171,7 +171,7 @@ const HINTS: &[Hint] = &[
     ("node", "cordon", "`kvctl node drain n1` prepares a node for maintenance"),
     ("node", "uncordon undrain", "`kvctl node resume n1` lets a drained node lead again"),
     ("member", "promote", "a standby becomes a voter automatically; `kvctl member list` shows its progress"),
-    ("group", "add create", "`kvctl group join g3 n1 n2 n3` creates a group"),
+    ("group", "create", "`kvctl group add` creates a group"),
     ("group", "remove rm delete", "`kvctl group leave g3` removes a group"),
     ("config", "get set", "`kvctl config query` shows the shard map; a node's settings are in its own file"),
     // Flags of every command
