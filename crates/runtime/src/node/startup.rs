@@ -461,17 +461,14 @@ async fn seek(options: &NodeOptions, me: (NodeId, Incarnation)) -> Result<Genesi
                     );
                 }
             } else if joins {
-                joiners.push(node.id.0);
+                joiners.push(node.id);
             } else {
                 voters.push((node.id, Incarnation(hello.incarnation)));
             }
         }
         if proposes && voters.len() + joiners.len() == founders.len() {
-            if !joiners.is_empty() {
-                tracing::warn!(
-                    ?joiners,
-                    "these nodes have joins = true, so the first groups have no replicas on them"
-                );
+            for node in joiners {
+                tracing::warn!(%node, "the node has joins = true, so the first groups have no replicas on it");
             }
             return Ok(Genesis::new(voters, options.groups.clone(), options.genesis.clone()));
         }
