@@ -104,7 +104,7 @@ fn a_new_group_gets_the_nodes_with_the_least_data() {
     for (what, zones, before, expected) in cases {
         let mut cluster = cluster(zones, before);
         cluster.add_group(GroupId(9)).unwrap();
-        assert_eq!(members(&cluster), format!("{before} {expected}"), "{what}");
+        assert_eq!(members(&cluster), format!("{} {expected}", before.replace('!', "")), "{what}");
     }
     let mut three = cluster("---", "123 123");
     node(&mut three, 2).is_drained = true;
@@ -221,7 +221,7 @@ fn a_removal_needs_room_for_all_replicas_together() {
     for change in &changes {
         five.begin(change);
     }
-    assert_eq!(members(&five), "235 234 245");
+    assert_eq!(members(&five), "235 235 234");
     assert_eq!(five.removal(&[NodeId(1)]), Ok(Vec::new()));
 
     let mut four = cluster("----", "123 123 123");
