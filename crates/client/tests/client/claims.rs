@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use client::{Claim, ClaimOptions, Client, ClientOptions, Consistency, ErrorKind, Outcome, Transaction, Ttl};
 use fakecluster::{Act, Fake};
+use kvstore::command::Op;
+use kvstore::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use tokio::time::{Instant, sleep, timeout};
+use wire::v1::Code;
 
 const NAME: &[u8] = b"nightly";
 const ONCE: ClaimOptions = ClaimOptions { ttl: Duration::from_secs(12), wait: Duration::ZERO };
@@ -245,4 +248,79 @@ async fn a_holder_does_not_wait_for_a_renewal_that_is_answered_too_late() {
     for delay in [60, 61, 90, 200] {
         assert_eq!(lost_at(&[0, delay]).await, 90, "delay {delay}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_of_the_maximum_size_waits_for_room() {
+    let fake = Fake::in_memory(1);
+    let client = fake.client().await;
+    fake.script(1, &[Act::Refuse(Code::TooLarge)]);
+    let name = vec![b'n'; KEY_BYTES_MAX];
+    let value = vec![b'v'; VALUE_BYTES_MAX];
+    let claim = client.campaign(&name, &value, ClaimOptions::default()).await.unwrap();
+    assert!(claim.is_held());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_oversized_claim_fails_without_waiting() {
+    let fake = Fake::in_memory(1);
+    let client = fake.client().await;
+    for (name_bytes, value_bytes) in [(KEY_BYTES_MAX + 1, 1), (1, VALUE_BYTES_MAX + 1)] {
+        let name = vec![b'n'; name_bytes];
+        let value = vec![b'v'; value_bytes];
+        let campaign = client.campaign(&name, &value, ClaimOptions::default());
+        let error = timeout(seconds(1), campaign).await.unwrap().unwrap_err();
+        assert_eq!(error.kind, ErrorKind::TooLarge);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_sends_no_further_claim_while_the_lock_is_held() {
+    let fake = Fake::in_memory(1);
+    let holder = fake.client().await;
+    let waiter = fake.client().await;
+    let _held = lock(&holder).await;
+    fake.forget();
+    timeout(seconds(5), lock(&waiter)).await.unwrap_err();
+    let claims = fake.writes().into_iter().filter(|seen| matches!(seen.request.op, Op::Claim { .. }));
+    assert_eq!(claims.count(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_reports_a_failed_renewal_until_the_next_one_succeeds() {
+    let fake = Fake::in_memory(1);
+    let client = fake.client().await;
+    let held = lock(&client).await;
+    // The first renewal is sent at 3 s, and is retried ten times a second.
+    fake.script(1, &[Act::Refuse(Code::NotAllowed); 20]);
+    sleep(seconds(4)).await;
+    assert_eq!(held.error().map(|error| error.kind), Some(ErrorKind::NotAllowed));
+    sleep(seconds(2)).await;
+    assert_eq!(held.error(), None);
+}
+
+/// A renewal would keep the lock from other clients, although nobody uses it.
+#[tokio::test(start_paused = true)]
+async fn a_holder_stops_renewing_a_lost_claim() {
+    let fake = Fake::in_memory(1);
+    let client = fake.client().await;
+    let held = lock(&client).await;
+    fake.script(1, &[Act::Refuse(Code::NotAllowed); 100]);
+    held.lost().await;
+    sleep(seconds(1)).await;
+    fake.forget();
+    sleep(seconds(1)).await;
+    assert!(fake.writes().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_release_does_not_wait_for_an_unanswered_renewal() {
+    let fake = Fake::in_memory(1);
+    let long = seconds(60);
+    let options = ClientOptions { timeout: long, attempt_timeout: long, silence: long, ..fake.options() };
+    let client = Client::connect(options).await.unwrap();
+    let held = lock(&client).await;
+    fake.script(1, &[Act::Lose]);
+    sleep(seconds(4)).await;
+    assert_eq!(timeout(seconds(1), held.release()).await, Ok(Ok(true)));
 }

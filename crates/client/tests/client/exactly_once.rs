@@ -201,3 +201,33 @@ async fn no_acknowledgement_takes_a_number_that_the_program_has_planned() {
         tokio::join!(biased; client.put(b"a", b"2"), async { client.set_session(ClientId(7), Sequence(7)) });
     assert!(put.is_ok() && back.is_err());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_write_carries_the_session_that_the_program_has_set() {
+    let fake = Fake::in_memory(1);
+    let client = fake.client().await;
+    client.set_session(ClientId(7), Sequence(5)).unwrap();
+    client.put(b"a", b"1").await.unwrap();
+    assert_eq!(fake.writes()[0].request.client, ClientId(7));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_cannot_begin_at_sequence_zero() {
+    let fake = Fake::in_memory(1);
+    let client = fake.client().await;
+    let error = client.set_session(ClientId(7), Sequence(0)).unwrap_err();
+    assert_eq!(error.kind, ErrorKind::Invalid);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_in_flight_allows_a_higher_sequence_but_no_other_session() {
+    let fake = Fake::in_memory(1);
+    let client = fake.client().await;
+    client.set_session(ClientId(7), Sequence(1)).unwrap();
+    let set_sessions = async {
+        assert_eq!(client.set_session(ClientId(7), Sequence(5)), Ok(()));
+        assert!(client.set_session(ClientId(8), Sequence(9)).is_err());
+    };
+    let (put, ()) = tokio::join!(biased; client.put(b"a", b"1"), set_sessions);
+    put.unwrap();
+}

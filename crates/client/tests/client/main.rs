@@ -14,4 +14,7 @@ mod operations;
 mod outcomes;
 mod read_keys;
 mod transactions;
+mod watch_cursors;
+mod watch_failures;
+mod watch_nodes;
 mod watches;

@@ -1,24 +1,18 @@
-//! Tests of watches whose connection breaks. The fake cluster has no watches, so a script answers these calls.
+//! Tests of watches whose connection breaks during a resync.
 
 use std::collections::VecDeque;
-use std::future::{Ready, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{
-    Carry, Channel, Client, Dial, Dialer, ShardId, Timeouts, WatchCursor, WatchFrom, WatchKind, WatchOptions,
-    WatchedKeys, v1,
-};
-use fakecluster::{Fake, SHARDS};
+use client::{WatchCursor, WatchFrom, WatchKind, WatchOptions, WatchedKeys, v1};
 use kvstore::cursor::Cursor;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::StreamExt;
-use tonic::body::Body;
-use tonic::codegen::{BoxFuture, BoxStream, StdError, http};
-use tonic::server::{Grpc, ServerStreamingService};
-use tonic::{Request, Response, Status};
-use wire::codec::PlainCodec;
+use tonic::Status;
+use tonic::codegen::BoxStream;
+
+use crate::watch_nodes::{WatchNodes, cursor_at, response};
 
 /// The keys that exist now.
 const KEYS: [&str; 3] = ["a", "b", "c"];
@@ -100,58 +94,12 @@ impl Script {
     }
 }
 
-fn cursor_at(version: u64) -> Vec<u8> {
-    Cursor::new(u128::from_be_bytes([7; 16]), (0..SHARDS).map(|shard| (ShardId(shard), version)).collect())
-        .encode()
-}
-
-fn response(events: &[v1::WatchEvent], cursor: Vec<u8>) -> v1::WatchResponse {
-    v1::WatchResponse { events: events.to_vec(), cursor: cursor.into(), ..v1::WatchResponse::default() }
-}
-
-/// A dialer or a channel that gives watches to the script, and all other calls to the fake cluster.
-#[derive(Clone)]
-struct Scripted<T> {
-    fake: T,
-    script: Arc<Mutex<Script>>,
-}
-
-impl Dial for Scripted<Dialer> {
-    fn dial(&self, address: &str, timeouts: Timeouts) -> BoxFuture<Channel, StdError> {
-        let (dialing, script) = (self.fake.0.dial(address, timeouts), self.script.clone());
-        Box::pin(async move { Ok(Channel::instead(Arc::new(Scripted { fake: dialing.await?, script }))) })
-    }
-}
-
-impl Carry for Scripted<Channel> {
-    fn carry(&self, request: http::Request<Body>) -> BoxFuture<http::Response<Body>, StdError> {
-        let node = self.clone();
-        if request.uri().path() != "/synod.v1.Kv/Watch" {
-            return Box::pin(node.fake.send(request));
-        }
-        Box::pin(async move { Ok(Grpc::new(PlainCodec::default()).server_streaming(node, request).await) })
-    }
-}
-
-impl ServerStreamingService<v1::WatchRequest> for Scripted<Channel> {
-    type Response = v1::WatchResponse;
-    type ResponseStream = BoxStream<v1::WatchResponse>;
-    type Future = Ready<Result<Response<Self::ResponseStream>, Status>>;
-
-    fn call(&mut self, request: Request<v1::WatchRequest>) -> Self::Future {
-        ready(Ok(Response::new(self.script.lock().answer(request.get_ref()))))
-    }
-}
-
 /// Follows a watch through a script, and checks what it reports from its last resync on.
 async fn assert_reports_whole_state(script: Script) {
-    let fake = Fake::in_memory(1);
     let shared = Arc::new(Mutex::new(script.clone()));
-    let mut options = fake.options();
-    let dialer = Scripted { fake: options.access.dialer.unwrap(), script: shared.clone() };
-    options.access.dialer = Some(Dialer(Arc::new(dialer)));
-    options.timeout = Duration::from_secs(60);
-    let client = Client::connect(options).await.unwrap();
+    let answers = shared.clone();
+    let nodes = WatchNodes::new(move |request| Ok(answers.lock().answer(request)));
+    let client = nodes.client().await;
     let from = match script.cause.unwrap() {
         Cause::AsksForState | Cause::FallsBehindAfterResync => WatchFrom::Start,
         Cause::HasOldCursor => WatchFrom::Cursor(WatchCursor::from_bytes(&cursor_at(OLD)).unwrap()),
