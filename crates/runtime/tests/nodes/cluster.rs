@@ -10,7 +10,7 @@ use std::time::Duration;
 use paxos::ids::{GroupId, NodeId};
 use paxos::limits::Limits;
 use paxos::rsm::formats::Formats;
-use runtime::api::{Call, CallResult, Handle, NodeStatus, ReadConsistency, ReplicaStatus, Sink};
+use runtime::api::{Call, CallResult, Handle, NodeStatus, ReadConsistency, Refused, ReplicaStatus, Sink};
 use runtime::env::Env;
 use runtime::hosting::GroupInit;
 use runtime::options::{Bounds, NodeAddress, NodeOptions};
@@ -46,6 +46,8 @@ pub(crate) struct Cluster {
     bounds: Bounds,
     /// The formats that nodes announce as readable, from their next start on.
     pub(crate) formats: Formats,
+    /// The limits of nodes, from their next start on.
+    pub(crate) limits: Limits,
 }
 
 impl Cluster {
@@ -65,8 +67,15 @@ impl Cluster {
 
     async fn start_in(world: Option<World>, bounds: Bounds) -> Cluster {
         let root = tempfile::tempdir().unwrap();
-        let mut cluster =
-            Cluster { root, world, nodes: Vec::new(), handles: Vec::new(), bounds, formats: Formats::NEWEST };
+        let mut cluster = Cluster {
+            root,
+            world,
+            nodes: Vec::new(),
+            handles: Vec::new(),
+            bounds,
+            formats: Formats::NEWEST,
+            limits: Limits { keep_bytes_min: 1 << 10, keep_bytes_max: 64 << 10, ..Limits::default() },
+        };
         for _ in 1..=FOUNDERS {
             cluster.add_node();
         }
@@ -102,7 +111,7 @@ impl Cluster {
             groups: if id <= FOUNDERS { GROUPS.to_vec() } else { Vec::new() },
             other_genesis: None,
             genesis: if id <= FOUNDERS { b"config".to_vec() } else { Vec::new() },
-            limits: Limits { keep_bytes_min: 1 << 10, keep_bytes_max: 64 << 10, ..Limits::default() },
+            limits: self.limits.clone(),
             bounds: self.bounds.clone(),
             formats: self.formats,
             holds_upgrade: false,
@@ -147,6 +156,19 @@ impl Cluster {
 
     pub(crate) fn world(&self) -> &World {
         self.world.as_ref().unwrap()
+    }
+
+    /// Delays all messages from the other founders to this one, until [`Cluster::unclog_to`].
+    pub(crate) fn clog_to(&self, id: u32) {
+        for from in others(id) {
+            self.world().clog(from, id, true);
+        }
+    }
+
+    pub(crate) fn unclog_to(&self, id: u32) {
+        for from in others(id) {
+            self.world().clog(from, id, false);
+        }
     }
 
     /// The machine of a simulated node.
@@ -294,6 +316,20 @@ pub(crate) fn begin(
     let sink: Arc<dyn Sink<Journal>> = Arc::new(Answers(send));
     handle.call(group, call, 1, &sink);
     answers
+}
+
+/// Waits for the answer to a call, which must be a refusal.
+pub(crate) async fn refusal(mut answer: mpsc::UnboundedReceiver<(u64, CallResult<Journal>)>) -> Refused {
+    match tokio::time::timeout(TIMEOUT, answer.recv()).await.expect("the call hangs") {
+        Some((_, CallResult::Refused(refused))) => refused,
+        Some((_, CallResult::Found(_) | CallResult::Reply(_))) => panic!("the call isn't refused"),
+        None => panic!("the call is dropped without an answer"),
+    }
+}
+
+/// The two other founders.
+pub(crate) fn others(id: u32) -> [u32; 2] {
+    [id % FOUNDERS + 1, (id + 1) % FOUNDERS + 1]
 }
 
 /// Returns an address on loopback that nobody uses, as `host:port`.

@@ -17,6 +17,8 @@ pub(crate) struct Journal {
     entries: Vec<u64>,
     time: u64,
     held: VecDeque<u64>,
+    /// Number of requests marked [`HOLD`] in the last batch. They don't block a read that was waiting before.
+    newly_held: usize,
     due: Vec<u64>,
     /// Number of pages that only make the state larger.
     ballast: u8,
@@ -71,6 +73,7 @@ impl StateMachine for Journal {
     fn apply(&mut self, _: Slot, batch: &[u8], replies: &mut Vec<(RequestId, usize)>) {
         let view = BatchView::new(batch).unwrap();
         self.time = self.time.max(view.time.0);
+        self.newly_held = 0;
         for request in view {
             let (number, rest) = request.unwrap().split_at(8);
             let number = u64::from_le_bytes(number.try_into().unwrap());
@@ -88,6 +91,7 @@ impl StateMachine for Journal {
             }
             if rest.first() == Some(&HOLD) {
                 self.held.push_back(number);
+                self.newly_held += 1;
                 self.due.push(number);
                 continue;
             }
@@ -114,8 +118,9 @@ impl StateMachine for Journal {
         self.entries.clone()
     }
 
-    fn is_blocked(&self, (): &(), _: bool) -> bool {
-        !self.held.is_empty()
+    fn is_blocked(&self, (): &(), waits_already: bool) -> bool {
+        let ignored = if waits_already { self.newly_held } else { 0 };
+        self.held.len() > ignored
     }
 
     fn withholds(&self, _: &usize) -> bool {
