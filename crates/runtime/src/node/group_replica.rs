@@ -359,6 +359,7 @@ mod tests {
     use crate::checkpoint::tests::Machine;
     use crate::node::api::{Sink, WriteFlags};
     use crate::node::calls::queue::Queued;
+    use crate::node::calls::reads::PendingRead;
 
     const ME: NodeId = NodeId(1);
 
@@ -453,11 +454,13 @@ mod tests {
         assert_eq!(*lost.0.lock(), [2, 3, 1, 4]);
     }
 
-    /// Keeps only times. From the first batch with a tick on, something in it ends after 5 s.
+    /// Keeps only times and one lock. From the first batch with a tick on, something in it ends after 5 s.
     #[derive(Clone, Default)]
     struct Times {
         log_time: LogTime,
         led: LedTime,
+        /// Whether the latest batch took the lock.
+        is_locked: bool,
     }
 
     impl StateMachine for Times {
@@ -473,6 +476,10 @@ mod tests {
         }
 
         fn query(&self, (): &()) {}
+
+        fn is_blocked(&self, (): &(), waits_already: bool) -> bool {
+            self.is_locked && !waits_already
+        }
 
         fn wakes_in_ms(&self) -> Option<u64> {
             self.led.runs.then_some(5_000)
@@ -515,7 +522,7 @@ mod tests {
             // The disk takes nearly all the time.
             hosted.apply(&chosen, now.plus(99_000));
         }
-        let Times { log_time, led } = hosted.machine.machine();
+        let Times { log_time, led, .. } = hosted.machine.machine();
         assert_eq!((log_time.0, led.ms), (2_000, 2_000));
         assert_eq!(hosted.wakes_at(), Some(at(3_000)), "an idle group has a batch each second");
     }
@@ -548,6 +555,22 @@ mod tests {
             react(&mut hosted, Input::Receive(message));
         }
         assert!(hosted.may_read_clock());
+    }
+
+    #[test]
+    fn a_blocked_read_waits_for_the_locks_of_a_snapshot() {
+        let locked = || BatchedStateMachine::new(Times { is_locked: true, ..Times::default() });
+        let mut hosted = leader::<Times>();
+        hosted.install(locked(), MonotonicTime(0));
+        let caller = Caller { sink: Arc::new(Lost::default()), number: 1 };
+        assert!(hosted.reads.push(PendingRead { query: (), caller }, 1).is_ok());
+        let round = hosted.begin_round().unwrap();
+        hosted.read_handler().end_round(round, Slot(0));
+        hosted.read_handler().serve_confirmed(1, &Default::default());
+        assert!(hosted.reads.needs_leader(), "the read is blocked");
+
+        hosted.install(locked(), MonotonicTime(0));
+        assert_eq!(hosted.read_handler().serve_unblocked(), 0);
     }
 
     fn id(sequence: u64) -> RequestId {

@@ -89,4 +89,22 @@ mod tests {
         grants.record(PEER, 1, 3_000, MonotonicTime(30));
         assert_eq!(grants.held_us(PEER, MonotonicTime(40)), 300);
     }
+
+    #[test]
+    fn a_shorter_grant_replaces_that_of_an_earlier_process_for_good() {
+        let mut grants = Grants::default();
+        grants.record(PEER, 1, 3_000, MonotonicTime(10));
+        grants.record(PEER, 2, 300, MonotonicTime(20));
+        assert_eq!(grants.held_us(PEER, MonotonicTime(25)), 300);
+        grants.record(PEER, 1, 3_000, MonotonicTime(30));
+        assert_eq!(grants.held_us(PEER, MonotonicTime(40)), 300);
+    }
+
+    #[test]
+    fn a_repeated_grant_keeps_earlier_acknowledgements() {
+        let mut grants = Grants::default();
+        grants.record(PEER, 1, 300, MonotonicTime(10));
+        grants.record(PEER, 1, 300, MonotonicTime(30));
+        assert_eq!(grants.held_us(PEER, MonotonicTime(20)), 300);
+    }
 }
