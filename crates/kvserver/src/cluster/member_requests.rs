@@ -78,13 +78,8 @@ fn removal(
         check_leaving_groups(*node, layout, cluster)?;
     }
     let changes = cluster.clone().removal(leaving).map_err(|(node, group)| {
-        precondition(&format!(
-            "no node can take the place of {node} in {}: add a node with enough room, or shrink the group with \
-             `kvctl member remove --group {} {}`",
-            group_name(group),
-            group.0,
-            node.0
-        ))
+        let advice = removal_advice(node, group, leaving, cluster);
+        precondition(&format!("no node can take the place of {node} in {}: {advice}", group_name(group)))
     })?;
     let groups = layout.staying().filter_map(|members| {
         let of_group = changes.iter().filter(|change| change.group == members.group_ref.group);
@@ -97,6 +92,26 @@ fn removal(
     });
     let command = Command::Place { changes: layout.planned(&changes), removes: Some(node) };
     Ok(Prepared { command, groups: groups.collect() })
+}
+
+/// Says what would let the `leaving` nodes go, if `node` can't be replaced in `group`.
+fn removal_advice(node: NodeId, group: GroupId, leaving: &[NodeId], cluster: &Cluster) -> String {
+    if cluster.groups.iter().any(|it| it.id == group && it.desired.len() > VOTERS_MAX) {
+        return format!(
+            "first shrink the group to {VOTERS_MAX} voters or fewer with `kvctl member remove --group {} NODE...`",
+            group.0
+        );
+    }
+    let mut with_room = cluster.clone();
+    for other in with_room.nodes.values_mut() {
+        other.room_bytes = u64::MAX;
+    }
+    if with_room.removal(leaving).is_ok() {
+        return "the other nodes lack room, because each must stay below 80 % of limits.state and needs disk space \
+                for three copies: delete keys, or add a node"
+            .to_owned();
+    }
+    format!("add a node, or shrink the group with `kvctl member remove --group {} {}`", group.0, node.0)
 }
 
 /// The operator will stop a node after its removal, and a group that is leaving gets no other members.
@@ -151,7 +166,8 @@ impl Prepared {
             let down = desired.iter().filter(|node| !is_up(cluster, **node));
             let down: Vec<String> = down.map(NodeId::to_string).collect();
             if 2 * down.len() >= desired.len() {
-                let message = format!("{group} would have no majority: {} doesn't answer", down.join(", "));
+                let verb = if down.len() == 1 { "doesn't" } else { "don't" };
+                let message = format!("{group} would have no majority: {} {verb} answer", down.join(", "));
                 return Err(status(Code::Unavailable, &message, "NO_MAJORITY", v1::Outcome::NotExecuted));
             }
             if !before.has_leader {

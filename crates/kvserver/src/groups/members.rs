@@ -9,6 +9,7 @@ use paxos::codec;
 use paxos::ids::{Ballot, Generation, GroupId, Incarnation, NodeId, Slot};
 use paxos::io::MembersProgress;
 use paxos::quorum::{DesiredMembers, Membership};
+use paxos::rsm::formats::Formats;
 use runtime::hosting::{MembersError, MembersReport};
 use shardmaster::ids::GroupRef;
 use shardmaster::members::GroupMembers;
@@ -34,6 +35,9 @@ pub(crate) enum Unchanged {
     /// This node runs a release that can't read changes of members.
     #[error("{0} runs a release that can't read changes of members, or has never connected")]
     OldRelease(NodeId),
+    /// An oversized group needs formats that the hold forbids.
+    #[error("the upgrade is held: `kvctl upgrade finish` lets the group shrink")]
+    Held,
 }
 
 /// The members of a group, with their leader.
@@ -57,6 +61,7 @@ impl GroupClient {
             let Some(node) = search.next_node() else { break };
             let hint = match self.step_members_on(node, at, desired).await {
                 Ok(Ok(report)) => return Ok(LeaderReport { leader: node, report }),
+                Ok(Err(MembersError::OldRelease(_))) if self.is_held(desired) => return Err(Unchanged::Held),
                 Ok(Err(MembersError::OldRelease(old))) => return Err(Unchanged::OldRelease(old)),
                 Ok(Err(MembersError::NotLeader(hint))) => {
                     why = format!("{node} doesn't lead the group");
@@ -70,6 +75,11 @@ impl GroupClient {
             search.redirect(hint).await;
         }
         Err(Unchanged::NoLeader(why))
+    }
+
+    fn is_held(&self, members: Option<&GroupMembers>) -> bool {
+        members.is_some_and(|members| members.present.is_oversized())
+            && self.context.node.handle().upgrade().allowed() < Formats::SHRINKING
     }
 
     async fn step_members_on(

@@ -310,7 +310,7 @@ impl<S: StateMachine> SnapshotSource for Handle<S> {
         let take = move |node: &mut Node<S>| match node.snapshot_of(instance, Slot(at_least)) {
             None => Err(format!("no state of {group} at s{at_least} here")),
             Some(state) if node.may_supply(instance, to) => Ok(state),
-            Some(_) => Err(format!("the state of {group} here differs from a peer's, or isn't compared yet")),
+            Some(_) => Err(format!("no peer has confirmed the state of {group} here yet")),
         };
         let state = self.inbox.ask(take).await.ok_or_else(|| Status::unavailable("the node has stopped"))?;
         let (end, state) = state.map_err(Status::unavailable)?;

@@ -226,11 +226,13 @@ async fn a_full_cluster_grows_to_nine_nodes_and_shrinks_again() {
     assert!(!refusal.message.contains("kvctl group add"), "{refusal}");
     assert!(second * 10 >= first * 27, "{first} values on three nodes, {second} on nine");
 
+    let leaving: Vec<u32> = (4..=9).collect();
+    let refusal = master.remove_nodes(&leaving, false).await.unwrap_err();
+    assert!(refusal.message.contains("delete keys"), "{refusal}");
     let kept = first / 2;
     for number in kept..second {
         client.delete(&key(number)).await.unwrap();
     }
-    let leaving: Vec<u32> = (4..=9).collect();
     let planned = master.remove_nodes(&leaving, true).await.unwrap().groups;
     assert_eq!(Vec::from_iter(planned.into_iter().map(|group| group.desired)), [[1, 2, 3]; 2]);
     master.remove_nodes(&leaving, false).await.unwrap();
@@ -266,10 +268,15 @@ async fn nine_founders_shrink_although_one_is_dead_but_not_under_a_hold() {
     assert_eq!(refusal.kind, ErrorKind::Precondition);
     assert!(refusal.message.contains("must first shrink"), "{refusal}");
 
+    let refusal = master.remove_nodes(&[8, 9], false).await.unwrap_err();
+    assert!(refusal.message.contains("first shrink"), "{refusal}");
+
     let _dead = cluster.crash(9).await.unwrap();
     shrink_to_three(&master).await.unwrap();
     sleep(3 * SECOND).await;
     assert_eq!(members(&master).await, "123456789* 123456789*");
+    let progress = master.members().await.unwrap().groups.remove(1).progress;
+    assert!(progress.contains("kvctl upgrade finish"), "{progress}");
     assert!(set_hold(&cluster, false, 2).await.can_go_back);
     work_until(&cluster, &master, "347 347").await;
     assert!(!set_hold(&cluster, true, 3).await.can_go_back);
