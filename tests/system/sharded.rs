@@ -56,7 +56,33 @@ fn tools_name_a_dead_shardmaster_that_has_nodes_of_its_own() {
     assert_eq!(kvctl("health").status.code(), Some(5));
     assert_eq!(json("health")["problems"], json!(["shardmaster has no leader (0 of 1 replicas reachable)"]));
     assert_eq!(column(&json("node list")["nodes"], "up"), json!([false, true, true]));
-    assert_eq!(json("status")["nodes"][0]["up"], false);
+    assert_eq!(column(&json("status")["nodes"], "up"), json!([false, true, true]));
+
+    let refusal = json("--timeout 3s group add");
+    assert!(refusal["error"]["message"].as_str().unwrap().contains("shardmaster"), "{refusal}");
+}
+
+#[test]
+#[ignore = "slow: waits for a timeout"]
+fn the_error_of_a_dead_group_does_not_blame_the_endpoints() {
+    let demo = Demo::start(&words("--nodes 2 --groups 1 --replicas 1 --shards 4"));
+    ok(&demo, "member replace --group 1 1 --with 2 --wait");
+    ok(&demo, "fault kill 2");
+    until("a get names the outage", TIMEOUT, || {
+        let error = String::from_utf8(demo.kvctl(&words("--timeout 2s get a")).stderr).unwrap();
+        (error.contains("error[UNAVAILABLE]") && error.contains("which replicas are up")).then_some(())
+    });
+}
+
+#[test]
+#[ignore = "slow: starts four nodes"]
+fn a_new_group_avoids_a_node_that_is_being_removed() {
+    let demo = Demo::start(&words("--nodes 4 --groups 1 --replicas 1 --shards 4"));
+    ok(&demo, "member replace --group 1 1 --with 2 --wait");
+    // The replica can't reach its new node, so the removal doesn't end.
+    ok(&demo, "fault partition 2|3");
+    assert!(ok(&demo, "node remove 2").contains("n2 -> n3"));
+    assert_eq!(json_of(&demo, "group add --dry-run")["groups"], json!([{ "id": 2, "nodes": [4] }]));
 }
 
 #[test]
@@ -67,6 +93,7 @@ fn one_command_grows_a_cluster_and_one_shrinks_it() {
     let advice = "6 nodes store no data: `kvctl group add --count 2`";
     until("the status gives advice", TIMEOUT, || ok(&demo, "status").contains(advice).then_some(()));
     let planned = json!([{ "id": 2, "nodes": [4, 5, 6] }, { "id": 3, "nodes": [7, 8, 9] }]);
+    assert!(ok(&demo, "group add --count 3 --dry-run").contains("`--count 2` avoids that"));
     assert_eq!(json_of(&demo, "group add --count 2 --dry-run")["groups"], planned);
     assert_eq!(json_of(&demo, "group add --count 2 --wait")["groups"], planned);
     assert_eq!(json_of(&demo, "migration list")["migrations"], json!([]));

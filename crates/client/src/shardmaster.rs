@@ -348,11 +348,14 @@ where
     match tokio::time::timeout(within, ask(node)).await {
         Ok(answer) => answer.map(Response::into_inner).map_err(|status| refused(address, &status)),
         Err(_) => {
-            let message = format!("{address} didn't answer in time");
-            let error = Error::not_executed(ErrorKind::Timeout, message);
+            let error = Error::not_executed(ErrorKind::Timeout, too_late(address));
             Err(Refused { error, lost: true, next: Next::Again })
         }
     }
+}
+
+fn too_late(address: &str) -> String {
+    format!("the shardmaster didn't answer in time through {address}")
 }
 
 fn refused(address: &str, status: &Status) -> Refused {
@@ -385,7 +388,11 @@ fn refused(address: &str, status: &Status) -> Refused {
     let lost = metadata::outcome(status)
         .map_or(next == Next::Again && kind != ErrorKind::Busy, |outcome| outcome != Outcome::NotExecuted);
     let message = alert.unwrap_or_else(|| status.message().to_string());
-    let message = if next == Next::NotHere { format!("{address}: {message}") } else { message };
+    let message = match (kind, next) {
+        (ErrorKind::Timeout, _) => too_late(address),
+        (_, Next::NotHere) => format!("{address}: {message}"),
+        _ => message,
+    };
     Refused { error: Error::not_executed(kind, message), lost, next }
 }
 

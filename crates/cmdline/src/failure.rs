@@ -140,6 +140,12 @@ impl Failure {
         self
     }
 
+    /// Drops the advice to check the endpoints, because one of them has answered.
+    #[must_use]
+    pub fn after_connecting(self) -> Failure {
+        if self.hint.as_deref() == Some(NO_CLUSTER_HINT) { self.hint(OUTAGE_HINT) } else { self }
+    }
+
     /// Puts the place of the failure before the message.
     #[must_use]
     pub fn at(mut self, place: impl std::fmt::Display) -> Failure {
@@ -298,6 +304,10 @@ impl From<client::Error> for Failure {
     }
 }
 
+/// The hint if no node may have answered.
+pub const NO_CLUSTER_HINT: &str = "is the cluster running, and are the --endpoints right? `kvctl demo` starts one; one with TLS needs --cacert";
+const OUTAGE_HINT: &str = "`kvctl status` shows which replicas are up";
+
 fn exit_of(kind: ErrorKind, outcome: Outcome) -> Exit {
     match (kind, outcome) {
         (ErrorKind::TxnFailed { error: TxnError::TooLarge, .. }, _) => Exit::Limit,
@@ -328,16 +338,14 @@ fn exit_of(kind: ErrorKind, outcome: Outcome) -> Exit {
 fn hint_of(kind: ErrorKind, outcome: Outcome) -> Option<&'static str> {
     match (kind, outcome) {
         (_, Outcome::Unknown) => Some("it may still take effect, even if a read doesn't show it yet"),
-        (ErrorKind::Unavailable, _) => Some(
-            "is the cluster running, and are the --endpoints right? `kvctl demo` starts one; one with TLS needs --cacert",
-        ),
+        (ErrorKind::Unavailable, _) => Some(NO_CLUSTER_HINT),
         (ErrorKind::NotAuthenticated, _) => {
             Some("check --token-file, --cacert, --cert and --key; see docs/how-to/secure.md")
         }
         (ErrorKind::NotAllowed, _) => {
             Some("`kvctl whoami` shows your roles, and docs/reference/security.md what each allows")
         }
-        (ErrorKind::Timeout | ErrorKind::NoLeader, _) => Some("`kvctl status` shows which replicas are up"),
+        (ErrorKind::Timeout | ErrorKind::NoLeader, _) => Some(OUTAGE_HINT),
         (ErrorKind::Busy, _) => Some("try again later, or with a longer --timeout"),
         (ErrorKind::DiskFull, _) => Some("the leader's disk is full: `kvctl status` shows which node"),
         (ErrorKind::Conflict, _) => Some("`kvctl txn list` shows the conflicting transactions"),

@@ -120,6 +120,12 @@ impl Context {
         Ok(client)
     }
 
+    /// Whether [`Context::client`] has connected to the present endpoints.
+    pub fn has_connected(&self) -> bool {
+        let Connected(Some((to, ..))) = &*self.connected.borrow() else { return false };
+        self.endpoints().is_ok_and(|endpoints| endpoints == *to)
+    }
+
     /// Returns the id of the cluster that requests go to.
     pub async fn cluster(&self) -> Result<u128, Failure> {
         const POLL: Duration = Duration::from_millis(5);

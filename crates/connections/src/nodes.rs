@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Access, Authorized};
-use cmdline::failure::{Exit, Failure};
+use cmdline::failure::{Exit, Failure, NO_CLUSTER_HINT};
 use cmdline::settings::Endpoints;
 use launcher::cluster::DemoDirectory;
 use parking_lot::Mutex;
@@ -330,7 +330,7 @@ pub fn nobody(nodes: &[Node], reason: Option<&Failure>) -> Failure {
     let hint = if reason.is_some_and(Failure::is_timeout) {
         "are the --endpoints right? If the nodes are busy or far away, raise --node-timeout"
     } else {
-        "is the cluster running, and are the --endpoints right? `kvctl demo` starts one; one with TLS needs --cacert"
+        NO_CLUSTER_HINT
     };
     Failure::new(Exit::Unavailable, "UNAVAILABLE", format!("no node answers ({addresses}){why}")).hint(hint)
 }

@@ -95,7 +95,10 @@ pub(crate) async fn run_traced(command: &Command, context: &Context, trace: bool
 /// Runs a command. If an endpoint has the wrong port, or a locked key has caused a timeout, the failure says so.
 async fn run_or_say_why(command: &Command, context: &Context) -> Result<(), Failure> {
     let Err(failure) = run(command, context).await else { return Ok(()) };
-    let failure = connections::ports::explain(failure, context).await;
+    let mut failure = connections::ports::explain(failure, context).await;
+    if context.has_connected() {
+        failure = failure.after_connecting();
+    }
     let key = match command {
         Command::Get(args) => args.single_key(),
         Command::Put(args) => Some(args.write.key()),

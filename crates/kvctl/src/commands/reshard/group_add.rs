@@ -1,10 +1,10 @@
 //! `group add`: chooses ids and nodes for new groups, and creates them.
 
-use client::Shardmaster;
+use client::{ErrorKind, Shardmaster};
 use connections::context::Context;
 use connections::nodes;
 use connections::tally::Work;
-use paxos::ids::GroupId;
+use paxos::ids::{GroupId, NodeId};
 use serde_json::json;
 use shardmaster::limits::Limits;
 use shardmaster::placement::Cluster;
@@ -27,9 +27,11 @@ struct NewGroup {
 pub(super) async fn run(count: u32, args: &ChangeArgs, context: &Context) -> Result<(), Failure> {
     let deadline = args.deadline(context);
     let shardmaster = deadline.retry(async || context.client().await).await?.shardmaster();
-    let groups = plan(deadline.retry(async || survey(&shardmaster, context).await).await?, count)?;
+    let cluster = deadline.retry(async || survey(&shardmaster, context).await).await?;
+    let spare = cluster.spare_groups();
+    let groups = plan(cluster, count)?;
     if !context.is_json() {
-        output::data(announcement(&groups).as_bytes())?;
+        output::data(announcement(&groups, spare).as_bytes())?;
     }
     let mut config = 0;
     for (index, group) in groups.iter().enumerate() {
@@ -69,7 +71,21 @@ async fn survey(shardmaster: &Shardmaster, context: &Context) -> Result<Cluster,
     let is_registered = |id: u32| registered.iter().any(|entry| entry.node == id);
     let is_drained = |id: u32| registered.iter().any(|entry| entry.node == id && entry.drained);
     let usable = statuses.iter().flatten().filter(|status| is_registered(status.node));
-    Ok(placement::cluster(usable, is_drained, &members))
+    let mut cluster = placement::cluster(usable, is_drained, &members);
+    // A removed node is listed until its groups have let it go. Only the answer to a join shows that it is removed.
+    let id = next_id(&cluster);
+    let is_wanted = |node: &u32| members.groups.iter().any(|group| group.desired.contains(node));
+    for node in registered.iter().map(|entry| entry.node).filter(|node| !is_wanted(node)) {
+        let trial = shardmaster.join(id, &[node], true).await;
+        if trial.is_err_and(|error| error.kind == ErrorKind::Precondition) {
+            cluster.nodes.remove(&NodeId(node));
+        }
+    }
+    Ok(cluster)
+}
+
+fn next_id(cluster: &Cluster) -> u32 {
+    cluster.groups.iter().map(|group| group.id.0).max().unwrap_or(0).saturating_add(1)
 }
 
 fn plan(mut cluster: Cluster, count: u32) -> Result<Vec<NewGroup>, Failure> {
@@ -82,8 +98,7 @@ fn plan(mut cluster: Cluster, count: u32) -> Result<Vec<NewGroup>, Failure> {
     }
     let mut groups = Vec::new();
     for _ in 0..count {
-        let last = cluster.groups.iter().map(|group| group.id.0).max().unwrap_or(0);
-        let id = last.saturating_add(1);
+        let id = next_id(&cluster);
         let before = cluster.clone();
         let nodes = cluster.add_group(GroupId(id)).map_err(|needed| {
             let message = format!("a new group needs {needed} nodes that are healthy and aren't drained");
@@ -95,13 +110,19 @@ fn plan(mut cluster: Cluster, count: u32) -> Result<Vec<NewGroup>, Failure> {
     Ok(groups)
 }
 
-fn announcement(groups: &[NewGroup]) -> String {
+/// Lists the new groups. `spare` is the number of new groups that can have nodes of their own.
+fn announcement(groups: &[NewGroup], spare: usize) -> String {
     let line = |group: &NewGroup| {
         let nodes: Vec<String> = group.nodes.iter().map(|node| format!("n{node}")).collect();
         let note = if group.shares_nodes { " (shared with other groups)" } else { "" };
         format!("group {}: {}{note}\n", group.id, nodes.join(" "))
     };
-    groups.iter().map(line).collect()
+    let mut text: String = groups.iter().map(line).collect();
+    if (1..groups.len()).contains(&spare) {
+        text +=
+            &format!("some groups will share nodes, which then fill first; `--count {spare}` avoids that\n");
+    }
+    text
 }
 
 /// Joins a group and unpins it, so that the cluster may move it like its first groups.

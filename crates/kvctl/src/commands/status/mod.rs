@@ -106,14 +106,20 @@ impl ClusterStatus {
         );
         let routing = tables.into_iter().flatten().max_by_key(|table| table.version);
         let mut faults: Vec<_> = faults.into_iter().map(Result::ok).collect();
-        if let Some(registered) = &registered {
-            let others = nodes::others(&nodes, registered);
-            let (more_answers, more_details) =
-                tokio::join!(nodes::statuses(&others, &reach), admin_v2::statuses(&others, &reach));
-            answers.extend(more_answers);
-            details.extend(more_details);
-            nodes.extend(others);
-            faults.resize(nodes.len(), None);
+        let others = match &registered {
+            Some(registered) => nodes::others(&nodes, registered),
+            None => unlisted(&nodes, details.iter().flatten().flatten()),
+        };
+        let (more_answers, more_details) =
+            tokio::join!(nodes::statuses(&others, &reach), admin_v2::statuses(&others, &reach));
+        for ((node, answer), detail) in others.into_iter().zip(more_answers).zip(more_details) {
+            // Without the shardmaster, a silent node may be one that never joined.
+            if registered.is_some() || answer.is_ok() {
+                nodes.push(node);
+                answers.push(answer);
+                details.push(detail);
+                faults.push(None);
+            }
         }
         let drained = registered.map(|all| all.iter().filter(|it| it.drained).map(|it| it.node).collect());
         let details = details.into_iter().map(|answer| answer.ok().flatten()).collect();
@@ -128,7 +134,10 @@ impl ClusterStatus {
     /// Suggests new groups if there are enough nodes without data.
     fn advice(&self) -> Option<String> {
         let is_drained = |node| self.drained.iter().flatten().any(|drained| *drained == node);
-        let cluster = placement::cluster(self.answers.iter().flatten(), is_drained, self.members.as_ref()?);
+        // During a change, nodes that no group wants may still have data, or may be leaving the cluster.
+        let members =
+            self.members.as_ref().filter(|members| members.groups.iter().all(|group| group.settled))?;
+        let cluster = placement::cluster(self.answers.iter().flatten(), is_drained, members);
         let command = match cluster.spare_groups() {
             0 => return None,
             1 => "kvctl group add".to_owned(),
@@ -212,6 +221,15 @@ impl ClusterStatus {
             "warnings": self.warnings(),
         })
     }
+}
+
+/// Returns the nodes that others know, and that aren't among `nodes`.
+fn unlisted<'a>(nodes: &[Node], details: impl Iterator<Item = &'a v2::StatusResponse>) -> Vec<Node> {
+    let known: BTreeMap<u32, Node> =
+        details.flat_map(|details| &details.nodes).map(|known| (known.node, Node::from(known))).collect();
+    let is_listed =
+        |other: &Node| nodes.iter().any(|node| node.id == other.id || node.address == other.address);
+    known.into_values().filter(|other| !is_listed(other)).collect()
 }
 
 fn node_json(node: &Node, answer: &Result<StatusResponse, Failure>, drained: Option<bool>) -> Json {

@@ -16,26 +16,33 @@ use crate::output::plural;
 const BEHIND_SLOTS: u64 = 1000;
 
 impl ClusterStatus {
-    /// Returns the groups that can't be written to because they have no leader, and the shards that wait for a
-    /// backup.
-    pub(super) fn outages(&self) -> Vec<String> {
-        let groups = self.groups();
+    /// Returns the members of each group that should exist, even if none of them answers.
+    pub(super) fn expected_members(&self) -> BTreeMap<u32, BTreeSet<u32>> {
         let mut members: BTreeMap<u32, BTreeSet<u32>> = BTreeMap::new();
         for group in self.routing.iter().flat_map(|table| &table.groups) {
             members.entry(group.id).or_default().extend(group.members.iter().map(|member| member.node));
         }
-        for (group, replicas) in &groups {
+        for (group, replicas) in &self.groups() {
             let voters = replicas.values().flat_map(|replica| replica.voters.iter().copied());
             members.entry(*group).or_default().extend(replicas.keys().copied().chain(voters));
         }
-        if members.is_empty() {
-            return vec!["no node has started its replicas yet".to_owned()];
-        }
         // A routing table doesn't list the shardmaster, which may have nodes of its own.
-        if self.routing.is_some() && self.members.is_none() && !members.contains_key(&SHARDMASTER.0) {
+        let lacks_shardmaster = !members.is_empty() && !members.contains_key(&SHARDMASTER.0);
+        if lacks_shardmaster && self.routing.is_some() && self.members.is_none() {
             let known = self.details.iter().flatten().flat_map(|details| &details.nodes);
             let voters = known.filter(|node| node.has_shardmaster).map(|node| node.node);
             members.insert(SHARDMASTER.0, voters.collect());
+        }
+        members
+    }
+
+    /// Returns the groups that can't be written to because they have no leader, and the shards that wait for a
+    /// backup.
+    pub(super) fn outages(&self) -> Vec<String> {
+        let groups = self.groups();
+        let members = self.expected_members();
+        if members.is_empty() {
+            return vec!["no node has started its replicas yet".to_owned()];
         }
         let leaderless = members.iter().filter(|(group, _)| leader_of(**group, &self.answers).is_none());
         leaderless
@@ -240,6 +247,8 @@ mod tests {
             "group 1 has no leader (1 of 3 replicas reachable)",
         ];
         assert_eq!(picture.outages(), expected);
+        let text = picture.text();
+        assert!(text.contains("n1:down n2:down n3:down"), "{text}");
     }
 
     #[test]

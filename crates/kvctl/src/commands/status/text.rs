@@ -1,6 +1,6 @@
 //! Formats `status` as text: tables that fit into 80 columns, and sentences about problems.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -112,7 +112,9 @@ impl ClusterStatus {
 
     fn group_table(&self) -> String {
         let mut table = output::table(["group", "leader", "ballot", "shards", "keys", "log end", "replicas"]);
-        for (group, replicas) in &self.groups() {
+        let mut groups = self.groups();
+        for (group, members) in &self.expected_members() {
+            let replicas = &groups.remove(group).unwrap_or_default();
             let speaker = self.reporting_node(*group, replicas);
             let of = |pick: fn(&ReplicaStatus) -> String| Cell::new(speaker.map_or_else(String::new, pick));
             table.add_row([
@@ -125,7 +127,7 @@ impl ClusterStatus {
                 of(|replica| replica.shards.to_string()),
                 of(|replica| replica.keys.to_string()),
                 of(|replica| replica.chosen_end.to_string()),
-                Cell::new(replicas_cell(speaker, replicas)),
+                Cell::new(replicas_cell(speaker, replicas, members)),
             ]);
         }
         table.to_string()
@@ -133,8 +135,13 @@ impl ClusterStatus {
 }
 
 /// Formats the replicas of a group. In `n1 n2-50 n3:down`, n2 has 50 slots to apply.
-fn replicas_cell(speaker: Option<&ReplicaStatus>, replicas: &BTreeMap<u32, &ReplicaStatus>) -> String {
-    let Some(speaker) = speaker else { return String::new() };
+fn replicas_cell(
+    speaker: Option<&ReplicaStatus>,
+    replicas: &BTreeMap<u32, &ReplicaStatus>,
+    members: &BTreeSet<u32>,
+) -> String {
+    let nobody = ReplicaStatus { voters: members.iter().copied().collect(), ..ReplicaStatus::default() };
+    let speaker = speaker.unwrap_or(&nobody);
     let voters =
         if speaker.voters.is_empty() { replicas.keys().copied().collect() } else { speaker.voters.clone() };
     if voters.len() > REPLICAS_LISTED {
