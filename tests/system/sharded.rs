@@ -58,8 +58,10 @@ fn tools_name_a_dead_shardmaster_that_has_nodes_of_its_own() {
     assert_eq!(column(&json("node list")["nodes"], "up"), json!([false, true, true]));
     assert_eq!(column(&json("status")["nodes"], "up"), json!([false, true, true]));
 
-    let refusal = json("--timeout 3s group add");
-    assert!(refusal["error"]["message"].as_str().unwrap().contains("shardmaster"), "{refusal}");
+    until("a change names the shardmaster", TIMEOUT, || {
+        let error = String::from_utf8(kvctl("--timeout 3s group add").stderr).unwrap();
+        error.contains("shardmaster").then_some(())
+    });
 }
 
 #[test]

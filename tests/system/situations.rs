@@ -93,6 +93,10 @@ impl World {
             world.tag = world.find_tag(1);
             world.stuck_tag = world.find_tag(2);
         }
+        if situation == "the tenant is throttled" && layout == Layout::Separate {
+            // Each group counts its own debt.
+            world.tag = world.find_tag(2);
+        }
         world
     }
 
@@ -163,13 +167,14 @@ impl World {
 
     /// Leaves the tenant a debt of several minutes for reads and for writes.
     fn throttle(&self) {
+        let key = format!("shop/{}large", self.tag).into_bytes();
         let large = vec![0; 2 << 20];
-        let put = async |client: Client| client.put(b"shop/large", &large).await.map(drop);
+        let put = async |client: Client| client.put(&key, &large).await.map(drop);
         self.runtime.block_on(async { put(connect(&self.endpoints, LONG).await?).await }).unwrap();
         self.kvctl("tenant set shop --prefix shop/ --read-rate 1 --write-rate 1");
         self.await_error("THROTTLED", &self.endpoints, put);
         self.await_error("THROTTLED", &self.endpoints, async |client| {
-            client.get(b"shop/large", Consistency::Lease).await.map(drop)
+            client.get(&key, Consistency::Lease).await.map(drop)
         });
     }
 

@@ -179,6 +179,9 @@ class World:
             places = json.loads(self.cluster.kvctl("-o", "json", "locate", *(f"{{{n}}}" for n in range(32))))["keys"]
             tags = {place["group"]: place["key"] for place in places}
             self.tag, self.stuck_tag = tags[1], tags[2]
+        elif situation == "the tenant is throttled" and separate:
+            # Each group counts its own debt.
+            self.tag = "{0}"
 
     def begin(self, situation: str, users: list[User]) -> None:
         match situation:
@@ -236,12 +239,13 @@ class World:
 
     def throttle(self) -> None:
         """Leaves the tenant a debt of several minutes for reads and for writes."""
+        key = f"shop/{self.tag}large"
         large = bytes(2 << 20)
         with Client(self.endpoints, timeout=TIMEOUT_S) as client:
-            client.put("shop/large", large)
+            client.put(key, large)
         self.kvctl("tenant set shop --prefix shop/ --read-rate 1 --write-rate 1")
-        await_error("THROTTLED", self.endpoints, lambda client: client.put("shop/large", large))
-        await_error("THROTTLED", self.endpoints, lambda client: client.get("shop/large"))
+        await_error("THROTTLED", self.endpoints, lambda client: client.put(key, large))
+        await_error("THROTTLED", self.endpoints, lambda client: client.get(key))
 
 
 def await_error(code: str, endpoints: list[str], call: Callable[[Client], object]) -> None:
