@@ -2,7 +2,7 @@
 
 Usage: sharded.py [--rounds 5] [--samples 100]
 
-KVCTL names the program, and the package synod must be importable. Every round starts a new demo of nine nodes.
+SYNOD_KVCTL names the program, and the package synod must be importable. Every round starts a new demo of nine nodes.
 """
 
 import argparse
