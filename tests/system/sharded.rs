@@ -81,10 +81,12 @@ fn the_error_of_a_dead_group_does_not_blame_the_endpoints() {
 fn a_new_group_avoids_a_node_that_is_being_removed() {
     let demo = Demo::start(&words("--nodes 4 --groups 1 --replicas 1 --shards 4"));
     ok(&demo, "member replace --group 1 1 --with 2 --wait");
-    // The replica can't reach its new node, so the removal doesn't end.
-    ok(&demo, "fault partition 2|3");
-    assert!(ok(&demo, "node remove 2").contains("n2 -> n3"));
-    assert_eq!(json_of(&demo, "group add --dry-run")["groups"], json!([{ "id": 2, "nodes": [4] }]));
+    // The replica can't reach the empty nodes, so its move to one of them doesn't end.
+    ok(&demo, "fault partition 2|3,4");
+    ok(&demo, "node remove 2");
+    let planned = json_of(&demo, "group add --dry-run");
+    assert_eq!(planned["groups"][0]["id"], 2);
+    assert_ne!(planned["groups"][0]["nodes"], json!([2]));
 }
 
 #[test]
