@@ -26,7 +26,9 @@ generate() {
   "$work/old/bin/python" -m grpc_tools.protoc -I crates/wire/proto --python_out="$1" --pyi_out="$1" synod.proto
 }
 
-prepare old "${OLD_PYTHON:-python3}" grpcio==1.62.3 grpcio-tools==1.62.3 protobuf==4.25.0 pytest==7.4.4 gevent==26.9.0
+integrations=(gevent==26.9.0 opentelemetry-instrumentation-grpc==0.67b2)
+prepare old "${OLD_PYTHON:-python3}" grpcio==1.62.3 grpcio-tools==1.62.3 protobuf==4.25.0 pytest==7.4.4 \
+  "${integrations[@]}"
 if [ "${1:-}" = generate ]; then
   generate "$generated"
   exit
@@ -39,7 +41,7 @@ fi
 
 SYNOD_KVCTL=$(cd "${BIN:-target/debug}" && pwd)/kvctl
 export SYNOD_KVCTL
-prepare new python3 grpcio protobuf 'flit_core<5' pytest==9.2.0 gevent==26.9.0
+prepare new python3 grpcio protobuf 'flit_core<5' pytest==9.2.0 "${integrations[@]}"
 
 cd clients/python
 if [ "${1:-}" = quick ]; then

@@ -19,7 +19,7 @@ def stream(
     channel: grpc.Channel, method: str, request: bytes, timeout: float | None, metadata: Metadata
 ) -> Iterator[Any]:
     """Provides a call of the service `Kv`, which yields encoded responses. Any thread may cancel it."""
-    begin: grpc.UnaryStreamMultiCallable[bytes, bytes] = channel.unary_stream(f"/synod.v1.Kv/{method}")
+    begin: grpc.UnaryStreamMultiCallable[bytes, bytes] = _unwrap(channel).unary_stream(f"/synod.v1.Kv/{method}")
     call: Any = begin(request, timeout, metadata)
     try:
         yield call
@@ -29,3 +29,13 @@ def stream(
         with suppress(AttributeError):
             while call._state.due:
                 call._consume_next_event()
+
+
+def _unwrap(channel: grpc.Channel) -> grpc.Channel:
+    """Returns grpcio's own channel. OpenTelemetry's wrapper makes a stream a generator, which nobody can cancel.
+
+    That wrapper and the one for grpcio's interceptors have no public way to their inner channel.
+    """
+    while isinstance(inner := getattr(channel, "_channel", None), grpc.Channel):
+        channel = inner
+    return channel
