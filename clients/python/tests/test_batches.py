@@ -53,6 +53,33 @@ def test_a_failure_leaves_the_other_operations_alone(client: Client, key: bytes)
     assert (type(huge), huge.outcome) == (synod.LimitError, Outcome.NOT_EXECUTED)
 
 
+def test_a_batch_of_a_closed_client_raises_the_error_of_a_single_call(
+    relay: Relay, relayed: Client, key: bytes
+) -> None:
+    relay.broken["Batch"] = Fault(hangs=True)
+    with ThreadPoolExecutor() as pool:
+        cancelled = pool.submit(relayed.batch, Batch().get(key).incr(key))
+        until(lambda: relay.writes)
+        relayed.close()
+    with pytest.raises(synod.ClosedError, match="outcome: unknown"):
+        cancelled.result()
+    with pytest.raises(synod.ClosedError, match="outcome: not executed"):
+        relayed.batch(Batch().incr(key))
+
+
+def test_a_batch_reports_a_failover_like_a_single_call(relay: Relay, relayed: Client, key: bytes) -> None:
+    relay.faults.append(Fault(grpc.StatusCode.FAILED_PRECONDITION, "ANOTHER_CLUSTER"))
+    for _ in range(2):
+        with pytest.raises(synod.PreconditionError, match=r"ANOTHER_CLUSTER.*not executed"):
+            relayed.batch(Batch().incr(key).get(key))
+
+
+def test_a_batch_keeps_the_results_that_came_before_a_failover(relay: Relay, relayed: Client, key: bytes) -> None:
+    relay.faults.append(Fault(grpc.StatusCode.FAILED_PRECONDITION, "ANOTHER_CLUSTER", executes=True, results=1))
+    with pytest.raises(synod.BatchError, match="1 of 2"):
+        relayed.batch(Batch().incr(key).incr(key))
+
+
 def describe(error: synod.Error) -> tuple[object, ...]:
     return type(error), error.code, error.outcome, error.operation
 

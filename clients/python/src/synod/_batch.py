@@ -10,7 +10,7 @@ from typing import Any
 from . import _sessions
 from ._calls import Attempts, Caller
 from ._clock import now
-from ._errors import BatchError, Error, LimitError, Outcome
+from ._errors import BatchError, ClosedError, Error, LimitError, Outcome
 from ._exchange import OPERATIONS_MAX, Exchange, set_session
 from ._routes import Route, may_pass_elsewhere
 from ._values import Data, Seconds, encode, to_ms
@@ -104,6 +104,8 @@ async def execute(caller: Caller, batch: Batch, consistency: pb.Consistency) -> 
             failed.append(index)
             if name == "get":
                 result.outcome = Outcome.NOT_EXECUTED
+    if failed and all(map(_ends_client, results)):
+        raise _merge(results)
     if failed:
         first = results[failed[0]]
         message = f"{len(failed)} of {len(batch)} operations failed, first operation {failed[0]}: {first.message}"
@@ -112,6 +114,16 @@ async def execute(caller: Caller, batch: Batch, consistency: pb.Consistency) -> 
         error.results = results
         raise error
     return results
+
+
+def _ends_client(result: object) -> bool:
+    """Whether a result is an error that all further calls of the client get too."""
+    return isinstance(result, ClosedError) or (isinstance(result, Error) and result.code == "ANOTHER_CLUSTER")
+
+
+def _merge(errors: list[Error]) -> Error:
+    """Returns an error whose outcome holds for the whole batch."""
+    return next((error for error in errors if error.outcome is Outcome.UNKNOWN), errors[0])
 
 
 async def _run(caller: Caller, request: pb.BatchRequest, size: int) -> list[Any]:
