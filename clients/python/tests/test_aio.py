@@ -182,6 +182,80 @@ def test_a_watch_loses_no_event_to_cancellations(shared: Cluster, key: bytes) ->
     until(lambda: not any(thread.name == "synod-watch" for thread in threading.enumerate()))
 
 
+def test_the_iterator_of_a_watch_survives_timeouts(shared: Cluster, key: bytes) -> None:
+    async def use() -> None:
+        async with aio.Client(shared.endpoints, timeout=TIMEOUT_S) as client:
+            events = aiter(client.watch(key, with_state=True))
+            first = asyncio.ensure_future(anext(events))
+            await asyncio.sleep(0)
+            first.cancel()
+            await asyncio.wait([first])
+            kinds = [] if first.cancelled() else [first.result().kind]
+            while synod.EventKind.SYNCED not in kinds:
+                kinds.append((await anext(events)).kind)
+            assert kinds == [synod.EventKind.RESYNC, synod.EventKind.SYNCED]
+            with pytest.raises(asyncio.TimeoutError):
+                await asyncio.wait_for(anext(events), 0.01)
+            await client.incr(key)
+            assert (await anext(events)).value == b"1"
+
+    asyncio.run(use())
+
+
+def test_the_iterator_of_a_watch_ends_its_thread(shared: Cluster, key: bytes) -> None:
+    def has_ended() -> bool:
+        return all(thread.name != "synod-watch" for thread in threading.enumerate())
+
+    async def use() -> None:
+        async with aio.Client(shared.endpoints, timeout=TIMEOUT_S) as client:
+            async for _ in client.watch(key, with_state=True):
+                break
+            await asyncio.to_thread(until, has_ended)
+            events: Any = aiter(client.watch(key, with_state=True))
+            await anext(events)
+            await events.aclose()
+            await asyncio.to_thread(until, has_ended)
+            assert await anext(events, None) is None
+            with pytest.raises(synod.InvalidError):
+                await anext(aiter(client.watch(cursor=b"damaged")))
+
+    asyncio.run(use())
+
+
+def test_a_watch_wakes_tasks_on_several_loops(shared: Cluster, key: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("synod.aio._watch._TICK_S", 10 * TIMEOUT_S)
+    client = aio.Client(shared.endpoints, timeout=TIMEOUT_S)
+    watch = asyncio.run(client.watch(key))
+
+    async def count() -> bytes:
+        event, _ = await asyncio.wait_for(asyncio.gather(anext(watch), client.incr(key)), TIMEOUT_S)
+        return event.value
+
+    assert [asyncio.run(count()) for _ in range(2)] == [b"1", b"2"]
+    asyncio.run(client.close())
+
+
+def test_calls_work_at_exit_without_new_threads(shared: Cluster, key: bytes) -> None:
+    """Python 3.12.0 to 3.12.2 start no thread once the main thread has ended."""
+    code = f"""
+        import asyncio, atexit, threading
+        def refuse(_):
+            raise RuntimeError("can't create new thread at interpreter shutdown")
+        async def use():
+            async with synod.aio.Client({shared.endpoints}, timeout={TIMEOUT_S}) as client:
+                print(await client.batch(synod.Batch().incr({key!r})), await client.incr({key!r}))
+                try:
+                    await client.lock({key!r} + b"lock")
+                except synod.UnavailableError as error:
+                    print(error.message)
+        atexit.register(lambda: asyncio.run(use()))
+        atexit.register(setattr, threading.Thread, "start", refuse)
+    """
+    with program(shared.endpoints, code) as process:
+        output = process.communicate(timeout=TIMEOUT_S)
+    assert output == ("[1] 2\ncan't start the thread synod-lock: the program is exiting\n", "")
+
+
 def test_a_program_ends_quietly_with_calls_in_flight(relay: Relay, key: bytes) -> None:
     relay.broken["Batch"] = relay.broken["ReadKeys"] = Fault(hangs=True)
     code = f"""

@@ -21,7 +21,7 @@ from ._blocking import run
 from ._calls import ATTEMPT_S, Caller
 from ._clock import backoff, now
 from ._errors import ClosedError, Error, LockHeldError, LockLostError, Outcome, UnavailableError
-from ._threads import Flag, start
+from ._threads import Flag, is_exiting, start
 from ._txn import Txn, execute
 from ._values import Seconds, to_ms, to_seconds
 from .generated import synod_pb2 as pb
@@ -169,8 +169,7 @@ async def acquire(kind: type[AnyLock], caller: Caller, name: bytes, ttl: float, 
             try:
                 return await _claim(kind, caller, name, holder, ttl)
             except Error as error:
-                is_temporary = isinstance(error, LockHeldError | UnavailableError) or error.code in _TEMPORARY
-                if not is_temporary or now() >= deadline:
+                if not _is_temporary(error) or now() >= deadline:
                     raise
                 if error.code in _TEMPORARY and not is_reported:
                     _log.warning("waiting for the lock %r: %s", name, error)
@@ -185,6 +184,12 @@ async def acquire(kind: type[AnyLock], caller: Caller, name: bytes, ttl: float, 
         # The pool returns the session of the last claim. Its next write keeps that claim from succeeding later.
         await caller.finish(_undo(caller, _sessions.take(), name, holder))
         raise
+
+
+def _is_temporary(error: Error) -> bool:
+    if error.code == "NO_THREAD":
+        return not is_exiting()
+    return isinstance(error, LockHeldError | UnavailableError) or error.code in _TEMPORARY
 
 
 async def _undo(caller: Caller, session: _sessions.Session, name: bytes, holder: bytes) -> None:

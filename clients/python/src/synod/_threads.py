@@ -69,7 +69,13 @@ def try_start(name: str, work: Callable[[], object]) -> bool:
 
 def start(name: str, work: Callable[[], object]) -> None:
     if not try_start(name, work):
-        raise UnavailableError("NO_THREAD", f"can't start the thread {name}: raise the process's limit of threads")
+        reason = "the program is exiting" if is_exiting() else "raise the process's limit of threads"
+        raise UnavailableError("NO_THREAD", f"can't start the thread {name}: {reason}")
+
+
+def is_exiting() -> bool:
+    """Whether the main thread has ended, as in `atexit`. From then on, Python 3.12.0 to 3.12.2 start no thread."""
+    return not threading.main_thread().is_alive()
 
 
 def shield(work: Callable[[], Result]) -> Result:

@@ -12,7 +12,6 @@ from .._tls import Tls
 from .._transport import Transport
 from .._values import Consistency, Data, Entry, Seconds, encode, to_seconds
 from .._watch import build_request
-from . import _watch
 from ._calls import AsyncCaller
 from ._lock import Lock
 from ._opening import Opening, OpeningWatch
@@ -61,7 +60,7 @@ class Client(Operations):
     ) -> OpeningWatch:
         """Like `synod.Client.watch`, for `await`, `async with` or `async for`. The watch begins there."""
         request = build_request(encode(prefix), exact, with_state, previous, cursor)
-        return OpeningWatch(_watch.begin(self._caller, request))
+        return OpeningWatch(self._caller, request)
 
     def lock(self, name: Data, *, ttl: Seconds = 12, wait: Seconds = math.inf) -> Opening[Lock]:
         """Like `synod.Client.lock`, for `await` or `async with`."""

@@ -1,11 +1,14 @@
 """Lets a method serve both `await` and `async with`."""
 
+import inspect
 from collections.abc import AsyncIterator, Coroutine, Generator
 from typing import Any, TypeVar
 
+from .._calls import Caller
 from .._watch import Event
+from ..generated import synod_pb2 as pb
 from ._lock import Lock
-from ._watch import Watch
+from ._watch import Events, Watch, begin
 
 Resource = TypeVar("Resource", bound=Lock | Watch)
 
@@ -40,7 +43,13 @@ class Opening(Coroutine[Any, Any, Resource]):
 class OpeningWatch(Opening[Watch]):
     """It also serves `async for`."""
 
-    async def __aiter__(self) -> AsyncIterator[Event]:
-        async with self as watch:
-            async for event in watch:
-                yield event
+    def __init__(self, caller: Caller, request: pb.WatchRequest) -> None:
+        super().__init__(begin(caller, request))
+        self._caller = caller
+        self._request = request
+
+    def __aiter__(self) -> AsyncIterator[Event]:
+        if inspect.getcoroutinestate(self._coroutine) != inspect.CORO_CREATED:
+            raise RuntimeError("this watch has begun already: iterate over its Watch, or call Client.watch again")
+        self._coroutine.close()
+        return Events(self._caller, self._request)

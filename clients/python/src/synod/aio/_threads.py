@@ -6,11 +6,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from .._threads import Result, start
+from .._threads import Result, is_exiting, start, try_start
 
 
 def in_thread(work: Callable[[], Result]) -> asyncio.Future[Result]:
-    """After a cancellation, the work runs on alone."""
+    """After a cancellation, the work runs on alone. It blocks the loop only if an exiting program gets no thread."""
     future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
     # Tracing libraries keep the current span there.
     context = contextvars.copy_context()
@@ -22,7 +22,10 @@ def in_thread(work: Callable[[], Result]) -> asyncio.Future[Result]:
             result = error
         call_in(future.get_loop(), lambda: settle(future, result))
 
-    start("synod-call", run)
+    if not is_exiting():
+        start("synod-call", run)
+    elif not try_start("synod-call", run):
+        run()
     return future
 
 
