@@ -86,3 +86,10 @@ def test_proxy_variables_are_ignored(
     monkeypatch.delenv("no_proxy", raising=False)
     with program(shared.endpoints, f"print(client.incr({key!r}))") as process:
         assert process.communicate(timeout=TIMEOUT_S)[0] == "1\n"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has this clock")
+def test_a_python_without_the_name_of_the_boot_clock_works(shared: Cluster, key: bytes) -> None:
+    old_build = "import time; vars(time).pop('CLOCK_BOOTTIME', None)"
+    with program(shared.endpoints, f"print(client.incr({key!r}))", before_import=old_build) as process:
+        assert process.communicate(timeout=TIMEOUT_S)[0] == "1\n"

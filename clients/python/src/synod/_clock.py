@@ -7,12 +7,14 @@ from collections.abc import Iterator
 
 # Clients must pause for different times, even if their programs call random.seed.
 _RANDOM = random.SystemRandom()
+# The number of `CLOCK_BOOTTIME` in Linux. Some builds of Python lack the name, such as conda-forge's 3.12.1.
+_LINUX_BOOTTIME = 7
 
 
 def now() -> float:
     """Returns seconds on a clock that also runs while the machine sleeps, as locks and sessions expire meanwhile."""
     if sys.platform == "linux":
-        return time.clock_gettime(time.CLOCK_BOOTTIME)
+        return time.clock_gettime(_LINUX_BOOTTIME)
     if sys.platform == "darwin":
         return time.clock_gettime(time.CLOCK_MONOTONIC)
     return time.monotonic()
