@@ -1,15 +1,19 @@
 """Locks. Their times to live are long, and the tests advance the clock."""
 
+import asyncio
+import gc
 import math
 import os
 import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from grpc import StatusCode
 from support import TIMEOUT_S, Fault, Relay, program, until
 
 import synod
-from synod import Client
+from synod import Client, _sessions
 from synod._clock import now
 from synod.generated import synod_pb2 as pb
 from synod.testing import Cluster
@@ -86,6 +90,86 @@ def test_a_waiter_gets_the_lock_of_a_vanished_holder(client: Client, shared: Clu
     client.expire(key, 0.2)
     with client.lock(key, ttl=TTL_S, wait=TIMEOUT_S) as lock:
         assert lock.token > abandoned.token
+
+
+def test_a_forgotten_lock_is_no_longer_renewed(client: Client, key: bytes, caplog: pytest.LogCaptureFixture) -> None:
+    threads = set(threading.enumerate())
+    client.lock(key, ttl=TTL_S)
+    until(lambda: set(threading.enumerate()) <= threads)
+    assert f"nothing references the lock {key!r}" in caplog.text
+    # The program may still rely on the token, so the key stays until it expires.
+    assert client.get(key)
+
+
+def test_a_lock_of_a_cancelled_gather_is_no_longer_renewed(
+    client: Client, shared: Cluster, key: bytes, caplog: pytest.LogCaptureFixture
+) -> None:
+    def is_reported() -> bool:
+        gc.collect()
+        return f"nothing references the lock {key + b'free'!r}" in caplog.text
+
+    async def cancel_gather(tasks: synod.aio.Client) -> None:
+        free = asyncio.create_task(tasks.lock(key + b"free", ttl=TTL_S))
+        both = asyncio.gather(free, tasks.lock(key, ttl=TTL_S))
+        await free
+        both.cancel()
+        await asyncio.wait([both])
+        both.exception()
+
+    tasks = synod.aio.Client(shared.endpoints, timeout=TIMEOUT_S)
+    with client.lock(key, ttl=TTL_S):
+        asyncio.run(cancel_gather(tasks))
+        until(is_reported)
+    asyncio.run(tasks.close())
+
+
+def test_the_end_of_a_block_releases_a_lock_after_close(
+    client: Client, shared: Cluster, key: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("synod._lock.ATTEMPT_S", TIMEOUT_S)
+
+    async def use() -> None:
+        holder = synod.aio.Client(shared.endpoints, timeout=TIMEOUT_S)
+        async with holder.lock(key, ttl=TTL_S, wait=0):
+            await holder.close()
+
+    holder = Client(shared.endpoints, timeout=TIMEOUT_S)
+    with pytest.raises(synod.LockLostError), holder.lock(key, ttl=TTL_S):
+        holder.close()
+    assert client.get(key) is None
+    with pytest.raises(synod.LockLostError):
+        asyncio.run(use())
+    assert client.get(key) is None
+
+
+def test_close_undoes_a_claim(relay: Relay, client: Client, key: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("synod._lock.ATTEMPT_S", TIMEOUT_S)
+    relay.broken["Cas"] = Fault(executes=True, hangs=True)
+    with ThreadPoolExecutor() as pool, Client(relay.address, timeout=TIMEOUT_S) as holder:
+        claim = pool.submit(holder.lock, key, ttl=TTL_S)
+        until(lambda: client.get(key))
+    assert isinstance(claim.exception(), synod.ClosedError)
+    assert client.get(key) is None
+
+
+def test_the_undoing_of_a_claim_acknowledges_it_in_a_shared_session(
+    relay: Relay, key: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pool = _sessions.Pool(spread=1)
+    earlier = pool.open(1)
+    monkeypatch.setattr("synod._sessions._locks", pool)
+    monkeypatch.setattr("synod._lock.ATTEMPT_S", TIMEOUT_S)
+    monkeypatch.setattr("synod._calls.ATTEMPT_S", TIMEOUT_S)
+    relay.broken["Cas"] = Fault()
+    with Client(relay.address, timeout=TIMEOUT_S) as holder:
+        monkeypatch.setattr(holder._caller.transport.closed, "wait", lambda _: earlier.close())
+        monkeypatch.setattr("synod._retries.Retries.choose_pause", lambda retries, error: retries._errors.append(error))
+        with pytest.raises(synod.UnavailableError):
+            holder.lock(key, ttl=TTL_S, wait=0)
+    claim = pb.CasRequest.FromString(relay.writes[0]).session
+    undoing = pb.TxnRequest.FromString(relay.writes[-1]).session
+    assert claim.ack_through == 0
+    assert (undoing.client, undoing.ack_through) == (claim.client, claim.sequence)
 
 
 def test_a_holder_whose_checks_are_throttled_renews_instead(relay: Relay, client: Client, key: bytes) -> None:

@@ -74,6 +74,17 @@ def test_ctrl_c_at_any_step_leaves_the_client_usable(shared: Cluster, key: bytes
     run_interrupted(shared.endpoints, key, code)
 
 
+@pytest.mark.parametrize("call", ["client.incr(key)", "client.txn(synod.Txn().get(key).incr(key))"])
+def test_ctrl_c_at_any_step_leaves_no_write_open(shared: Cluster, key: bytes, call: str) -> None:
+    code = f"""
+        def check():
+            in_another_thread(lambda: {call})
+            assert not any(session.load for session in synod._sessions.writes.sessions)
+        interrupt_everywhere(lambda: {call}, check)
+    """
+    run_interrupted(shared.endpoints, key, code)
+
+
 def test_ctrl_c_in_a_pause_lets_other_calls_pause(shared: Cluster, key: bytes) -> None:
     code = """
         pause = lambda: client._caller.transport.closed.wait(0.001)

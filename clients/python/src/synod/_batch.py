@@ -88,12 +88,15 @@ async def execute(caller: Caller, batch: Batch, consistency: pb.Consistency) -> 
             operation.get.consistency = consistency
     if (size := request.ByteSize()) > _BYTES_MAX:
         raise LimitError("TOO_LARGE", f"the batch has {size} bytes, but may have only 17 MiB")
-    session = _sessions.take()
+    if not batch:
+        return []
+    ticket = _sessions.writes.open(len(batch))
     try:
-        session.begin_writes(request.session, len(batch))
-        results = await _run(caller, request, size) if batch else []
+        ticket.stamp(request.session)
+        results = await _run(caller, request, size)
+        ticket.close()
     finally:
-        _sessions.give_back(session)
+        ticket.close()
     failed = []
     for index, ((name, _), result) in enumerate(zip(batch._operations, results, strict=True)):
         if not isinstance(result, Error):

@@ -3,12 +3,12 @@
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import grpc
 from google.protobuf.message import Message
 
-from . import _gather, _releases, _sessions
+from . import _acknowledgements, _gather, _releases, _replies, _sessions
 from ._clock import backoff, now
 from ._errors import Error, LimitError, Outcome
 from ._retries import Retries
@@ -40,12 +40,12 @@ Write = pb.PutRequest | pb.AppendRequest | pb.DeleteRequest | pb.CasRequest | pb
 class Caller:
     """Makes calls of the service `Kv`, each within `timeout` seconds. It blocks, unlike its subclass for asyncio.
 
-    The calls for a lock have their own `session`. Those of its holder carry `lock_token`, so that no rate refuses them.
+    The calls for a lock have a `pin` for their session. Its holder's carry `lock_token`, so that no rate refuses them.
     """
 
     transport: Transport
     timeout: float
-    session: _sessions.Session | None = None
+    pin: _sessions.Pin | None = None
     lock_token: int | None = None
     retries_throttled: bool = True
     _gatherers: dict[Node, _gather.Gatherer] = field(init=False, default_factory=dict)
@@ -64,13 +64,16 @@ class Caller:
             raise
 
     async def write(self, method: str, request: Write | pb.TxnRequest, response: type[Response]) -> Response:
-        session = self.session or _sessions.take()
+        if isinstance(request, pb.TxnRequest) and _replies.may_be_large(request):
+            return cast(Response, await self._transact(request))
+        ticket = self.pin.open() if self.pin else _sessions.writes.open(1)
         try:
-            session.begin_writes(request.session, 1)
-            return await self._call(method, request, response)
+            ticket.stamp(request.session)
+            result = await self._call(method, request, response)
+            ticket.close()
         finally:
-            if not self.session:
-                _sessions.give_back(session)
+            ticket.close()
+        return result
 
     def first_attempt_s(self, size: int) -> float:
         return min(ATTEMPT_S + size * _TRANSFER_S_PER_BYTE, self.timeout / 2)
@@ -83,11 +86,53 @@ class Caller:
         """Runs an attempt, which blocks. Raises an `Error` if that can't begin by the deadline."""
         return work()
 
+    async def acknowledge(self, deadline: float) -> None:
+        """Acknowledges the large replies that are due, also those of other calls."""
+        transport = self.transport
+        deadline = min(deadline, now() + _acknowledgements.TIMEOUT_S)
+        if transport.replies.has_large() and not transport.closed.is_set():
+            with suppress(Error):
+                await self.offload(lambda: _acknowledgements.send_large(transport, deadline), deadline)
+
     async def finish(self, cleanup: Coroutine[Any, Any, Result]) -> Result:
         """Runs a cleanup that a cancellation must not stop."""
         return await cleanup
 
-    async def _call(self, method: str, request: Message, response: type[Response]) -> Response:
+    async def _transact(self, request: pb.TxnRequest) -> pb.TxnResponse:
+        """Runs a transaction whose reply may be large. Even its failure may make the replies of others due."""
+        deadline = now() + self.timeout
+        try:
+            response = await self._call_and_record(request)
+        except Error:
+            await self.acknowledge(deadline)
+            raise
+        await self.acknowledge(deadline)
+        return response
+
+    async def _call_and_record(self, request: pb.TxnRequest) -> pb.TxnResponse:
+        reply_bytes = _replies.UNKNOWN_BYTES
+        ticket = _sessions.writes.open(1, may_be_large=True)
+        try:
+            ticket.stamp(request.session)
+            response = await self._call("Txn", request, pb.TxnResponse, ticket)
+            reply_bytes = _replies.measure(response)
+            return response
+        except Error as error:
+            if error.outcome is not Outcome.UNKNOWN:
+                reply_bytes = 0
+            raise
+        finally:
+            try:
+                # The reply is known before it can be due, so the call that makes it due finds it.
+                self.transport.replies.add(ticket, request, reply_bytes)
+                ticket.close(reply_bytes)
+            finally:
+                ticket.close()
+
+    async def _call(
+        self, method: str, request: Message, response: type[Response], movable: _sessions.Ticket | None = None
+    ) -> Response:
+        """`movable` is the ticket of a transaction that may leave a full session."""
         size = request.ByteSize()
         if size > MESSAGE_BYTES_MAX:
             raise LimitError("TOO_LARGE", f"the request has {size} bytes, but a value may have only 8 MiB")
@@ -104,16 +149,28 @@ class Caller:
             route.record_service()
             self.transport.retry_budget.record_success(took_token=False)
             return result
-        return await self._retry(route, method, request, response, attempts)
+        return await self._retry(route, method, request, response, attempts, movable)
 
     async def _retry(
-        self, route: Route, method: str, request: Message, response: type[Response], attempts: "Attempts"
+        self,
+        route: Route,
+        method: str,
+        request: Message,
+        response: type[Response],
+        attempts: "Attempts",
+        movable: _sessions.Ticket | None,
     ) -> Response:
         while True:
             if (pause := attempts.next_start - now()) > 0:
                 await self.sleep(pause)
             if attempts.is_over():
                 raise attempts.final_error()
+            if movable and attempts.may_change_session() and movable.may_be_crowded_out():
+                # Only an acknowledgement makes room, and this transaction may be the one that holds it back.
+                assert isinstance(request, pb.TxnRequest), "only transactions have large replies"
+                attempts.record_new_session()
+                movable.move()
+                movable.stamp(request.session)
             if attempts.try_begin():
                 try:
                     result = await self._attempt(route, method, request, response, attempts.timeout, attempts.deadline)
@@ -183,11 +240,13 @@ class Attempts:
         self._retries = Retries(caller.transport.endpoint_count)
         self._may_be_executed = False
         self._needs_token = False
+        self._is_session_refused = False
         self._token_pauses = backoff()
 
     def record_failure(self, error: Error) -> None:
         # A refusal says nothing about earlier attempts. Only the result of the execution does.
         self._may_be_executed |= error.outcome is Outcome.UNKNOWN
+        self._is_session_refused = error.code == "BUSY" and error._status is grpc.StatusCode.RESOURCE_EXHAUSTED
         is_throttled = error.code == "THROTTLED"
         pause = self._retries.choose_pause(error)
         if pause is None or (is_throttled and not self._caller.retries_throttled):
@@ -204,6 +263,16 @@ class Attempts:
 
     def record_success(self) -> None:
         self._caller.transport.retry_budget.record_success(took_token=self._needs_token)
+
+    def may_change_session(self) -> bool:
+        """Whether the last attempt found no room for its session, and no attempt ran or will ever run (P9)."""
+        return self._is_session_refused and not self._may_be_executed
+
+    def record_new_session(self) -> None:
+        """The cluster isn't overloaded, so the next attempt needs no token."""
+        assert not self._may_be_executed, "P9: a write that may have run keeps its session"
+        self._is_session_refused = False
+        self._needs_token = False
 
     def is_over(self) -> bool:
         return now() >= self._last_start

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
+from . import _acknowledgements
 from ._batch import Batch
 from ._blocking import run
 from ._calls import Caller
@@ -144,13 +145,13 @@ class Client:
         """Acquires a lock, and renews it in the background. It isn't reentrant.
 
         It waits while another client has it, and while the cluster is unavailable or full. No attempt begins later
-        than `wait`. If the holder vanishes, others have to wait for `ttl`.
+        than `wait`. If the holder vanishes, or nothing references the lock, others have to wait for `ttl`.
         """
         return run(acquire(Lock, self._caller, encode(name), to_seconds(ttl, "ttl"), to_seconds(wait, "wait")))
 
     def close(self) -> None:
-        """Cancels all calls, and ends all watches. Locks that weren't released are lost, and expire."""
-        self._caller.transport.close()
+        """Cancels all calls, and ends all watches. Its locks are lost, and expire unless they are released."""
+        _acknowledgements.close(self._caller.transport)
 
     def __enter__(self) -> Client:
         return self

@@ -24,6 +24,9 @@ class Error(Exception):
     `tenant` names the tenant whose limit refused the call, and `retry_after` is the pause in seconds after `THROTTLED`.
     """
 
+    # The status of the attempt, if gRPC or a node has reported this error.
+    _status: grpc.StatusCode | None = None
+
     def __init__(self, code: str, message: str, outcome: Outcome = Outcome.NOT_EXECUTED) -> None:
         super().__init__(code, message)
         self.code = code
@@ -102,6 +105,7 @@ def translate(status: grpc.StatusCode, message: str | None, details: Iterable[An
         outcome = Outcome.NOT_EXECUTED
         message = "the server doesn't know this call: check the endpoint, or upgrade the node to a newer release"
     error = kind(code, f"{address}: {message}", outcome)
+    error._status = status
     if "synod-operation" in metadata:
         error.operation = int(metadata["synod-operation"])
     error.tenant = metadata.get("synod-tenant")

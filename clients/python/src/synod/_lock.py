@@ -14,13 +14,14 @@ import threading
 import weakref
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import TypeVar
 
-from . import _sessions
 from ._blocking import run
 from ._calls import ATTEMPT_S, Caller
 from ._clock import backoff, now
 from ._errors import ClosedError, Error, LockHeldError, LockLostError, Outcome, UnavailableError
+from ._sessions import Pin
 from ._threads import Flag, is_exiting, start
 from ._txn import Txn, execute
 from ._values import Seconds, to_ms, to_seconds
@@ -30,6 +31,8 @@ from .generated import synod_pb2 as pb
 TTL_S_MIN = 9
 # Pause between two checks whether another client has removed the key.
 _CHECK_S = 0.25
+# Pause between two checks whether a claim can be undone. It is about the duration of a write.
+_POLL_S = 0.01
 # Maximum time until a waiting holder notices that its lock is lost.
 TICK_S = 0.1
 # The codes of errors that can end while a client waits for a lock, apart from those of an `UnavailableError`.
@@ -76,7 +79,7 @@ class BaseLock:
             self._was_held = self.is_held
             self._ended.set()
             try:
-                self._was_held &= (await execute(self._caller, self.guard().delete(self.name))).held
+                self._was_held &= await _remove(self._caller, self.guard().delete(self.name))
                 self._errors.clear()
             except Error as error:
                 self._report("release", error)
@@ -95,20 +98,26 @@ class BaseLock:
             self._ended.wait(min(TICK_S, deadline - now()))
         return not self.is_held
 
-    def _keep(self) -> None:
+    def _maintain(self, caller: Caller) -> bool:
+        """Checks or renews the lock. Returns `False` if it has ended."""
+        if not self.is_held:
+            return False
+        request = "check" if now() - self._renewed < self._ttl / 4 else "renewal"
+        try:
+            if not (self._check(caller) if request == "check" else self._renew(caller)):
+                self._ended.set()
+            self._errors.pop(request, None)
+        except Error as error:
+            # After a release, a request that was in flight no longer matters.
+            if self._was_held is None:
+                self._report(request, error)
+        return True
+
+    def _start_renewals(self) -> None:
         # Short calls keep a slow check from delaying the renewal.
         timeout = min(self._ttl / 4, 10)
-        caller = Caller(self._caller.transport, timeout, self._caller.session, self.token, retries_throttled=False)
-        while not self._wait_lost(_CHECK_S):
-            request = "check" if now() - self._renewed < self._ttl / 4 else "renewal"
-            try:
-                if not (self._check(caller) if request == "check" else self._renew(caller)):
-                    self._ended.set()
-                self._errors.pop(request, None)
-            except Error as error:
-                # A release cancels the renewal that is in flight.
-                if self._was_held is None:
-                    self._report(request, error)
+        caller = Caller(self._caller.transport, timeout, self._caller.pin, self.token, retries_throttled=False)
+        start("synod-lock", partial(_keep, weakref.ref(self), self.name, self._ended, caller))
 
     def _check(self, caller: Caller) -> bool:
         try:
@@ -153,6 +162,20 @@ class Lock(BaseLock):
             raise self._lost_error()
 
 
+def _keep(reference: weakref.ref[BaseLock], name: bytes, ended: Flag, caller: Caller) -> None:
+    """Runs on the thread of a lock. It has no reference while it pauses, so that a forgotten lock is collected."""
+    while True:
+        ended.wait(_CHECK_S)
+        lock = reference()
+        if lock is None:
+            break
+        if not lock._maintain(caller):
+            return
+        del lock
+    if not (ended.is_set() or caller.transport.closed.is_set()):
+        _log.warning("nothing references the lock %r, so it expires: keep the Lock until you release it", name)
+
+
 AnyLock = TypeVar("AnyLock", bound=BaseLock)
 
 
@@ -161,13 +184,17 @@ async def acquire(kind: type[AnyLock], caller: Caller, name: bytes, ttl: float, 
         raise ValueError(f"a lock needs a ttl of at least {TTL_S_MIN} seconds, and a wait of at least 0")
     # `kvctl lock list` recognizes this form. The random part identifies a claim whose response was lost.
     holder = f"process {os.getpid()} on {socket.gethostname()} ({os.urandom(8).hex()})".encode()
+    pin = Pin()
+    caller = replace(caller, pin=pin)
     deadline = now() + wait
     pauses = backoff()
     is_reported = False
     try:
         while True:
             try:
-                return await _claim(kind, caller, name, holder, ttl)
+                lock = await _claim(kind, caller, name, holder, ttl)
+                pin.fix()
+                return lock
             except Error as error:
                 if not _is_temporary(error) or now() >= deadline:
                     raise
@@ -179,10 +206,9 @@ async def acquire(kind: type[AnyLock], caller: Caller, name: bytes, ttl: float, 
         # The event loop has ended, so no call is possible.
         raise
     except BaseException as failure:
-        if isinstance(failure, Error) and not isinstance(failure, UnavailableError):
-            raise
-        # The pool returns the session of the last claim. Its next write keeps that claim from succeeding later.
-        await caller.finish(_undo(caller, _sessions.take(), name, holder))
+        is_refused = isinstance(failure, Error) and not isinstance(failure, UnavailableError | ClosedError)
+        if pin.has_written() and not is_refused:
+            await caller.finish(_undo(caller, pin, name, holder))
         raise
 
 
@@ -192,29 +218,41 @@ def _is_temporary(error: Error) -> bool:
     return isinstance(error, LockHeldError | UnavailableError) or error.code in _TEMPORARY
 
 
-async def _undo(caller: Caller, session: _sessions.Session, name: bytes, holder: bytes) -> None:
+async def _undo(caller: Caller, pin: Pin, name: bytes, holder: bytes) -> None:
     """A claim that succeeded unnoticed would block others until it expires."""
-    caller = replace(caller, timeout=min(ATTEMPT_S, caller.timeout), session=session)
+    caller = replace(caller, timeout=min(ATTEMPT_S, caller.timeout))
+    deadline = now() + caller.timeout
+    # Earlier writes of other locks may still be open in the session.
+    while not (pin.may_acknowledge() or caller.transport.closed.is_set()) and now() < deadline:
+        await caller.sleep(_POLL_S)
     with suppress(Error):
-        await execute(caller, Txn().when_value(name, "==", holder).delete(name))
-    _sessions.give_back(session)
+        await _remove(caller, Txn().when_value(name, "==", holder).delete(name))
+
+
+async def _remove(caller: Caller, removal: Txn) -> bool:
+    """Removes a lock's key, even if the client is closed. Returns `False` if the key was no longer the holder's."""
+    try:
+        return (await execute(caller, removal)).held
+    except ClosedError as error:
+        if error.code == "FORKED":
+            raise
+    spare = replace(caller, transport=caller.transport.reopen(), timeout=min(ATTEMPT_S, caller.timeout))
+    try:
+        # The result says nothing, since the cancelled request may have removed the key.
+        await execute(spare, removal)
+    finally:
+        with suppress(Error):
+            await spare.offload(spare.transport.close, now() + spare.timeout)
+    return True
 
 
 async def _claim(kind: type[AnyLock], caller: Caller, name: bytes, holder: bytes, ttl: float) -> AnyLock:
-    # The lock keeps the session that took it, because the shard may have no room for another one later.
-    session = _sessions.take()
-    caller = replace(caller, session=session)
-    try:
-        token, since = await _take(caller, name, holder, ttl)
-    except BaseException:
-        _sessions.give_back(session)
-        raise
+    token, since = await _take(caller, name, holder, ttl)
     lock = kind(replace(caller, lock_token=token), name, token, ttl, since)
-    weakref.finalize(lock, _sessions.give_back, session)
     try:
-        start("synod-lock", lock._keep)
+        lock._start_renewals()
     except BaseException:
-        # After an interruption the thread may run, and would renew a lock that nobody can release.
+        # After an interruption the thread may run, and the traceback keeps the lock alive.
         lock._ended.set()
         raise
     return lock

@@ -80,15 +80,21 @@ def is_exiting() -> bool:
 
 def shield(work: Callable[[], Result]) -> Result:
     """Runs `work` where nothing interrupts it, unless no thread can start. After an interruption, it runs on alone."""
+    if not may_block():
+        return work()
     if gevent := find_gevent():
-        if gevent.getcurrent() is gevent.get_hub():
-            return work()
         job = _Job(work)
         return job.wait(lambda: gevent.spawn(job.run))
     if threading.get_ident() != threading.main_thread().ident or sys.is_finalizing():
         return work()
     job = _Job(work)
     return job.wait(lambda: _workers.submit(job))
+
+
+def may_block() -> bool:
+    """Whether the caller may wait for a call. The hub of gevent, which runs signal handlers, may not."""
+    gevent = find_gevent()
+    return not gevent or gevent.getcurrent() is not gevent.get_hub()
 
 
 def has_eventlet() -> bool:

@@ -1,5 +1,7 @@
 """Connects to the nodes, and makes single attempts."""
 
+from __future__ import annotations
+
 import math
 import os
 import re
@@ -12,7 +14,7 @@ from typing import Any, NoReturn
 
 import grpc
 
-from . import _streams
+from . import _replies, _streams
 from ._budget import RetryBudget
 from ._clock import now
 from ._errors import ClosedError, Error, Outcome, PreconditionError, translate
@@ -58,6 +60,8 @@ class Transport:
         if token is not None and not re.fullmatch(r"[ -~]+", token.strip()):
             raise ValueError("a token is one line of ASCII text")
         self._authorization = (("authorization", f"Bearer {token.strip()}"),) if token else ()
+        addresses = frozenset(node.address for node in self.nodes.all)
+        self.replies = _replies.find((addresses, self._pems, self._authorization))
         self._timeline: str | bytes | None = None
         # It stays set, so that the client never returns to an old primary that is still running.
         self.has_failed_over = False
@@ -129,6 +133,17 @@ class Transport:
         self.closed.set()
         if Transport._grpc_pid:
             shield(self._close_channels)
+
+    def reopen(self) -> Transport:
+        """Returns an open copy for the cleanup after `close`. It begins at the node that this one would use."""
+        first = self.nodes.choose()
+        others = [node.address for node in self.nodes.all if node is not first]
+        spare = Transport([first.address, *others], None, None)
+        spare._pems = self._pems
+        spare._authorization = self._authorization
+        spare._timeline = self._timeline
+        spare.has_failed_over = self.has_failed_over
+        return spare
 
     def _connect(self, node: Node, lane: Lane, timeout: float, deadline: float) -> Connection:
         began = now()

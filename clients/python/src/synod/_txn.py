@@ -7,6 +7,7 @@ from typing import Any, Literal
 
 from ._calls import Caller
 from ._errors import Error, Outcome
+from ._replies import is_stored
 from ._values import Data, Entry, Seconds, encode, to_ms
 from .generated import synod_pb2 as pb
 
@@ -114,14 +115,13 @@ class Txn:
 
 
 async def execute(caller: Caller, txn: Txn) -> TxnResult:
-    # Each execution has its own session, and threads may share a transaction.
+    # Each execution has its own sequence number, and threads may share a transaction.
     request = pb.TxnRequest()
     request.CopyFrom(txn._request)
     try:
         response = await caller.write("Txn", request, pb.TxnResponse)
     except Error as error:
-        only_reads = not request.expiries and all(op.HasField("get") for op in (*request.then, *request.otherwise))
-        if only_reads and error.outcome is Outcome.UNKNOWN:
+        if error.outcome is Outcome.UNKNOWN and not is_stored(request):
             error.outcome = Outcome.NOT_EXECUTED
         raise
     operations = request.then if response.held else request.otherwise

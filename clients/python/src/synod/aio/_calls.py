@@ -9,6 +9,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from .. import _acknowledgements
 from .._calls import Caller, Response, Write
 from .._clock import now
 from .._errors import Error, UnavailableError
@@ -78,7 +79,7 @@ class AsyncCaller(Caller):
 
     async def write(self, method: str, request: Write | pb.TxnRequest, response: type[Response]) -> Response:
         # The writes of a lock don't queue.
-        if self.session:
+        if self.pin:
             return await super().write(method, request, response)
         return await self._in_turn(lambda caller: Caller.write(caller, method, request, response))
 
@@ -91,6 +92,12 @@ class AsyncCaller(Caller):
 
     async def offload(self, work: Callable[[], Result], deadline: float) -> Result:
         return await self._find_state().offload(work, deadline)
+
+    async def acknowledge(self, deadline: float) -> None:
+        if self.transport.replies.has_large():
+            # The tasks that got their results together share one call.
+            await asyncio.sleep(0)
+            await super().acknowledge(deadline)
 
     async def finish(self, cleanup: Coroutine[Any, Any, Result]) -> Result:
         cleanups = self._find_state().cleanups
@@ -106,7 +113,7 @@ class AsyncCaller(Caller):
                 await asyncio.wait(cleanups)
         finally:
             self.transport.closed.set()
-            await in_thread(self.transport.close)
+            await in_thread(lambda: _acknowledgements.close(self.transport))
 
     async def _in_turn(self, call: Callable[[Caller], Coroutine[Any, Any, Result]]) -> Result:
         admission = self._find_state().admission

@@ -67,7 +67,7 @@ class Client(Operations):
         return Opening(acquire(Lock, self._caller, encode(name), to_seconds(ttl, "ttl"), to_seconds(wait, "wait")))
 
     async def close(self) -> None:
-        """Cancels all calls, and ends all watches. Locks that weren't released are lost, and expire."""
+        """Cancels all calls, and ends all watches. Its locks are lost, and expire unless they are released."""
         await self._caller.close()
 
     async def __aenter__(self) -> Client:
