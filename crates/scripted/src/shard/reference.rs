@@ -16,6 +16,9 @@ use kvstore::txn::{Compare, Condition, Relation, Txn, TxnError, TxnOp, TxnReply,
 use crate::shard::language::single;
 use crate::shard::text::{self, lossy};
 
+/// Maximum number of overdue keys in one transaction whose removal is tried in all combinations.
+const OVERDUE_KEYS_MAX: usize = 8;
+
 /// A value, and its version if that is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ReferenceValue {
@@ -29,7 +32,7 @@ type Writes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 type Branch = Result<(Vec<TxnResult>, Writes), (u32, TxnError)>;
 
 /// The plain map.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Reference {
     keys: BTreeMap<Vec<u8>, ReferenceValue>,
     /// Values from before a decided transaction whose writes may not be installed yet.
@@ -124,10 +127,14 @@ impl Reference {
 
     /// Removes a key that a read didn't find, if it may have expired.
     pub(super) fn remove_due(&mut self, key: &[u8]) {
-        if self.expires_at.get(key).is_some_and(|expires_at| *expires_at <= self.now_ms) {
+        if self.is_due(key) {
             self.expires_at.remove(key);
             self.keys.remove(key);
         }
+    }
+
+    fn is_due(&self, key: &[u8]) -> bool {
+        self.expires_at.get(key).is_some_and(|expires_at| *expires_at <= self.now_ms)
     }
 
     /// Runs a request on a single key. Returns whether the reply is right.
@@ -174,7 +181,32 @@ impl Reference {
     }
 
     /// Runs a transaction. Returns whether the reply is right.
+    ///
+    /// One step may unlock a key that is overdue, remove it, and run a queued transaction. A transaction on one key isn't
+    /// queued: it runs before the removal, like a put.
     pub(super) fn decide(&mut self, txn: &Txn, reply: &Reply) -> bool {
+        let keys = txn.accesses();
+        let overdue: Vec<&[u8]> = keys.keys().copied().filter(|key| self.is_due(key)).collect();
+        if keys.len() == 1 || overdue.is_empty() {
+            return self.run_txn(txn, reply);
+        }
+        // Each bit says whether one of the keys was removed.
+        for removed in 0..1_u32 << overdue.len().min(OVERDUE_KEYS_MAX) {
+            let mut candidate = self.clone();
+            for (bit, key) in overdue.iter().take(OVERDUE_KEYS_MAX).enumerate() {
+                if removed >> bit & 1 == 1 {
+                    candidate.remove_due(key);
+                }
+            }
+            if candidate.run_txn(txn, reply) {
+                *self = candidate;
+                return true;
+            }
+        }
+        false
+    }
+
+    fn run_txn(&mut self, txn: &Txn, reply: &Reply) -> bool {
         let held = self.hold(&txn.compares);
         match reply {
             Reply::TxnFailed { op, error } => {
