@@ -74,6 +74,9 @@ impl Client {
             return Err(Error::not_executed(ErrorKind::Invalid, "no endpoint was given"));
         }
         options.access.check()?;
+        if let Some((_, next)) = options.session {
+            check_sequence(next)?;
+        }
         let mut rng: StdRng = options.seed.map_or_else(rand::make_rng, StdRng::seed_from_u64);
         let session = options.session.unwrap_or_else(|| (ClientId(rng.random()), Sequence(1)));
         let (timeout, endpoints) = (options.timeout, options.endpoints.clone());
@@ -749,8 +752,10 @@ impl Client {
     /// on only [`Client::close`] takes numbers for acknowledgements.
     ///
     /// # Errors
-    /// [`ErrorKind::Invalid`] for the number 0, and for a lower number or another session while writes are in flight.
+    /// [`ErrorKind::Invalid`] for the number 0, for the last 2^40 numbers, and for a lower number or another session while
+    /// writes are in flight.
     pub fn set_session(&self, id: ClientId, next: Sequence) -> Result<(), Error> {
+        check_sequence(next)?;
         if self.shared().with(|engine| engine.session.set_position(id, next)) {
             return Ok(());
         }
@@ -823,4 +828,14 @@ fn failed(reply: &Reply) -> Error {
         | Reply::Refused(_) => return Error { outcome: Outcome::Unknown, ..call::unexpected() },
     };
     Error { kind, outcome: Outcome::Executed, message }
+}
+
+/// Checks that a session that continues at `next` has numbers left for years of writes.
+fn check_sequence(next: Sequence) -> Result<(), Error> {
+    const SEQUENCE_MAX: u64 = u64::MAX - (1 << 40);
+    if next.0 > SEQUENCE_MAX {
+        let message = format!("the next sequence number must be at most {SEQUENCE_MAX}; start a new session");
+        return Err(Error::not_executed(ErrorKind::Invalid, message));
+    }
+    Ok(())
 }

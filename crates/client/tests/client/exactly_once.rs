@@ -220,6 +220,16 @@ async fn a_session_cannot_begin_at_sequence_zero() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_session_cannot_continue_where_its_numbers_would_overflow() {
+    let fake = Fake::in_memory(1);
+    let error = fake.client().await.set_session(ClientId(7), Sequence(u64::MAX)).unwrap_err();
+    assert_eq!(error.kind, ErrorKind::Invalid);
+    let mut options = fake.options();
+    options.session = Some((ClientId(7), Sequence(u64::MAX - 1)));
+    assert_eq!(client::Client::connect(options).await.err().unwrap().kind, ErrorKind::Invalid);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_write_in_flight_allows_a_higher_sequence_but_no_other_session() {
     let fake = Fake::in_memory(1);
     let client = fake.client().await;
