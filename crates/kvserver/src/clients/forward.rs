@@ -5,6 +5,7 @@
 //! their session. A node doesn't forward calls that another node has forwarded, so calls can't go in circles.
 
 use std::error::Error;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -41,11 +42,14 @@ use crate::stats::spans::CallSpan;
 
 /// Maximum duration of a call. An earlier deadline of the caller takes precedence.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to look for a leader if no try may have been executed. An election takes much less.
+/// How long to look for a leader if no try may have been executed. An election takes much less. A leader that is only
+/// slow isn't missing, so this doesn't end the wait for it.
 const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for the answer of another node. The timeout is longer for large requests, and doubles
 /// after each try without an answer.
 const TRY: Duration = Duration::from_secs(1);
+/// Time between two checks whether the leader has changed, while a read waits longer than that.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// First and longest pause after a failed try. The pause doubles each time.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -272,6 +276,8 @@ impl Forwarder {
         let mut last_answer = None;
         // The node of the last try at another node, if that try didn't get there.
         let mut unreachable = None;
+        // The node of the last try without an answer.
+        let mut slow = None;
         let mut asked = Vec::new();
         loop {
             let group = match to {
@@ -307,12 +313,20 @@ impl Forwarder {
                 Tried::Answered(_) => {}
                 Tried::Refused(ref refused) => budget.unsure |= is_write(call) && may_be_executed(refused),
                 Tried::Silent => {
+                    slow = Some(node);
                     budget.unsure |= is_write(call);
                     // A broken connection fails at once, so there may be a hundred such tries.
                     time_limit = (time_limit * 2).min(CALL_TIMEOUT);
                 }
             }
-            let next = match decide(tried, node, self.time_left(budget, began, pause), &mut last_answer) {
+            let has_slow_leader = slow.is_some()
+                && slow != unreachable
+                && matches!(&tried, Tried::Refused(it) if leader_in(it) == slow);
+            let time = match self.time_left(budget, began, pause) {
+                TimeLeft::SearchOver if has_slow_leader => TimeLeft::Enough,
+                time => time,
+            };
+            let next = match decide(tried, node, time, &mut last_answer) {
                 Next::Return(answer) => return Ok(answer),
                 Next::Fail(refused) => {
                     return Err(budget.end(self.final_status(group, refused, unreachable)));
@@ -335,6 +349,11 @@ impl Forwarder {
 
     fn has_replica(&self, group: GroupId) -> bool {
         self.context.node.generation(group).is_some()
+    }
+
+    /// Whether the replica of this node follows `leader`, and will go on doing so.
+    fn follows(&self, group: GroupId, leader: NodeId) -> bool {
+        self.context.leader_of(group) == Some(leader) && self.context.lifecycle.phase() < Phase::Closed
     }
 
     fn is_member(&self, group: GroupId, node: NodeId) -> bool {
@@ -466,7 +485,7 @@ impl Forwarder {
         let time_limit = time_limit.min(budget.until.saturating_duration_since(Instant::now()));
         let call =
             v1::ForwardedCall { call: Some(on_the_wire(admitted, group)), generation, ..Default::default() };
-        let answer = timeout(time_limit, async {
+        let mut answer = pin!(async {
             if let Some(queue) = budget.queue.as_ref().or_else(|| self.shared_queue(admitted, &call))
                 && let Queued::Sent(answer) = queue.forward(&self.groups, node, call.clone()).await
             {
@@ -475,7 +494,16 @@ impl Forwarder {
             // Otherwise every call would need the memory of this large future.
             Box::pin(self.forward_alone(node, group, call)).await
         });
-        let result = match answer.await {
+        let mut outcome = timeout(time_limit, &mut answer).await;
+        // A leader delays large answers, and a new try would begin that wait again. The retry of a write joins the first try.
+        while outcome.is_err()
+            && !is_write(&admitted.call)
+            && self.follows(group, node)
+            && !budget.time_left().is_zero()
+        {
+            outcome = timeout(LEADER_CHECK_INTERVAL.min(budget.time_left()), &mut answer).await;
+        }
+        let result = match outcome {
             Ok(None) => return unreachable(),
             Ok(Some(Ok(answer))) => {
                 let v1::GroupAnswer { result, log_time, .. } = answer;

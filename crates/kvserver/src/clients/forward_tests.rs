@@ -152,3 +152,22 @@ async fn forwarded_calls_make_a_leader_busy() {
     tokio::time::advance(Duration::from_millis(100)).await;
     assert_eq!(pair.delays(Large::Value), [true; 2]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_read_waits_for_a_slow_leader_and_is_sent_only_once() {
+    let _clock = hold_clock();
+    let pair = Pair::start();
+    *pair.leader.respond.lock() = None;
+    let answer_late = async {
+        while pair.leader.submitted_numbers().is_empty() {
+            tokio::task::yield_now().await;
+        }
+        for _ in 0..50 {
+            tokio::time::advance(Duration::from_millis(100)).await;
+        }
+        pair.leader.answer_all(|| CallResult::Found(machine::Answer::Store(Answer::Value(None))));
+    };
+    let (answer, ()) = tokio::join!(pair.follower.get(Request::new(v1::GetRequest::default())), answer_late);
+    answer.unwrap();
+    assert_eq!(pair.take_counts(), [1, 1]);
+}

@@ -28,7 +28,7 @@ use rand::RngExt;
 use runtime::api::{CallResult, ReadConsistency};
 use security::policy::Right;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 use wire::v1;
@@ -650,9 +650,9 @@ impl Unary {
         if bytes <= LARGE_BYTES {
             return Ok(Response::new(respond(reply)));
         }
-        let wait = self.large.delay_of(Large::Txn, bytes);
+        let delayed_until = Instant::now() + self.large.delay_of(Large::Txn, bytes);
         if let Some(held) = self.large.backlog.try_hold(bytes, connection.clone()) {
-            sleep(wait).await;
+            sleep_until(delayed_until).await;
             return Ok(with_room(respond(reply), Some(held)));
         }
         let held = match again {
@@ -666,6 +666,10 @@ impl Unary {
                 Some(held)
             }
         };
+        // A reply without memory must leave at once.
+        if held.is_some() {
+            sleep_until(delayed_until).await;
+        }
         Ok(with_room(respond(reply), held))
     }
 }
