@@ -9,6 +9,7 @@ use client::{
 };
 use kvstore::key::shard_of;
 use testcluster::{Mode, TestCluster};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 const SHARDS: u16 = 8;
@@ -114,6 +115,42 @@ async fn a_watch_that_begins_while_a_group_is_down_follows_the_others_and_resync
     crash.heal().await.unwrap();
     client.put(&key_in(3), b"back").await.unwrap();
     assert_eq!(resynced(&mut watch).await, [key_in(1), key_in(3)]);
+}
+
+/// Node 1 misses the moves, so it asks group 3 for shards that group 1 serves. The watches begin at all nodes.
+#[tokio::test]
+async fn a_former_owner_that_is_down_causes_no_resync() {
+    let cluster = cluster(1).await;
+    let operator = cluster.client().await.unwrap();
+    operator.shardmaster().join(3, &[4], false).await.unwrap();
+    cluster.wait().settled().await.unwrap();
+    let mut clients = Vec::new();
+    for _ in 0..12 {
+        clients.push(cluster.client().await.unwrap());
+    }
+
+    let cut = cluster.isolate(1).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let shards = Vec::from_iter(0..u32::from(SHARDS));
+    operator.shardmaster().move_shards(&shards, 1, false).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    cluster.crash(4).await.unwrap().keep();
+    tokio::time::sleep(Duration::from_secs(2)).await;
+
+    let mut beginning = JoinSet::new();
+    for client in clients {
+        beginning.spawn(async move { (watch(&client, "", WatchFrom::Now).await.unwrap(), client) });
+    }
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    cut.heal().await.unwrap();
+    let watches = beginning.join_all().await;
+
+    // A watch without a position in some shard resyncs during this pause.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    operator.put(b"k", b"v").await.unwrap();
+    for (mut watch, _client) in watches {
+        assert_eq!(next(&mut watch).await.kind, WatchKind::Put);
+    }
 }
 
 #[tokio::test]

@@ -33,7 +33,7 @@ use wire::v1;
 
 use crate::groups::client::{GroupClient, GroupClientError};
 use crate::node::context::NodeContext;
-use crate::node::directory::NodeEntry;
+use crate::node::directory::{NodeEntry, Table};
 use follower::Follower;
 pub(crate) use subscription::{Found, Subscription};
 use watchers::{Marks, Watchers};
@@ -61,6 +61,9 @@ pub(crate) const RETRY_MIN: Duration = Duration::from_millis(5);
 pub(crate) const RETRY_MAX: Duration = Duration::from_millis(200);
 /// How long to wait for the answer of another node.
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout of a read of the shardmaster's routing table. It follows a wait of [`LEADERLESS`], and a client waits only
+/// three seconds for its first response.
+const ROUTING_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The watched shards of a node, and their watchers.
 pub(crate) struct Feeds {
@@ -476,6 +479,16 @@ impl Feeds {
         if self.state.lock().note_owner(shard, owner) {
             self.rerouted.notify_one();
         }
+    }
+
+    /// Whether one of these shards has another owner than in `table`. Asks the shardmaster, because this node may lag.
+    pub(crate) async fn has_any_moved(&self, table: &Table, shards: &[ShardId]) -> bool {
+        let query = shardmaster::query::Query::Routing { newer_than: 0 };
+        let owners = match timeout(ROUTING_TIMEOUT, self.groups.query(query, Duration::ZERO)).await {
+            Ok(Ok(shardmaster::query::Answer::Routing(routing))) => routing.owners,
+            Ok(_) | Err(_) => self.context.directory.table().owners.clone(),
+        };
+        shards.iter().any(|shard| owners.get(usize::from(shard.0)).copied() != table.owner(*shard))
     }
 
     fn is_here(&self, group: GroupRef) -> bool {

@@ -292,15 +292,20 @@ impl Watcher {
 
     /// Begins after the last change of each group that answers.
     async fn begin_now(&mut self) -> Events {
+        let feeds = self.subscription.feeds.clone();
+        let table = feeds.context.directory.table();
         let positions = self.locator().locate(self.subscription.shards().collect()).await?;
         for (shard, version) in &positions.versions {
             self.subscription.begin_at(*shard, *version);
         }
-        match positions.outage {
-            Some(outage) if positions.versions.is_empty() => return Err(outage),
-            Some(_) => self.check_position(),
-            None => {}
+        let Some(outage) = positions.outage else { return Ok(Vec::new()) };
+        let is_missing = |shard: &ShardId| !positions.versions.contains_key(shard);
+        let missing: Vec<ShardId> = self.subscription.shards().filter(is_missing).collect();
+        // The silence of a former owner is no outage. The client begins at another node, and needs no resync.
+        if positions.versions.is_empty() || feeds.has_any_moved(&table, &missing).await {
+            return Err(outage);
         }
+        self.check_position();
         Ok(Vec::new())
     }
 
