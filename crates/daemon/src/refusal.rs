@@ -68,8 +68,8 @@ pub fn group_unreachable(group: GroupId) -> v1::Refusal {
 /// The refusal of a request that this node can't read.
 pub fn old_release(node: NodeId) -> v1::Refusal {
     let message = format!(
-        "{node} runs a release that can't read this request, or has never connected: upgrade or start it, and try again; \
-         if the upgrade is held, run `kvctl upgrade finish`"
+        "this request needs newer formats than {node} allows: the upgrade is held, or {node} runs an older release, or it \
+         has never connected. `kvctl upgrade status` shows which; run `kvctl upgrade finish`, or upgrade or start the node"
     );
     refusal(v1::Code::OldRelease, &message, v1::Outcome::NotExecuted)
 }

@@ -39,6 +39,9 @@ pub(crate) async fn run(command: UpgradeCommand, context: &Context) -> Result<()
         UpgradeCommand::Hold => Some(cluster.decide(Decision::Hold, context).await?),
         UpgradeCommand::Finish => Some(cluster.decide(Decision::Finish, context).await?),
     };
+    if let Some(warning) = cluster.hold_warning() {
+        output::message(warning);
+    }
     if !context.is_json() {
         return output::data(cluster.text().as_bytes());
     }
@@ -101,6 +104,19 @@ impl Reports {
                 Err(if failure.exit() == Exit::NotAllowed { failure } else { failure.unknown() })
             }
         }
+    }
+
+    /// A warning if the loss of a minority of the nodes could end the hold.
+    fn hold_warning(&self) -> Option<String> {
+        let holders = self.rows().filter(|(_, _, upgrade)| upgrade.is_some_and(|upgrade| upgrade.held));
+        let names: Vec<String> = holders.map(|(node, ..)| node.name()).collect();
+        (!names.is_empty() && 2 * names.len() <= self.nodes.len()).then(|| {
+            format!(
+                "warning: the hold is stored only on {}, and is lost with that data. Other nodes store it once they run \
+                 0.5.0 or later and are up; check that with `kvctl upgrade status` before you upgrade the last node",
+                names.join(", ")
+            )
+        })
     }
 
     fn no_node_decides(&self) -> Failure {
@@ -169,6 +185,22 @@ impl Reports {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The reports of three nodes, of which the first ones have a hold and the others run 0.4.0.
+    fn with_holders(holders: u32) -> Reports {
+        let nodes = (1..=3).map(|id| Node { id: Some(id), address: format!("h:{id}") }).collect();
+        let statuses = (1..=3).map(|node| Ok(StatusResponse { node, ..StatusResponse::default() })).collect();
+        let held = Upgrade { held: true, ..Upgrade::default() };
+        let upgrades = (1..=3).map(|id| Ok((id <= holders).then_some(held))).collect();
+        Reports { nodes, statuses, upgrades }
+    }
+
+    #[test]
+    fn a_hold_on_a_minority_of_the_nodes_has_a_warning() {
+        assert_eq!(with_holders(0).hold_warning(), None);
+        assert!(with_holders(1).hold_warning().unwrap().contains("only on n1,"));
+        assert_eq!(with_holders(2).hold_warning(), None);
+    }
 
     #[test]
     fn a_hold_needs_a_node_that_knows_holds() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use daemon::ports::connections::{Connection, Connections};
 use paxos::ids::NodeId;
 use paxos::rsm::formats::Formats;
-use runtime::api::ReplicaStatus;
+use runtime::api::{Health, ReplicaStatus};
 use runtime::upgrade::{Hold, Upgrade};
 use tonic::{Request, Response, Status};
 use wire::v2;
@@ -36,6 +36,7 @@ impl v2::admin_server::Admin for AdministrationV2 {
             upgrade: Some(encode(&self.context.node.handle().upgrade())),
             overloads: status.replicas.iter().filter_map(overload_of).collect(),
             nodes: known_nodes(&self.context.directory),
+            is_full: matches!(status.health, Health::MemoryFull | Health::DiskFull),
         }))
     }
 

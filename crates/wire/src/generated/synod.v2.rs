@@ -10,6 +10,9 @@ pub struct StatusResponse {
     /// The nodes of the cluster, as far as this node knows. Empty from release 0.5.0.
     #[prost(message, repeated, tag = "3")]
     pub nodes: ::prost::alloc::vec::Vec<KnownNode>,
+    /// Whether the node works, but its memory or its disk is full. False from release 0.5.0.
+    #[prost(bool, tag = "4")]
+    pub is_full: bool,
 }
 /// A node that hasn't been removed from the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -82,7 +82,7 @@ impl ClusterStatus {
         let mut table =
             output::table(["node", "address", "state", "uptime", "memory", "log on disk", "release"]);
         let strays = self.strays();
-        for (node, answer) in self.nodes.iter().zip(&self.answers) {
+        for ((node, answer), details) in self.nodes.iter().zip(&self.answers).zip(&self.details) {
             let name = node.id.map_or_else(|| "?".to_owned(), |id| format!("n{id}"));
             let mut row = vec![Cell::new(name), Cell::new(&node.address)];
             match answer {
@@ -93,6 +93,9 @@ impl ClusterStatus {
                     let is_drained = self.drained.iter().flatten().any(|drained| *drained == status.node);
                     let state = if is_drained { "drained" } else { "up" };
                     row.push(Cell::new(state).fg(Color::Green));
+                }
+                Ok(_) if details.as_ref().is_some_and(|details| details.is_full) => {
+                    row.push(Cell::new("full").fg(Color::Yellow));
                 }
                 Ok(_) => row.push(Cell::new("unhealthy").fg(Color::Yellow)),
                 Err(_) => row.push(Cell::new("down").fg(Color::Red)),
