@@ -29,6 +29,7 @@ mod metrics;
 mod mirror;
 mod moves;
 mod nemesis;
+mod non_members;
 mod outside;
 mod ports;
 mod read_keys;

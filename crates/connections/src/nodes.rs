@@ -134,7 +134,7 @@ pub fn reach(context: &Context) -> CallOptions {
     CallOptions { within, access, relay: context.relay.clone(), channels: None }
 }
 
-/// Returns the voters of all groups and of the shardmaster, ordered by id. They come from the first node that answers
+/// Returns the voters of all groups and of the shardmaster, ordered by id. They come from the first member that answers
 /// and, for a demo cluster, also from its directory. If no node answers, returns the endpoints themselves, but fails
 /// if one of them rejected this client.
 pub async fn discover(context: &Context) -> Result<Vec<Node>, Failure> {
@@ -164,18 +164,25 @@ async fn discover_known(context: &Context) -> Result<(Vec<Node>, Vec<KnownNode>)
         asked.spawn(call(node.address.clone(), reach.clone(), ask));
     }
     let mut refused = None;
+    let mut best = None;
     while let Some(answer) = asked.join_next().await {
         match answer {
             Ok(Ok((routing, relay, address))) if !routing.groups.is_empty() => {
-                // The nodes of a demo are on this machine.
-                *context.relay.lock() = relay.filter(|_| !context.speaks_to_demo());
-                return Ok((with_members(&known, &routing), nodes_known_to(address, &reach).await));
+                // A node on an empty disk knows only its configuration, so any member knows more.
+                let is_member = relay.as_ref().is_none_or(Relay::knows_cluster);
+                best = Some((routing, relay, address));
+                if is_member {
+                    break;
+                }
             }
             Ok(Err(failure)) if failure.exit() == Exit::NotAllowed => refused = Some(failure),
             Ok(Ok(_) | Err(_)) | Err(_) => {}
         }
     }
-    refused.map_or(Ok((known, Vec::new())), Err)
+    let Some((routing, relay, address)) = best else { return refused.map_or(Ok((known, Vec::new())), Err) };
+    // The nodes of a demo are on this machine.
+    *context.relay.lock() = relay.filter(|_| !context.speaks_to_demo());
+    Ok((with_members(&known, &routing), nodes_known_to(address, &reach).await))
 }
 
 /// Asks a node for all nodes of its cluster. There are none if its release doesn't tell, or this client may not ask.

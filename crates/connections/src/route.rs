@@ -33,6 +33,11 @@ impl Relay {
         Some(Relay { address: address.to_owned(), cluster })
     }
 
+    /// Whether its node has found a cluster.
+    pub(crate) fn knows_cluster(&self) -> bool {
+        !self.cluster.is_empty()
+    }
+
     /// Connects to the node with this id, whose own address is `address`.
     pub(crate) async fn connect(
         &self,
@@ -99,7 +104,7 @@ impl Relay {
             }
         };
         // A node that hasn't found its cluster yet names none.
-        if id == node && (cluster == self.cluster || cluster.is_empty()) {
+        if id == node && (cluster == self.cluster || cluster.is_empty() || !self.knows_cluster()) {
             return Ok(channel);
         }
         Err(Failure::new(

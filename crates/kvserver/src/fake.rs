@@ -202,6 +202,10 @@ impl Node for FakeNode {
         if node == OLDER { Formats::BASE } else { Formats::NEWEST }
     }
 
+    fn is_member(&self, _: NodeId) -> bool {
+        true
+    }
+
     fn counters(&self) -> &Counters {
         &self.counters
     }

@@ -66,15 +66,15 @@ impl NodeContext {
         }
     }
 
-    /// A node that isn't known to read these log entry formats. Nodes that were replaced don't count, nor does
-    /// `leaving`.
+    /// A node that isn't known to read these log entry formats. Nodes that were replaced don't count, nor do
+    /// `leaving` and nodes that only the configuration names.
     pub(crate) fn too_old_for(&self, formats: Formats, leaving: Option<NodeId>) -> Option<NodeId> {
         let (table, members) = (self.directory.table(), self.directory.members());
         let counts = |node: &NodeId| {
             *node != self.directory.node && Some(*node) != leaving && !members.replaced.contains(node)
         };
         let mut others = table.nodes.keys().copied().filter(counts);
-        others.find(|node| self.node.formats_of(*node) < formats)
+        others.find(|node| self.node.formats_of(*node) < formats && self.node.is_member(*node))
     }
 
     /// Submits a call to the replica of `group` on this node. Returns `None` if the node stops first.

@@ -87,6 +87,11 @@ pub(crate) trait Node: Send + Sync {
         self.handle().formats_of(node)
     }
 
+    /// Whether another node has founded the cluster, or has registered.
+    fn is_member(&self, node: NodeId) -> bool {
+        self.handle().is_member(node)
+    }
+
     fn counters(&self) -> &Counters {
         self.handle().counters()
     }

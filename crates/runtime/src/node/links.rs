@@ -94,7 +94,7 @@ impl Links {
 
     /// A node that isn't known to read these formats, or that holds older ones. This includes nodes that aren't voters of the group,
     /// because one group's decisions may be passed to others. A node that is being replaced counts only while
-    /// it is connected: nobody could upgrade one that is gone.
+    /// it is connected: nobody could upgrade one that is gone. A node that only the configuration names doesn't count.
     pub(super) fn peer_below(&self, formats: Formats, replaces: Option<NodeId>) -> Option<NodeId> {
         self.staying_peer_below(formats, |peer| replaces == Some(peer))
     }
@@ -119,7 +119,8 @@ impl Links {
         let is_replaced = |peer| leaves(peer) || self.network.replaced.lock().contains(&peer);
         let counts = |link: &&Link| link.is_connected() || !is_replaced(link.peer);
         let mut peers = self.all.iter().filter(counts).map(|link| link.peer);
-        peers.find(|peer| self.network.formats_of(*peer) < formats)
+        let is_member = |peer| self.network.incarnation_of(peer).is_some();
+        peers.find(|peer| self.network.formats_of(*peer) < formats && is_member(*peer))
     }
 
     /// The injected delay for messages to a peer, in ms; `None` if they are dropped.

@@ -67,9 +67,10 @@ pub enum StartError {
     /// The cluster was created with other options.
     #[error(
         "the configured shards and groups aren't those that the cluster was created with, or it was created without \
-         awaits_backup or by another program"
+         awaits_backup or by another program; it was created with groups = {}",
+        .0.groups.len().saturating_sub(1)
     )]
-    OtherGenesis,
+    OtherGenesis(Box<Genesis>),
     /// The data directory is in use, belongs to another node, or is damaged.
     #[error(transparent)]
     Identity(#[from] IdentityError),
@@ -365,7 +366,7 @@ impl<S: StateMachine> Node<S> {
         let is_accepted = genesis.config == self.options.genesis
             || Some(&genesis.config) == self.options.other_genesis.as_ref();
         if genesis.groups != self.options.groups || !is_accepted {
-            return Err(StartError::OtherGenesis);
+            return Err(StartError::OtherGenesis(Box::new(genesis.clone())));
         }
         Ok(())
     }
@@ -484,7 +485,7 @@ fn adopt(bytes: &[u8], me: (NodeId, Incarnation)) -> Result<Genesis, String> {
         Ok(genesis)
     } else {
         Err(format!(
-            "{} voted with another data directory, which is gone; a wiped node can only rejoin under a new node id",
+            "{} voted with another data directory; check data_dir and its mount. A wiped node can only rejoin under a new node id",
             me.0
         ))
     }

@@ -43,13 +43,13 @@ async fn restart_with(edit: fn(&mut NodeOptions)) -> Result<(), StartError> {
 #[tokio::test]
 async fn a_founder_doesnt_restart_with_other_groups() {
     let result = restart_with(|options| options.groups.push(GroupId(2))).await;
-    assert!(matches!(result, Err(StartError::OtherGenesis)), "{result:?}");
+    assert!(matches!(result, Err(StartError::OtherGenesis(_))), "{result:?}");
 }
 
 #[tokio::test]
 async fn a_founder_doesnt_restart_with_another_configuration() {
     let result = restart_with(|options| options.genesis = b"other".to_vec()).await;
-    assert!(matches!(result, Err(StartError::OtherGenesis)), "{result:?}");
+    assert!(matches!(result, Err(StartError::OtherGenesis(_))), "{result:?}");
 }
 
 #[tokio::test]

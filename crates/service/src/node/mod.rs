@@ -139,7 +139,9 @@ async fn start_replica(
         Machine::new(definition, init.founders)
     };
     runtime::node::start_with(options, machine, peers.routes()).await.map_err(|error| match error {
-        StartError::OtherGenesis => ServeError(format!("{}; {OTHER_PROGRAM}", foreign_cluster(definition))),
+        StartError::OtherGenesis(_) => {
+            ServeError(format!("{}; {OTHER_PROGRAM}", foreign_cluster(definition)))
+        }
         error => ServeError(error.to_string()),
     })
 }
