@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Client, Consistency, Transaction};
+use client::{Client, Consistency, ErrorKind, Transaction};
 use kvserver::config::Config;
 use testcluster::{Builder, Mode, TestCluster};
 use tests::key_of_group;
@@ -172,6 +172,56 @@ async fn a_full_disk_accepts_a_transaction_that_deletes_more_than_it_writes() {
     for key in &keys {
         client.transact(Transaction::new().delete(key).incr("removed", 1)).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_full_disk_can_be_emptied_after_a_flood_of_writes_that_add_nothing() {
+    let small_segments = |config: &mut Config| config.bounds.segment_bytes = 128 << 10;
+    let cluster =
+        simulated(small_segments).replicas(1).timeout(Duration::from_secs(60)).start().await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let _full = cluster.full_disk(1, 4 << 20).await.unwrap();
+    let keys = fill(&client, &[LARGE]).await;
+    // Each kind of write takes more log than the disk has space.
+    let overwrite = |key: &String| Transaction::new().put(key, [8; LARGE]);
+    let delete_nothing = |key: &String| Transaction::new().when_value(key, [9; LARGE]).delete("absent");
+    let both = |key: &String| overwrite(key).delete("absent");
+    let writes: [&dyn Fn(&String) -> Transaction; 3] = [&overwrite, &delete_nothing, &both];
+    for write in writes {
+        assert_eq!(run_together(&client, keys.iter().cycle().take(160).map(write)).await, 0);
+    }
+    cluster.restart(1).await.unwrap();
+    for key in &keys {
+        assert!(client.delete(key.as_bytes()).await.unwrap());
+    }
+    sleep(Duration::from_secs(10)).await;
+    client.put(b"new", &[7; LARGE]).await.unwrap();
+}
+
+#[tokio::test]
+async fn overwrites_leave_the_last_space_to_deletes_if_another_program_fills_the_disk() {
+    let cluster = simulated(|_| {}).replicas(1).start().await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let keys: Vec<String> = (0..64).map(|number| format!("item/{number}")).collect();
+    for key in &keys {
+        client.put(key.as_bytes(), &[7; LARGE]).await.unwrap();
+    }
+    // A checkpoint of all this data doesn't fit, but one without it does.
+    let _full = cluster.full_disk(1, 3 << 20).await.unwrap();
+    sleep(Duration::from_secs(2)).await;
+    for key in &keys {
+        let error = client.put(key.as_bytes(), &[8; LARGE]).await.unwrap_err();
+        assert_eq!(error.kind, ErrorKind::DiskFull);
+        let error =
+            client.transact(Transaction::new().put(key, [8; LARGE]).delete("absent")).await.unwrap_err();
+        assert_eq!(error.kind, ErrorKind::DiskFull);
+    }
+    client.put(keys[0].as_bytes(), b"shorter").await.unwrap();
+    for key in &keys {
+        client.transact(Transaction::new().delete(key).incr("removed", 0)).await.unwrap();
+    }
+    sleep(Duration::from_secs(10)).await;
+    client.put(b"new", &[7; LARGE]).await.unwrap();
 }
 
 #[tokio::test]

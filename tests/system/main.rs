@@ -22,6 +22,7 @@ mod guarantees;
 mod holders;
 mod interface;
 mod large_transactions;
+mod large_values;
 mod lifecycle;
 mod limits;
 mod members;

@@ -13,6 +13,7 @@ use paxos::rsm::batch::BatchView;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::room::{Room, Shortage};
 use paxos::rsm::state_machine::{Counts, Page, RequestId, RestoreError, StateMachine};
+use paxos::rsm::work::ValueUse;
 use shardmaster::ids::ShardId;
 
 use crate::command::{BusyReason, NOBODY, Op, Refusal, Reply, Request, is_group_request};
@@ -26,7 +27,7 @@ use crate::query::{Answer, LARGE_BYTES, Query, ShardChanges};
 use crate::session::Head;
 use crate::store::Store;
 use crate::txn::{Parked, Step, TxnCommand, TxnDuty};
-use crate::{backlog, growth, handoff, read_keys, scan, snapshot, txn};
+use crate::{backlog, growth, handoff, read_keys, scan, snapshot, txn, work};
 
 /// Interval between checks for expired sessions, and for requests that have waited too long for a lock, in ms of log time.
 const EXPIRE_EVERY_MS: u64 = 100;
@@ -214,6 +215,9 @@ fn apply_request(store: &mut Store, bytes: &[u8], formats: Formats, step: &mut S
         Op::Txn(txn) => txn::apply_txn(store, *txn, head, bytes, step),
         ref op if op.key().is_some_and(|key| is_locked(store, request.shard, key)) => {
             apply_to_locked(store, &request, bytes, &head, step)
+        }
+        ref op if step.waited_since.is_some() && !work::may_resume(store, op.key()) => {
+            Ok(Some(Reply::Refused(Refusal::Busy(BusyReason::Locked))))
         }
         _ => apply_unlocked(store, &request, &head).map(Some),
     };
@@ -505,6 +509,18 @@ impl StateMachine for Store {
 
     fn in_progress_bytes(&self) -> u64 {
         self.txn_bytes()
+    }
+
+    fn committed_bytes(&self) -> u64 {
+        txn::committed_bytes(self)
+    }
+
+    fn has_large_values(&self) -> bool {
+        self.large_values() > 0
+    }
+
+    fn value_uses(&self, request: &[u8]) -> Vec<ValueUse> {
+        work::value_uses(self, request)
     }
 
     fn wakes_in_ms(&self) -> Option<u64> {

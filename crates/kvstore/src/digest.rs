@@ -5,6 +5,7 @@
 //! A record's hash is xxh3-128 of table, shard, key and value (with its version). There is one sum per shard.
 //! When a shard moves, the source and the destination compare it.
 
+use paxos::rsm::work::LARGE_VALUE_BYTES;
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
 use crate::btree::{self, Value};
@@ -90,6 +91,8 @@ pub(crate) struct StateDigest {
     pub(crate) changelog_bytes: u64,
     /// The part of it that transactions, waiting requests and staged rounds of a mirror take, in bytes.
     pub(crate) txn_bytes: u64,
+    /// Number of pairs that take [`LARGE_VALUE_BYTES`] or more.
+    pub(crate) large_pairs: u64,
 }
 
 impl StateDigest {
@@ -103,6 +106,18 @@ impl StateDigest {
     pub(crate) fn remove(&mut self, hash: u128, bytes: usize) {
         self.hash = self.hash.wrapping_sub(hash);
         self.bytes = self.bytes.wrapping_sub(bytes as u64);
+    }
+
+    /// Adds a key with its value.
+    pub(crate) fn add_pair(&mut self, hash: u128, bytes: usize) {
+        self.add(hash, bytes);
+        self.large_pairs += u64::from(bytes as u64 >= LARGE_VALUE_BYTES);
+    }
+
+    /// Removes a key with its value.
+    pub(crate) fn remove_pair(&mut self, hash: u128, bytes: usize) {
+        self.remove(hash, bytes);
+        self.large_pairs -= u64::from(bytes as u64 >= LARGE_VALUE_BYTES);
     }
 
     /// Adds a record of a transaction table.
@@ -124,6 +139,7 @@ impl StateDigest {
         self.changelog_bytes =
             self.changelog_bytes.wrapping_sub(before.changelog_bytes).wrapping_add(after.changelog_bytes);
         self.txn_bytes = self.txn_bytes.wrapping_sub(before.txn_bytes).wrapping_add(after.txn_bytes);
+        self.large_pairs = self.large_pairs.wrapping_sub(before.large_pairs).wrapping_add(after.large_pairs);
     }
 }
 

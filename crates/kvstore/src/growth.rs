@@ -4,7 +4,8 @@
 //! deletes one large value and creates a small one. A `copy` of 1 kB is refused, although its request is tiny.
 //!
 //! The coordinator of a transaction checks its growth in all groups, because a participant can't refuse a commit. Each
-//! vote says how much room its group has. A delete makes room only in groups that run on the same nodes.
+//! vote says how much room its group has. A delete makes room only in groups that run on the same nodes. Until a
+//! commit is installed, the leaders on the coordinator's nodes leave its values out of their shares.
 //!
 //! Sizes come from the lengths of keys and values alone, so that all releases refuse the same writes (P5).
 
@@ -41,13 +42,22 @@ impl Change {
     }
 
     /// `new_keys` is the number by which the request raises the number of keys in the whole cluster.
+    fn is_small(&self, new_keys: u64) -> bool {
+        self.bytes() <= SMALL_BYTES && new_keys == 0
+    }
+
     fn fits(&self, new_keys: u64) -> bool {
-        let is_small = self.bytes() <= SMALL_BYTES && new_keys == 0;
-        self.bytes() <= if is_small { self.room.bytes } else { self.room.free_bytes() }
+        self.bytes() <= if self.is_small(new_keys) { self.room.bytes } else { self.room.free_bytes() }
+    }
+
+    /// Whether it is a small change in a full store. It needs no share, because any commit may exceed the room there.
+    fn uses_reserve(&self, new_keys: u64) -> bool {
+        self.is_small(new_keys) && self.room.free_bytes() <= self.room.reserve_bytes
     }
 }
 
-fn size(usage: Usage) -> u64 {
+/// Memory of these pairs, in bytes.
+pub(crate) fn size(usage: Usage) -> u64 {
     usage.bytes.saturating_add(usage.keys.saturating_mul(PAIR_BYTES))
 }
 
@@ -82,9 +92,14 @@ impl Growth {
 
     /// The shortage, if the request doesn't fit even into a batch of its own.
     pub(crate) fn shortage(&self) -> Option<Shortage> {
+        let new_keys = self.new_keys();
+        self.0.iter().find(|change| !change.fits(new_keys)).map(|change| change.room.shortage())
+    }
+
+    fn new_keys(&self) -> u64 {
         let before: Usage = self.0.iter().map(|change| change.before).sum();
         let after: Usage = self.0.iter().map(|change| change.after).sum();
-        self.0.iter().find(|change| !change.fits((after - before).keys)).map(|change| change.room.shortage())
+        (after - before).keys
     }
 
     /// Takes the growth from the shares of the present batch.
@@ -100,7 +115,10 @@ impl Growth {
         }
         let growing = || self.0.iter().filter(|change| change.bytes() > 0);
         let has_share = |change: &Change| {
-            decided_bytes <= change.room.share_bytes
+            let waits_for_commits =
+                store.last_batch.has_empty_share(&change.room) && !change.uses_reserve(self.new_keys());
+            !waits_for_commits
+                && decided_bytes <= change.room.share_bytes
                 && store.last_batch.has_share(&change.room, change.bytes())
         };
         if !growing().all(has_share) {

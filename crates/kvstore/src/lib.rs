@@ -18,6 +18,7 @@
 //! - `handoff::state`: a group's state for one shard, and the phases of a move.
 //! - `store`: the state of a group, with a state for each shard.
 //! - `growth`: checks the growth by a write against the room that the leader has measured.
+//! - `work`: finds the stored values that a request uses, which bound the size of a batch.
 //! - `backlog`: finishes overdue work, such as dropping expired sessions.
 //! - `txn::admit`, `txn::bundle`, `txn::commit`, `handoff::apply`: apply transactions and moves to a store.
 //! - `scan`, `read_keys`, `snapshot`: answer reads of keys, and convert a store to pages and back.
@@ -58,6 +59,7 @@ mod snapshot;
 pub mod store;
 pub mod txn;
 pub mod usage;
+mod work;
 
 pub use extensions::watch::{cursor, resync};
 pub use extensions::{backup, cluster_snapshot, mirror, quota};

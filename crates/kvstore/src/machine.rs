@@ -9,6 +9,7 @@ use paxos::ids::{GroupId, LogTime, Slot};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::room::{Room, Shortage};
 use paxos::rsm::state_machine::{Counts, Page, RequestId, RequestSummary, RestoreError, StateMachine};
+use paxos::rsm::work::ValueUse;
 use shardmaster::ids::{SHARDMASTER, ShardId};
 use shardmaster::master::Master;
 
@@ -397,6 +398,18 @@ impl StateMachine for Machine {
 
     fn in_progress_bytes(&self) -> u64 {
         self.store().map_or(0, Store::in_progress_bytes)
+    }
+
+    fn committed_bytes(&self) -> u64 {
+        self.store().map_or(0, Store::committed_bytes)
+    }
+
+    fn has_large_values(&self) -> bool {
+        self.store().is_some_and(Store::has_large_values)
+    }
+
+    fn value_uses(&self, request: &[u8]) -> Vec<ValueUse> {
+        self.store().map_or_else(Vec::new, |store| store.value_uses(request))
     }
 
     fn snapshot_formats(&self) -> Formats {

@@ -69,7 +69,7 @@ impl Shard {
     pub(crate) fn from_parts(id: ShardId, data: Data, sessions: Sessions, txns: Txns) -> Shard {
         let mut digest = StateDigest::default();
         for (key, value) in data.pairs.iter() {
-            digest.add(hash_pair(id, key, value), pair_bytes(key, value));
+            digest.add_pair(hash_pair(id, key, value), pair_bytes(key, value));
         }
         for (client, row) in &sessions.rows {
             row.add_to(id, *client, &mut digest);
@@ -477,9 +477,9 @@ impl Data {
             }
         };
         self.pairs.edit(key, |entry| {
-            count(entry, StateDigest::remove);
+            count(entry, StateDigest::remove_pair);
             change(entry);
-            count(entry, StateDigest::add);
+            count(entry, StateDigest::add_pair);
         });
     }
 

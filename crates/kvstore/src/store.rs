@@ -222,6 +222,11 @@ impl Store {
         self.digest.txn_bytes + self.queue_digest().txn_bytes
     }
 
+    /// At least the number of large values.
+    pub(crate) fn large_values(&self) -> u64 {
+        self.digest.large_pairs
+    }
+
     /// Drops the oldest changes of a watched shard, to free this many bytes. `apply` does it when the
     /// changelogs have too much memory. Only models and scripts may call it from outside, since it changes
     /// the replicated state.

@@ -1,6 +1,8 @@
 //! Validates a client's call before it is submitted to the node: its sizes, its encoding, and its shard. The
 //! request isn't copied; the received bytes are passed on.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use daemon::refusal::Rejected;
 use kvstore::command::{Op, Request, ShardId, is_group_request};
@@ -10,9 +12,10 @@ use kvstore::limits::{
 };
 use kvstore::machine::{self, Machine};
 use kvstore::query::Query;
-use kvstore::txn::{InvalidTxn, Txn};
+use kvstore::txn::{Compare, Condition, InvalidTxn, Txn, TxnOp};
 use paxos::codec;
 use paxos::ids::Sequence;
+use paxos::rsm::work::LARGE_VALUE_BYTES;
 use runtime::api::{Call, ReadConsistency, WriteFlags};
 use wire::v1;
 
@@ -20,6 +23,9 @@ use crate::stats::calls::Operation;
 use crate::stats::cost::Cost;
 use crate::stats::counters::Loads;
 use crate::stats::lock_call::LockCall;
+
+/// Maximum number of copies of the largest value that take much less than an election timeout.
+const QUICK_COPIES_MAX: usize = 8;
 
 /// Maximum size of an encoded request, in bytes: two values, a key, and the numbers around them. The keys and
 /// values of a transaction together may be as large as one value.
@@ -126,7 +132,10 @@ pub(crate) fn admit_write(shards: u16, request: Bytes) -> Result<Admitted, Rejec
         grows: may_grow(&view.op),
         growth_max: growth_max(&view.op, request.len()),
         copies: matches!(&view.op, Op::Txn(txn) | Op::TxnSince(_, txn) if txn.copies()),
-        is_slow: matches!(&view.op, Op::Txn(txn) | Op::TxnSince(_, txn) if txn.is_large()),
+        deletes: txn_ops(&view.op).any(|op| matches!(op, TxnOp::Delete { .. })),
+        may_be_costly: may_be_costly(&view.op),
+        is_slow: matches!(&view.op, Op::Txn(txn) | Op::TxnSince(_, txn) if txn.is_large())
+            || repeats_copies(&view.op),
         sheddable: true,
         ..WriteFlags::default()
     };
@@ -150,6 +159,39 @@ fn may_grow(op: &Op<&[u8]>) -> bool {
         // A lock must be renewable while the memory is full.
         Op::Delete { .. } | Op::Expire { .. } | Op::Ack => false,
         Op::Txn(txn) | Op::TxnSince(_, txn) => txn.may_grow(),
+    }
+}
+
+/// The operations in both branches of a transaction.
+fn txn_ops<'a>(op: &'a Op<&[u8]>) -> impl Iterator<Item = &'a TxnOp> {
+    let txn = if let Op::Txn(txn) | Op::TxnSince(_, txn) = op { Some(txn) } else { None };
+    txn.into_iter().flat_map(|txn| txn.then.iter().chain(&txn.otherwise))
+}
+
+/// Whether a transaction may copy more than its limit of writes, because it overwrites its own copies.
+fn repeats_copies(op: &Op<&[u8]>) -> bool {
+    let copies = txn_ops(op).filter(|op| matches!(op, TxnOp::Copy { .. })).count();
+    copies > QUICK_COPIES_MAX
+        && txn_ops(op).map(TxnOp::key).collect::<BTreeSet<_>>().len() < txn_ops(op).count()
+}
+
+/// Whether the operation may create a large value, or copies a stored one. A new deadline copies the value, too.
+fn may_be_costly(op: &Op<&[u8]>) -> bool {
+    let sets_deadline = |compare: &Compare| matches!(compare.condition, Condition::ThenExpires { .. });
+    let is_large = |value: &[u8]| value.len() as u64 >= LARGE_VALUE_BYTES;
+    match op {
+        Op::Append { .. } | Op::Expire { .. } => true,
+        Op::Txn(txn) | Op::TxnSince(_, txn) if txn.compares.iter().any(sets_deadline) => true,
+        Op::Put { value, .. }
+        | Op::PutFor { value, .. }
+        | Op::Cas { value, .. }
+        | Op::Claim { value, .. } => is_large(value),
+        Op::Delete { .. } | Op::Incr { .. } | Op::Ack => false,
+        Op::Txn(_) | Op::TxnSince(..) => txn_ops(op).any(|op| match op {
+            TxnOp::Get { .. } | TxnOp::Append { .. } | TxnOp::Copy { .. } => true,
+            TxnOp::Put { value, .. } | TxnOp::Cas { value, .. } => is_large(value),
+            TxnOp::Delete { .. } | TxnOp::Incr { .. } => false,
+        }),
     }
 }
 
@@ -306,7 +348,6 @@ pub(crate) fn admit_query(
 #[cfg(test)]
 mod tests {
     use kvstore::query::ShardCursor;
-    use kvstore::txn::TxnOp;
     use paxos::ids::{ClientId, LogTime};
     use paxos::rsm::state_machine::RequestId;
 
@@ -332,6 +373,25 @@ mod tests {
     fn write(request: &Request) -> Result<Admitted, Rejected> {
         let kind = Some(v1::call::Kind::Write(codec::encode(request).into()));
         admit(SHARDS, v1::Call { id: 1, group: 1, kind, consistency: 0, lock_token: 0, timeout_ms: 0 })
+    }
+
+    #[test]
+    fn a_transaction_that_overwrites_its_own_copies_is_slow() {
+        let repeats = |targets: u8| {
+            let copy = |number| TxnOp::Copy { key: vec![number % targets], from: b"large".to_vec() };
+            repeats_copies(&Op::Txn(Box::new(Txn { then: (0..100).map(copy).collect(), ..Txn::default() })))
+        };
+        assert!(repeats(2));
+        assert!(!repeats(100));
+    }
+
+    #[test]
+    fn requests_that_copy_stored_values_are_always_estimated() {
+        let in_txn = |op| Op::Txn(Box::new(Txn { then: vec![op], ..Txn::default() }));
+        assert!(may_be_costly(&Op::Expire { key: b"k", ttl_ms: None }));
+        assert!(may_be_costly(&in_txn(TxnOp::Get { key: vec![1] })));
+        assert!(!may_be_costly(&in_txn(TxnOp::Incr { key: vec![1], by: 1 })));
+        assert!(!may_be_costly(&Op::Put { key: b"k", value: b"small" }));
     }
 
     #[test]

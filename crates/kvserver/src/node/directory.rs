@@ -289,7 +289,9 @@ impl Directory {
             (RefusedReason::UnknownGroup, _) => {
                 (v1::Code::WrongGroup, "this node has no replica of the group")
             }
-            (RefusedReason::Busy, _) => (v1::Code::Busy, "a queue of the node is full"),
+            (RefusedReason::Busy, _) => {
+                (v1::Code::Busy, "the node is overloaded, or waits for memory or disk space")
+            }
             (RefusedReason::DiskFull, _) => (v1::Code::DiskFull, "the node's disk is full"),
             (RefusedReason::StateFull, _) if self.table().has_spare_nodes() => {
                 with_advice = format!("{STATE_FULL}; {SPARE_NODES}");

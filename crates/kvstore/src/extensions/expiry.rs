@@ -11,6 +11,7 @@
 use std::collections::BTreeSet;
 
 use paxos::mutants::{self, Mutant};
+use paxos::rsm::work::LARGE_VALUE_BYTES;
 use shardmaster::ids::ShardId;
 
 use crate::limits::EXPIRED_MAX;
@@ -47,7 +48,7 @@ fn remove_in_all_shards(store: &mut Store, max: usize) {
     }
     let mut left = max;
     for shard in shards {
-        left -= remove(store, shard, led_ms, left);
+        left = left.saturating_sub(remove(store, shard, led_ms, left));
         if left == 0 {
             return;
         }
@@ -61,14 +62,19 @@ pub(crate) fn remove_overdue(store: &mut Store, shard: ShardId, led_ms_before: u
     }
 }
 
-/// Removes at most `max` keys of a shard that had expired at a led time. Returns their number.
+/// Removes at most `max` keys of a shard that had expired at a led time. Returns their number. A large value takes
+/// long to remove, so it counts as several keys.
 fn remove(store: &mut Store, shard: ShardId, led_ms: u64, max: usize) -> usize {
+    let counts_sizes = store.last_batch.clears_backlog() && store.large_values() > 0;
     let removed = store.open(shard, |open| {
         let keys = removable(open.shard(), led_ms, max);
         let mut removed = 0;
         for key in &keys {
-            if !open.has_room(1) {
+            if removed >= max || !open.has_room(1) {
                 break;
+            }
+            if counts_sizes && let Some(value) = open.shard().data().pairs.get(key) {
+                removed += value.as_bytes().len() / LARGE_VALUE_BYTES as usize;
             }
             open.remove_expired(key);
             removed += 1;

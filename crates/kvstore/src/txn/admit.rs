@@ -28,6 +28,7 @@ use crate::txn::commit::{begin, next_attempt, set_record};
 use crate::txn::plan::{Admission, Plan, plan};
 use crate::txn::run::{check_session, run_here};
 use crate::txn::{RecordState, Step, Txn, legacy};
+use crate::work;
 
 /// Applies a client's transaction, whose log entry is `bytes`. Returns `None` if the reply comes in a later step.
 pub(crate) fn apply_txn(
@@ -55,6 +56,11 @@ pub(crate) fn apply_txn(
     let plan = plan(store, &keys, &next_attempt(store, &bundled));
     let admission = if has_bundles { admission(plan, &keys) } else { legacy::admission(plan) };
     match admission {
+        Admission::RunHere
+            if step.waited_since.is_some() && !work::may_resume(store, keys.iter().map(|used| used.key)) =>
+        {
+            Ok(Some(busy(BusyReason::Locked)))
+        }
         Admission::RunHere => run_here(store, &bundled, &keys).map(Some),
         Admission::Refuse(reason) => Ok(Some(busy(reason))),
         Admission::Park(shard) => park(store, shard, bytes, step),

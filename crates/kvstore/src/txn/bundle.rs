@@ -80,6 +80,7 @@ use crate::txn::bundled::{Bundled, KeyUse, by_shard, keys_of};
 use crate::txn::commit::{begin, next_attempt};
 use crate::txn::plan::{Plan, plan};
 use crate::txn::run::{check_again, run_here};
+use crate::work;
 
 /// Number of returns to the queue after which a transaction no longer joins a bundle that writes its keys.
 ///
@@ -189,6 +190,7 @@ fn offer<'a>(
         Plan::Refuse(reason) => Offered::Answered(busy(reason)),
         Plan::RunHere => match check_again(store, candidate) {
             Some(reply) => Offered::Answered(reply),
+            None if !work::may_resume(store, keys.iter().map(|used| used.key)) => Offered::Stays,
             None => Offered::Answered(run_here(store, candidate, &keys)?),
         },
         Plan::Begin => match check_again(store, candidate) {

@@ -44,6 +44,8 @@ pub(crate) struct Batch {
     formats: Formats,
     /// Number of deadlines that the batch may have set.
     deadlines: usize,
+    /// Size of the large values that requests have used after waiting for a lock, in bytes.
+    resumed_bytes: u64,
     room: Option<Room>,
     /// The growth so far, in bytes, by [`Room::voters`].
     spent: BTreeMap<u64, u64>,
@@ -61,6 +63,7 @@ impl LastBatch {
     pub(crate) fn begin(&mut self, batch: Option<&BatchView<'_>>) {
         self.0.formats = batch.map_or(Formats::BASE, |batch| batch.formats);
         self.0.deadlines = 0;
+        self.0.resumed_bytes = 0;
         self.0.room = batch.and_then(|batch| batch.room);
         self.0.spent.clear();
         self.0.granted.clear();
@@ -79,6 +82,19 @@ impl LastBatch {
 
     pub(crate) fn add_deadlines(&mut self, count: usize) {
         self.0.deadlines += count;
+    }
+
+    pub(crate) fn resumed_bytes(&self) -> u64 {
+        self.0.resumed_bytes
+    }
+
+    pub(crate) fn add_resumed(&mut self, bytes: u64) {
+        self.0.resumed_bytes += bytes;
+    }
+
+    /// Whether the leader has said that commits of transactions may take all of this room.
+    pub(crate) fn has_empty_share(&self, room: &Room) -> bool {
+        room.share_bytes == 0 && self.0.formats >= Formats::EMPTY_SHARES
     }
 
     pub(crate) fn room(&self) -> Option<Room> {

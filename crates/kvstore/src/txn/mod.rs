@@ -64,6 +64,6 @@ pub(crate) use locks::Lock;
 pub(crate) use messages::ChangesView;
 pub(crate) use queue::Queue;
 pub(crate) use record::{Record, RecordState, has_series};
-pub(crate) use run::foresee_growth;
+pub(crate) use run::{committed_bytes, foresee_growth};
 pub(crate) use step::Step;
 pub(crate) use table::{Parked, Txns, is_record_that_moves};

@@ -101,7 +101,7 @@ impl<'a> Overlay<'a> {
     }
 
     /// The value and version that the next transaction sees.
-    fn get(&self, key: &[u8]) -> Option<(&[u8], u64)> {
+    pub(super) fn get(&self, key: &[u8]) -> Option<(&[u8], u64)> {
         self.cell(key)?.found.as_ref().map(|(value, version)| (&value[..], *version))
     }
 

@@ -16,9 +16,11 @@ use paxos::ids::LogTime;
 use paxos::rsm::room::Room;
 use shardmaster::ids::ShardId;
 
+use crate::growth;
 use crate::session::Head;
 use crate::txn::bundled::{Bundled, KeyUse, Wait, by_shard, keys_of, owned};
 use crate::txn::{Age, Attempt, Conflict, Decision, PreparedVote, TxnCommand, TxnDuty, seeded};
+use crate::usage::Usage;
 
 /// Tags of an encoded record. A release without bundles reads only the first two.
 const SINGLE: u32 = 0;
@@ -80,6 +82,13 @@ impl Record {
         let RecordState::Decided { pending } = &self.state else { return 0 };
         let values = pending.values().flat_map(Decision::writes).filter_map(|(_, value, _)| value);
         values.map(|value| value.len() as u64).sum()
+    }
+
+    /// The most that the participants will grow by the decision, in bytes.
+    pub(crate) fn committed_bytes(&self) -> u64 {
+        let RecordState::Decided { pending } = &self.state else { return 0 };
+        let writes = pending.values().flat_map(Decision::writes);
+        writes.map(|(key, value, _)| growth::size(Usage::of(key, value.map(|value| value.len())))).sum()
     }
 
     /// The participants that haven't voted, or don't know the decision.

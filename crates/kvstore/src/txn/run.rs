@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use paxos::mutants::{self, Mutant};
 use paxos::rsm::room::Room;
+use paxos::rsm::work::BATCH_WORK_BYTES;
 use shardmaster::ids::ShardId;
 
 use crate::command::{BusyReason, Refusal, Reply};
@@ -32,7 +33,7 @@ use crate::store::Store;
 use crate::txn::bundled::{Bundled, KeyUse, Wait, by_shard, keys_of};
 use crate::txn::evaluate::{Bounds, Evaluated, Writes, evaluate};
 use crate::txn::overlay::Overlay;
-use crate::txn::record::{ParticipantVote, Undecided};
+use crate::txn::record::{ParticipantVote, Record, Undecided};
 use crate::txn::{Changes, ChangesView, Conflict, Decision, Expiry, Step, Txn, TxnError, legacy, seeded};
 
 /// Number of operations from which the keys of a transaction are prefetched. Prefetching overlaps the cache misses of
@@ -215,9 +216,17 @@ pub(super) fn run_attempt(
 
 /// Size of the values in decisions that other groups haven't installed yet, in bytes.
 fn decided_bytes(store: &Store) -> u64 {
+    sum_of_records(store, Record::decided_bytes)
+}
+
+/// The most that other groups will grow by these decisions, in bytes. It includes the keys, and `apply` doesn't use it.
+pub(crate) fn committed_bytes(store: &Store) -> u64 {
+    sum_of_records(store, Record::committed_bytes)
+}
+
+fn sum_of_records(store: &Store, size: fn(&Record) -> u64) -> u64 {
     let tables = store.busy().filter_map(|shard| store.shard(shard).ok());
-    let records = tables.flat_map(|tables| tables.txns().records()).map(|(_, record)| record);
-    records.map(|record| record.decided_bytes()).sum()
+    tables.flat_map(|tables| tables.txns().records()).map(|(_, record)| size(record)).sum()
 }
 
 /// An attempt while its transactions run.
@@ -233,6 +242,8 @@ struct Run<'a> {
     changes: BTreeMap<ShardId, Vec<Changes>>,
     /// Size of the changes and replies so far, in bytes. It includes those that were evaluated and then deferred.
     bytes: u64,
+    /// Size of the values that the transactions so far have used, in bytes, also if they failed or were refused.
+    work_bytes: u64,
     /// Whether a transaction has run one of its branches to the end. If none does, the attempt aborts.
     commits: bool,
 }
@@ -258,6 +269,7 @@ impl<'a> Run<'a> {
             decided_bytes: if checks_room { decided_bytes(store) } else { 0 },
             changes: BTreeMap::new(),
             bytes: 0,
+            work_bytes: 0,
             commits: false,
         }
     }
@@ -296,12 +308,24 @@ impl<'a> Run<'a> {
     /// Evaluates a transaction on the overlay, and adds its changes to those of the earlier ones.
     ///
     /// The transaction is deferred if the decisions would become too large, or if it depends on a version or deadline
-    /// that isn't known yet. That happens only after an earlier one has committed, so bundles make progress.
+    /// that isn't known yet. It is also deferred if the earlier ones have used much data. Each of these happens only
+    /// after an earlier one has its reply, so bundles make progress.
     fn execute(&mut self, store: &mut Store, home: ShardId, bundled: &Bundled) -> Outcome {
         let bounds = bounds(store);
         let txn = &*bundled.txn;
         if self.commits && (self.bytes > bounds.txn_bytes_max || self.overlay.lacks_compared(txn)) {
             return Outcome::Deferred { runs_alone: false };
+        }
+
+        if store.last_batch.clears_backlog() && self.undecided.is_bundle() {
+            if self.work_bytes >= BATCH_WORK_BYTES {
+                return Outcome::Deferred { runs_alone: false };
+            }
+            let used = txn.uses().filter(|(_, access)| access.needs_value());
+            self.work_bytes += used
+                .filter_map(|(key, _)| self.overlay.get(key))
+                .map(|(value, _)| value.len() as u64)
+                .sum::<u64>();
         }
 
         let evaluated = match self.overlay.evaluate(txn, &bounds) {

@@ -27,3 +27,4 @@ mod scan;
 mod snapshots;
 mod transactions;
 mod watching;
+mod work;

@@ -7,6 +7,7 @@ use kvstore::txn::TxnOp;
 use paxos::codec;
 use paxos::ids::LogTime;
 use paxos::rsm::batch::BatchBuilder;
+use paxos::rsm::formats::Formats;
 use paxos::rsm::room::{Room, Shortage};
 use paxos::rsm::state_machine::StateMachine;
 
@@ -96,6 +97,27 @@ fn the_writes_of_a_batch_share_its_room() {
     let replies = replies(&mut filled(), room(11_000), &copies);
     assert!(matches!(replies[1], Reply::Txn(_)));
     assert_eq!(replies[2], Reply::Refused(Refusal::NoRoom(Shortage::Share)));
+}
+
+#[test]
+fn a_batch_without_a_share_adds_nothing_but_small_changes_in_a_full_store() {
+    let is_refused = |formats, reserve_bytes, op| {
+        let mut room = room(10_000);
+        room.share_bytes = 0;
+        room.reserve_bytes = reserve_bytes;
+        let mut batch = BatchBuilder::default();
+        batch.push(&codec::encode(&request(1, 1, 0, 0, op)));
+        batch.limit(room);
+        batch.need(formats);
+        apply_bytes(&mut filled(), &batch.finish(LogTime(0)))[0].1
+            == Reply::Refused(Refusal::NoRoom(Shortage::Share))
+    };
+    assert!(!is_refused(Formats::ROOM, 0, put("new", "1")), "as in 0.5.0 (P5)");
+    assert!(is_refused(Formats::EMPTY_SHARES, 0, put("new", "1")));
+    assert!(is_refused(Formats::EMPTY_SHARES, 0, txn(vec![copy("new")])));
+    assert!(is_refused(Formats::EMPTY_SHARES, 0, incr("count", 1_000)));
+    assert!(!is_refused(Formats::EMPTY_SHARES, 0, put("large", "shorter")));
+    assert!(!is_refused(Formats::EMPTY_SHARES, 10_000, incr("count", 1_000)));
 }
 
 #[test]

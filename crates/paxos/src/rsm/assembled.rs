@@ -22,6 +22,7 @@ use crate::rsm::batch::{HEADER_BYTES, Name, Piece, split_number};
 use crate::rsm::formats::Formats;
 use crate::rsm::room::{Room, Shortage};
 use crate::rsm::state_machine::{Counts, Page, RequestId, RequestSummary, RestoreError, StateMachine};
+use crate::rsm::work::ValueUse;
 
 /// Maximum size of a reassembled request, in bytes. Larger than every limit on requests, and small enough for
 /// a page.
@@ -278,6 +279,18 @@ impl<S: StateMachine> StateMachine for BatchedStateMachine<S> {
 
     fn in_progress_bytes(&self) -> u64 {
         self.machine.in_progress_bytes() + self.arrived.len() as u64
+    }
+
+    fn committed_bytes(&self) -> u64 {
+        self.machine.committed_bytes()
+    }
+
+    fn has_large_values(&self) -> bool {
+        self.machine.has_large_values()
+    }
+
+    fn value_uses(&self, request: &[u8]) -> Vec<ValueUse> {
+        self.machine.value_uses(request)
     }
 
     fn discarded(&mut self) -> Option<Box<dyn Send>> {

@@ -60,6 +60,8 @@ impl Formats {
     /// Adds changes of members that shrink an [oversized](crate::quorum::Membership::is_oversized) group. A change names
     /// no formats, so it follows a batch that does.
     pub const SHRINKING: Formats = Formats(12);
+    /// Adds the rule that a batch without a [share](crate::rsm::room::Room::share_bytes) of the room may add no data.
+    pub const EMPTY_SHARES: Formats = Formats(12);
     /// The newest formats that the previous release can read. Equals [`Formats::NEWEST`] if this release adds none.
     pub const PREVIOUS: Formats = Formats::ROOM;
     /// The newest formats that this release can read.

@@ -6,3 +6,4 @@ pub mod formats;
 pub mod led_time;
 pub mod room;
 pub mod state_machine;
+pub mod work;

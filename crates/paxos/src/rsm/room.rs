@@ -14,8 +14,8 @@ pub struct Room {
     pub bytes: u64,
     /// The last part of `bytes`, which only small changes may use, so that clients can drain a full store.
     pub reserve_bytes: u64,
-    /// Maximum growth by all requests of the batch, in bytes. The first one that grows may exceed it. The rest of the room
-    /// is for other batches and other groups.
+    /// Maximum growth by all requests of the batch, in bytes. The first one that grows may exceed it, unless it is 0.
+    /// The rest of the room is for other batches, for other groups, and for commits that aren't installed yet.
     pub share_bytes: u64,
     /// A hash of the voters. Groups with the same voters have the same room.
     pub voters: u64,

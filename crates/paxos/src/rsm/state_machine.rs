@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 use crate::ids::{ClientId, LogTime, Sequence, Slot};
 use crate::rsm::formats::Formats;
 use crate::rsm::room::{Room, Shortage};
+use crate::rsm::work::ValueUse;
 
 /// Identifies a request across all retries. Replies are matched by this id, never by slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -208,6 +209,23 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
     /// because of it is refused as busy, so that the client retries.
     fn in_progress_bytes(&self) -> u64 {
         0
+    }
+
+    /// The most that states will still grow by writes that this one has committed, in bytes. Such writes can't be refused
+    /// any more, so the leader keeps their part of the [`Room`] from other writes.
+    fn committed_bytes(&self) -> u64 {
+        0
+    }
+
+    /// Whether some value is so large that requests on it take long.
+    fn has_large_values(&self) -> bool {
+        false
+    }
+
+    /// The uses of stored values by a request, from which the leader estimates its work. The leader asks only if the
+    /// state [has large values](StateMachine::has_large_values), or if requests in progress may be costly.
+    fn value_uses(&self, _request: &[u8]) -> Vec<ValueUse> {
+        Vec::new()
     }
 
     /// The memory that is allocated for this state, in bytes; 0 if it isn't measured. It may differ between replicas.

@@ -463,6 +463,12 @@ impl Log {
         self.shared.disk_bytes.load(Ordering::Relaxed)
     }
 
+    /// Number of spares that the log has used, and hasn't replaced yet.
+    pub(crate) fn missing_spares(&self) -> u64 {
+        let queue = self.shared.queue.lock();
+        queue.spares_wanted.saturating_sub(queue.spares.len() + queue.old_spares.len()) as u64
+    }
+
     pub(crate) fn newest_segment(&self) -> SegmentNo {
         SegmentNo(self.segments.newest())
     }

@@ -19,6 +19,7 @@ use kvstore::txn::{
 use paxos::codec;
 use paxos::ids::LogTime;
 use paxos::rsm::state_machine::StateMachine;
+use paxos::rsm::work::BATCH_WORK_BYTES;
 use shardmaster::tenants::{Tenant, TenantTable};
 
 use crate::backups::Snapshot;
@@ -473,4 +474,31 @@ fn the_largest_transaction_commits_between_small_ones_and_survives_restarts() {
     }
     assert_eq!(cluster.winners(), [1, 2, 3]);
     assert_eq!(cluster.groups.iter().map(|group| group.store.keys()).sum::<u64>(), 4096 + 2);
+}
+
+#[test]
+fn a_bundle_ends_when_its_failing_transactions_have_used_much_data() {
+    let mut cluster = Cluster::new(&Limits::default());
+    let large = Op::Put { key: key(2, 0), value: vec![b'x'; BATCH_WORK_BYTES as usize / 4] };
+    cluster.log(1, &[entry(100, large)]);
+    cluster.replies.clear();
+    // Each copies the value, and then finds that it isn't a number.
+    let append = || TxnOp::Append { key: key(2, 0), value: vec![b'x'] };
+    cluster.submit(1..7, |_| txn(vec![incr(&key(0, 0), 1), append(), incr(&key(2, 0), 1)]));
+    assert_eq!(cluster.sizes(), [6]);
+    cluster.exchange(0);
+    assert_eq!(cluster.replies.len(), 2, "each uses the value twice");
+    cluster.settle();
+    assert_eq!(cluster.replies.len(), 6);
+}
+
+#[test]
+fn a_coordinator_counts_the_keys_and_values_that_it_has_committed_until_they_are_installed() {
+    let mut cluster = Cluster::new(&Limits::default());
+    cluster.submit(1..2, |_| txn(vec![incr(&key(0, 0), 1), put(&key(2, 0), b"value")]));
+    assert_eq!(cluster.groups[0].store.committed_bytes(), 0);
+    cluster.exchange(0);
+    assert_eq!(cluster.groups[0].store.committed_bytes(), (key(2, 0).len() + "value".len() + 26) as u64);
+    cluster.settle();
+    assert_eq!(cluster.groups[0].store.committed_bytes(), 0);
 }

@@ -74,6 +74,13 @@ pub struct WriteFlags {
     pub growth_max: u64,
     /// Whether the request copies values, so that its size says nothing about its growth.
     pub copies: bool,
+    /// Whether the request deletes a key, so it may free space although it [`grows`](WriteFlags::grows).
+    pub deletes: bool,
+    /// Whether the leader must estimate the work even if the state has no large value: the request may create one, or
+    /// copies a stored value.
+    pub may_be_costly: bool,
+    /// Size of the stored values that the request uses, in bytes. The leader sets it.
+    pub work_bytes: u64,
     /// Whether the request may take longer to apply than followers wait for their leader.
     pub is_slow: bool,
     /// Whether the request stages data that replaces the state later. It doesn't need room beside that state.

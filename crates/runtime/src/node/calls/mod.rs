@@ -7,4 +7,5 @@ pub(super) mod queue;
 pub(super) mod reads;
 mod retries;
 mod waiters;
+mod work;
 pub(super) mod writes;

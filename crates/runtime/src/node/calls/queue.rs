@@ -7,12 +7,16 @@
 //! For example, a put of 200 KiB is queued while small puts keep arriving. The next three batches each begin with a piece
 //! of about 64 KiB, and the small puts of the moment follow it. The large put takes effect with its last piece. Without the
 //! small puts, it would go into one batch.
+//!
+//! A small request on a large value, such as an append, also counts as long. Beside short requests, each batch takes only
+//! one of them. The [work](paxos::rsm::work) of a batch is bounded like its size.
 
 use bytes::Bytes;
 use paxos::ids::{Ballot, Slot};
 use paxos::rsm::batch::BatchBuilder;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::RequestId;
+use paxos::rsm::work::BATCH_WORK_BYTES;
 
 use crate::node::api::WriteFlags;
 use crate::node::calls::lanes::Lanes;
@@ -24,6 +28,9 @@ const LATELY_BATCHES: u32 = 16;
 /// If nothing is in flight and more than this many bytes are queued, the leader proposes half of them first.
 /// Below it, a second sync costs more than the overlap gains.
 const HALVED_BYTES: usize = 96 << 10;
+
+/// Minimum work of a request that counts as long, in bytes. It takes about as long as a whole batch of short requests.
+const LONG_WORK_BYTES: u64 = 1 << 20;
 
 /// Limits how many of the queued bytes are proposed in one turn, for all groups that the node leads. If much
 /// is queued, half of it is proposed first and the rest in the next turn. Otherwise all callers would get
@@ -151,7 +158,8 @@ impl<C> Queue<C> {
         }
         self.formats = self.formats().max(queued.flags.formats);
         self.bytes += bytes;
-        let is_long = end_of_piece(bytes, 0, bounds.piece_bytes) < bytes;
+        let is_long =
+            end_of_piece(bytes, 0, bounds.piece_bytes) < bytes || queued.flags.work_bytes >= LONG_WORK_BYTES;
         if is_long && queued.flags.lane == 0 {
             // Otherwise the chunks of a move could keep the long requests of tenants waiting until it ends (P10).
             self.long.promote_next();
@@ -200,12 +208,14 @@ impl<C> Queue<C> {
         let next = self.short.front().map_or(0, |next| next.request.len() + LENGTH_BYTES);
         let bytes_max = (built.batch.len() + next.max(batch_bytes / 2)).max(batch_bytes);
         let whole = if is_alone { &mut self.long } else { &mut self.short };
-        while let Some(next) = whole.front() {
+        let mut work_bytes = 0;
+        while let Some(next) = whole.front().filter(|_| work_bytes < BATCH_WORK_BYTES) {
             if !built.batch.is_empty() && built.batch.len() + next.request.len() + LENGTH_BYTES > bytes_max {
                 break;
             }
             let Some(next) = whole.pop_front() else { break };
             self.bytes -= next.request.len();
+            work_bytes += next.flags.work_bytes;
             built.sent_at = built.sent_at.max(next.sent_at);
             built.batch.push(&next.request);
             mark(&mut built.batch, &next.flags);
@@ -495,6 +505,30 @@ mod tests {
             Some((Some(0..10), vec![], vec![])),
             "the other long one, from its start"
         );
+    }
+
+    fn push_with_work(queue: &mut Queue<u8>, numbers: Range<u8>, work_bytes: u64) {
+        let bounds = Bounds { queue_requests: 100, ..bounds() };
+        for number in numbers {
+            let flags = WriteFlags { work_bytes, ..WriteFlags::default() };
+            assert!(queue.push(Queued { flags, ..queued(number, 1) }, &bounds).is_ok());
+        }
+    }
+
+    #[test]
+    fn a_batch_ends_when_its_requests_use_too_much_stored_data() {
+        let mut queue = Queue::default();
+        push_with_work(&mut queue, 1..8, BATCH_WORK_BYTES / 2);
+        assert_eq!(cut(&mut queue, BALLOT).unwrap().2, [1, 2, 3]);
+        assert_eq!(cut(&mut queue, BALLOT).unwrap().2, [4, 5, 6]);
+    }
+
+    #[test]
+    fn short_requests_overtake_those_on_large_values() {
+        let mut queue = Queue::default();
+        push_with_work(&mut queue, 1..8, LONG_WORK_BYTES);
+        push_with_work(&mut queue, 8..10, 0);
+        assert_eq!(cut(&mut queue, BALLOT).unwrap().2, [1, 8, 9]);
     }
 
     #[test]

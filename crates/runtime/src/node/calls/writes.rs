@@ -18,6 +18,7 @@ use paxos::ids::{Ballot, LogTime, MonotonicTime, NodeId, Slot};
 use paxos::message::{Entry, Payload};
 use paxos::rsm::assembled::BatchedStateMachine;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
+use paxos::rsm::work::ValueUse;
 
 use crate::env::Env;
 use crate::node::api::{CallResult, Refusals, Refused, RefusedReason};
@@ -25,6 +26,7 @@ use crate::node::calls::caller::Caller;
 use crate::node::calls::queue::{Queue, Queued, QueuedBatch};
 use crate::node::calls::retries::{Attempt, Fingerprint, Retries};
 use crate::node::calls::waiters::Waiters;
+use crate::node::calls::work::GrowingValues;
 use crate::options::Bounds;
 
 /// Maximum time between two refusals that count as one overload, in µs. Load shedding relaxes its limit for this long, to
@@ -38,6 +40,8 @@ pub(crate) struct Writer<S: StateMachine> {
     pub(crate) queued_at: MonotonicTime,
     /// Maximum growth of the state by this write, in bytes.
     pub(crate) growth_max: u64,
+    /// The values that this write may make large.
+    enlarged: Vec<ValueUse>,
 }
 
 /// A batch that this replica has proposed.
@@ -62,6 +66,7 @@ pub(crate) struct Writes<S: StateMachine> {
     proposed: BTreeMap<Slot, Proposal>,
     /// The sum of [`Writer::growth_max`] over all writes.
     growth_max: u64,
+    growing: GrowingValues,
     /// The writes that were refused as busy, and the time at which they stop being recent.
     refusals: (Refusals, MonotonicTime),
 }
@@ -76,6 +81,7 @@ impl<S: StateMachine> Writes<S> {
             retries: Retries::default(),
             proposed: BTreeMap::new(),
             growth_max: 0,
+            growing: GrowingValues::default(),
             refusals: Default::default(),
         }
     }
@@ -93,7 +99,7 @@ impl<S: StateMachine> Writes<S> {
         match self.retries.begin(write, caller) {
             Attempt::First(caller) => {
                 self.growth_max += growth_max;
-                Some(Writer { caller, write, queued_at: now, growth_max })
+                Some(Writer { caller, write, queued_at: now, growth_max, enlarged: Vec::new() })
             }
             Attempt::Retry { displaced } => {
                 if let Some(older) = displaced {
@@ -101,6 +107,15 @@ impl<S: StateMachine> Writes<S> {
                 }
                 None
             }
+        }
+    }
+
+    /// Sets the work of a new write. Most states have no large value, and then their writes needn't be decoded.
+    pub(crate) fn estimate_work(&mut self, write: &mut Queued<Writer<S>>, machine: &BatchedStateMachine<S>) {
+        if write.flags.may_be_costly || machine.has_large_values() || !self.growing.is_empty() {
+            let uses = machine.value_uses(&write.request);
+            write.flags.work_bytes = self.growing.work_bytes(&uses);
+            write.caller.enlarged = self.growing.begin(&uses);
         }
     }
 
@@ -211,6 +226,7 @@ impl<S: StateMachine> Writes<S> {
     fn finish(&mut self, writer: &Writer<S>) -> VecDeque<Caller<S>> {
         debug_assert!(writer.growth_max <= self.growth_max, "each write ends once");
         self.growth_max -= writer.growth_max;
+        self.growing.end(&writer.enlarged);
         self.retries.finish(writer.write)
     }
 
@@ -222,6 +238,7 @@ impl<S: StateMachine> Writes<S> {
         self.refuse_proposed(reason, leader, time);
         debug_assert!(self.retries.is_empty(), "a retry is answered together with its first attempt");
         debug_assert_eq!(self.growth_max, 0, "an answered write reserves no room");
+        debug_assert!(self.growing.is_empty(), "an answered write enlarges no value");
     }
 
     /// Rejects the writes that have left the queue. Their callers learn the outcome by a retry.

@@ -5,8 +5,11 @@
 //! room for a checkpoint.
 //!
 //! For example, the next checkpoint needs 500 MiB, and a log segment has 16 MiB. Below 564 MiB of free space the level is
-//! `Low`, and the node writes a checkpoint early if that frees enough. Below 532 MiB it is `Full`. Below 500 MiB the node
+//! `Low`, and the node writes a checkpoint early if that frees enough. Below 548 MiB it is `Full`. Below 500 MiB the node
 //! is *stuck*: it can only fetch the leader's state from time to time, in the hope that it has become smaller.
+//!
+//! A full node still accepts overwrites and deletes, and they fill the log. Below 516 MiB, the next segment would take
+//! the space of the checkpoint. So the node writes that checkpoint at once, and clients get `BUSY` until it is done.
 
 use paxos::ids::MonotonicTime;
 
@@ -26,6 +29,8 @@ const MEASURE_US: u64 = 1_000_000;
 /// checkpoint that failed, because each attempt fills the disk for a moment.
 const RETRY_US: u64 = 2_000_000;
 const RETRY_FULL_US: u64 = 10_000_000;
+/// Maximum time that the log needs to delete the segments that a checkpoint has released, in µs.
+const TRIM_US: u64 = 2_000_000;
 /// Size of a checkpoint apart from the state, in bytes. Even an empty database has files.
 const CHECKPOINT_BYTES: u64 = 1 << 20;
 /// Number of segments that the log may start before a checkpoint frees space: one before it begins, and one while it runs.
@@ -51,6 +56,17 @@ pub(crate) enum Remedy {
     Snapshot,
 }
 
+/// The space for further log entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LogSpace {
+    /// The next checkpoint keeps its space.
+    Free,
+    /// There will be space soon, when a checkpoint has trimmed the log or earlier entries are written.
+    Soon,
+    /// No checkpoint can free space now, so more entries take the space of the next one.
+    Last,
+}
+
 /// Disk usage of the data directory's volume.
 #[derive(Default)]
 pub(crate) struct Volume {
@@ -68,7 +84,13 @@ pub(crate) struct Volume {
     writing: u64,
     /// Free space in this turn, apart from the space reserved for the next checkpoint.
     spare_bytes: u64,
+    /// The same at the beginning of the turn, without the space that requests in progress have reserved.
+    settled_spare_bytes: u64,
     level: Level,
+    /// Whether the latest attempt to write a checkpoint has failed.
+    has_failed: bool,
+    /// The time until which the log may be deleting segments, after a checkpoint.
+    trims_until: Option<MonotonicTime>,
     /// Whether an error about the full disk was logged.
     is_reported: bool,
     /// Whether there is no space for a checkpoint, so that this node can't free any by itself.
@@ -144,13 +166,38 @@ impl Volume {
         Ok(())
     }
 
+    /// Reserves space for the log entry of a request that adds no data, if the result is [`LogSpace::Free`].
+    pub(super) fn take_log(&mut self, log: &Log, request_bytes: usize, segment_bytes: u64) -> LogSpace {
+        if self.level == Level::Ample {
+            return LogSpace::Free;
+        }
+        // A segment that has just begun takes its space only when its spare is replaced.
+        if self.spare_bytes >= segment_bytes * (1 + log.missing_spares()) {
+            self.spare_bytes = self.spare_bytes.saturating_sub(request_bytes as u64);
+            return LogSpace::Free;
+        }
+        if self.is_stuck || self.has_failed {
+            return LogSpace::Last;
+        }
+        let is_writing_entries = log.missing_spares() > 0 || self.settled_spare_bytes >= segment_bytes;
+        if self.can_trim(log) || self.trims_until.is_some() || is_writing_entries {
+            LogSpace::Soon
+        } else {
+            LogSpace::Last
+        }
+    }
+
+    /// Whether a checkpoint would let the log delete a segment.
+    fn can_trim(&self, log: &Log) -> bool {
+        let (_, oldest_needed) = self.checkpoint;
+        self.is_writing() || log.newest_segment() > oldest_needed
+    }
+
     /// Whether the next checkpoint keeps its space when an entry of this size is stored. If the log can be
     /// trimmed, another segment of it must fit as well, because the checkpoint comes first.
     pub(super) fn leaves_room_for_checkpoint(&self, log: &Log, entry_bytes: u64, segment_bytes: u64) -> bool {
-        let (_, oldest_needed) = self.checkpoint;
-        let can_trim = self.is_writing() || log.newest_segment() > oldest_needed;
         let needed = REQUEST_FACTOR * entry_bytes + segment_bytes;
-        needed <= self.spare_bytes || (!can_trim && entry_bytes <= RESERVE_REQUEST_BYTES as u64)
+        needed <= self.spare_bytes || (!self.can_trim(log) && entry_bytes <= RESERVE_REQUEST_BYTES as u64)
     }
 
     /// Uses up the next attempt of a stuck node to fetch a state, if one is due. The time between two attempts doubles.
@@ -164,8 +211,16 @@ impl Volume {
     }
 
     /// Updates the level for states of this size. Asks for a checkpoint if space is scarce and one frees enough.
-    pub(super) fn check(&mut self, log: &mut Log, state_bytes: u64, options: &NodeOptions) -> Remedy {
+    /// `pending_bytes` is the part of the states that belongs to requests in progress.
+    pub(super) fn check(
+        &mut self,
+        log: &mut Log,
+        state_bytes: u64,
+        pending_bytes: u64,
+        options: &NodeOptions,
+    ) -> Remedy {
         let now = options.env.now();
+        self.trims_until = self.trims_until.filter(|until| now < *until);
         // While a checkpoint is being written, it uses the reserved space.
         if now >= self.due && !self.is_writing() {
             self.measure(log, options);
@@ -177,6 +232,8 @@ impl Volume {
         // the next one does.
         let needed = self.writing.max(next + self.writing.saturating_sub(last));
         self.spare_bytes = free.saturating_sub(needed);
+        self.settled_spare_bytes =
+            self.spare_bytes.saturating_add(next - checkpoint_bytes(state_bytes - pending_bytes));
         self.update_stuck(free, needed, now);
         let segment_bytes = options.bounds.segment_bytes;
         let level = next_level(self.level, free, needed, segment_bytes);
@@ -184,11 +241,13 @@ impl Volume {
             log.save_room(level > Level::Ample);
             self.report_room(free, needed);
         }
-        if level > Level::Ample && now >= self.retry && !self.is_writing() {
+        if level > Level::Ample && !self.is_writing() {
             let log_bytes = log.newest_segment().0.saturating_sub(segment.0) * segment_bytes;
             let gain = last.saturating_sub(needed) + log_bytes;
             let is_last_chance = free < needed + segment_bytes && log_bytes > 0;
-            if free >= needed && (gain >= needed / GAIN_PART || is_last_chance) {
+            // Clients wait for the last checkpoint that fits.
+            let may_begin = now >= self.retry || (is_last_chance && !self.has_failed);
+            if may_begin && free >= needed && (gain >= needed / GAIN_PART || is_last_chance) {
                 self.retry = now.plus(staggered(RETRY_US, options));
                 return Remedy::Checkpoint;
             }
@@ -257,6 +316,8 @@ impl Volume {
     ) {
         self.end_writing();
         self.measure(log, options);
+        self.has_failed = done.is_none();
+        self.trims_until = done.map(|_| options.env.now().plus(TRIM_US));
         match done {
             Some(done) => self.checkpoint = done,
             None => self.retry = options.env.now().plus(staggered(RETRY_FULL_US, options)),
@@ -264,9 +325,10 @@ impl Volume {
     }
 }
 
+/// A checkpoint also saves the data of the newest segment, which stays. So `Full` begins one segment earlier.
 fn next_level(level: Level, free: u64, checkpoint: u64, segment: u64) -> Level {
     level.next(|level, is_there| {
-        let segments = if level == Level::Full { SEGMENTS } else { 2 * SEGMENTS };
+        let segments = if level == Level::Full { SEGMENTS + 1 } else { 2 * SEGMENTS };
         free < checkpoint + (segments + u64::from(is_there)) * segment
     })
 }
@@ -284,7 +346,7 @@ mod tests {
     #[test]
     fn a_level_is_left_only_a_segment_beyond_where_it_began() {
         // The next checkpoint takes 50, a segment 10.
-        let free = [95, 90, 89, 95, 70, 69, 75, 79, 80, 99, 100];
+        let free = [95, 90, 89, 95, 80, 79, 85, 89, 90, 99, 100];
         let levels = free.iter().scan(Level::Ample, |level, free| {
             *level = next_level(*level, *free, 50, 10);
             Some(*level)

@@ -23,7 +23,7 @@ use paxos::rsm::room::Room;
 use paxos::rsm::state_machine::StateMachine;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use self::disk::{FETCH_US, RESERVE_REQUEST_BYTES};
+use self::disk::{FETCH_US, LogSpace, RESERVE_REQUEST_BYTES};
 pub(crate) use self::disk::{Remedy, Volume};
 pub(crate) use self::memory::reclaimable_bytes;
 use self::memory::{LOW_PERCENT, MemoryUse};
@@ -42,6 +42,9 @@ const SCARCE_PERCENT: u64 = 10;
 /// session rows of the clients that drain a store.
 const RESERVE_PART: u64 = 64;
 const RESERVE_BYTES_MAX: u64 = 1 << 20;
+/// Maximum size of a transaction that counts as a delete although it also writes, in bytes. Its deletes may be in another
+/// group, whose values the leader doesn't know. A consumer's record of its progress fits.
+const SHORT_DELETE_BYTES: usize = 4 << 10;
 /// The secondary of a mirror (a *standby*) may exceed the limit by this fraction (1/n). Its source has the same limit,
 /// but may be above it by the writes that were in flight, and by sessions.
 const STANDBY_PART: u64 = 2;
@@ -158,7 +161,8 @@ impl Capacity {
         log.disk_full() || self.volume.is_full()
     }
 
-    /// Reserves room for a request of this size to the replica at `index`.
+    /// Reserves room for a request of this size to the replica at `index`. `freed_bytes` estimates by how much it shrinks
+    /// the state.
     pub(crate) fn take_room(
         &mut self,
         log: &Log,
@@ -166,26 +170,45 @@ impl Capacity {
         voters: &Voters,
         flags: WriteFlags,
         request_bytes: usize,
+        freed_bytes: impl FnOnce() -> u64,
     ) -> Result<(), RefusedReason> {
         let OfVoters { least, most_disks_are_full, .. } = self.of_voters(index, voters);
-        let is_checked_later = flags.growth_max > 0;
-        let fits_reserve = request_bytes <= RESERVE_REQUEST_BYTES && (is_checked_later || !flags.grows);
-        let disk_takes = match log.room() {
-            log::Room::Plenty => {
-                !flags.grows
-                    || (!most_disks_are_full && self.volume.take(request_bytes).is_ok())
-                    || fits_reserve
-            }
-            log::Room::Reserve => fits_reserve,
-            log::Room::None => false,
-        };
-        if !disk_takes {
-            return Err(RefusedReason::DiskFull);
+        let may_add_data = log.room() == log::Room::Plenty && !most_disks_are_full;
+        if !(flags.grows && may_add_data && self.volume.take(request_bytes).is_ok()) {
+            self.take_log_space(log, flags, request_bytes, freed_bytes)?;
         }
         self.memory.take(flags, request_bytes as u64, least, &self.options.bounds)
     }
 
-    /// The room for the next batch of `hosted[index]`.
+    /// Reserves disk space for a request that must add no data. Its log entry still takes space until the next checkpoint.
+    fn take_log_space(
+        &mut self,
+        log: &Log,
+        flags: WriteFlags,
+        bytes: usize,
+        freed_bytes: impl FnOnce() -> u64,
+    ) -> Result<(), RefusedReason> {
+        let is_checked_later = flags.growth_max > 0;
+        let is_small = bytes <= RESERVE_REQUEST_BYTES;
+        if flags.grows && !(is_small && is_checked_later) {
+            return Err(RefusedReason::DiskFull);
+        }
+        // Without a checkpoint, only deletes lead out of a full disk. So overwrites must leave them the last space.
+        let is_short_delete = flags.deletes && bytes <= SHORT_DELETE_BYTES;
+        let may_use_last_space = || !flags.grows || is_short_delete || freed_bytes() >= bytes as u64;
+        let fits = match log.room() {
+            log::Room::Plenty => match self.volume.take_log(log, bytes, self.options.bounds.segment_bytes) {
+                LogSpace::Free => true,
+                LogSpace::Soon if flags.sheddable || flags.grows => return Err(RefusedReason::Busy),
+                LogSpace::Soon | LogSpace::Last => may_use_last_space(),
+            },
+            log::Room::Reserve => is_small && may_use_last_space(),
+            log::Room::None => false,
+        };
+        if fits { Ok(()) } else { Err(RefusedReason::DiskFull) }
+    }
+
+    /// The room of `hosted[index]`, without a share.
     pub(crate) fn room<S: StateMachine>(
         &mut self,
         log: &Log,
@@ -208,9 +231,6 @@ impl Capacity {
             let limit = least.saturating_add(machine.state_bytes() - machine.reclaimable_bytes());
             room.reserve_bytes = (limit / RESERVE_PART).min(RESERVE_BYTES_MAX);
         }
-        // Each group may have a full pipeline of batches that this measurement doesn't contain.
-        room.share_bytes =
-            room.free_bytes() / (self.sharing_groups(hosted.len()) * self.options.bounds.pipeline);
         room
     }
 
@@ -339,7 +359,7 @@ impl Capacity {
 
     /// Checks whether there is room for the next checkpoint, and whether one should start now to free space.
     pub(crate) fn check_volume(&mut self, log: &mut Log) -> Remedy {
-        self.volume.check(log, self.memory.bytes(), &self.options)
+        self.volume.check(log, self.memory.bytes(), self.memory.pending_bytes, &self.options)
     }
 
     /// Reserves space for a checkpoint of the current states.

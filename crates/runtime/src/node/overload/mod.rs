@@ -16,8 +16,8 @@
 //! | The leader prepares again, proposes adopted entries, changes the members or hands over | that is done | `Replica::can_propose` |
 //! | The leader must begin to count time (see `clock`) | all earlier slots are applied | `GroupReplica::may_read_clock` |
 //! | Too much of the log is unsynced | the disk has synced it | `Node::propose` |
-//! | The batch is full, or so much is queued that it goes in two halves | the next turn | `calls::queue` |
-//! | It is long, and short writes or another long one are queued | its last piece is proposed | `calls::queue` |
+//! | The batch is full of bytes or of work, or so much is queued that it goes in two halves | the next turn | `calls::queue` |
+//! | It is long or uses a large value, and short writes or another long one are queued | its last piece is proposed | `calls::queue` |
 //! | Lane 0 or other tenants have queued writes | its lane's turn | `calls::lanes` |
 //! | A follower catches up, or a member's memory is scarce | the pause after a batch ends | `throttle` |
 //! | Its tenant has a rate limit, and another tenant writes, too | 2 ms after the last batch | `linger` |
@@ -33,11 +33,12 @@
 //! | It adds data, and exceeds one second of a rate of [`RATE_MIN`] or less | on arrival | `throttle` |
 //! | It adds data, and a backup needs the last memory | on arrival, and in the queue | `throttle` |
 //! | Writes in progress may use up the room | on arrival | `capacity::memory`, `write_path::growth` |
+//! | The disk is full, and the log needs the checkpoint that is due | on arrival | `capacity::disk` |
 //! | The queue is full, and no other lane is longer | on arrival | `calls::queue` |
 //! | The queue is full, and it is at the end of the longest lane other than 0 | when another lane gets a write | `calls::queue` |
 //! | All its callers have stopped waiting | in the queue | `shedding` |
 //! | It has waited too long under overload | in the queue | `shedding` |
-//! | Its batch has used up its share of the room | when it is applied | [`paxos::rsm::room`] |
+//! | Its batch has used up its share of the room, or has none | when it is applied | [`paxos::rsm::room`] |
 //!
 //! `BUSY` means that this attempt wasn't executed, and that the client may retry it. An earlier attempt may have been
 //! executed. Only the displaced retry has an unknown outcome, because its first attempt goes on.

@@ -1,7 +1,8 @@
 //! Decides when the batches of a leader follow the newest rules of its state machine.
 //!
 //! These rules need new formats, which close the way back to the previous release. So a cluster begins to use them only
-//! when a state [has a backlog](StateMachine::has_backlog), such as expired sessions. From then on, every batch has them.
+//! when a state [has a backlog](StateMachine::has_backlog), such as expired sessions, or has large values, whose work these
+//! rules bound. From then on, every batch has them.
 
 use paxos::ids::MonotonicTime;
 use paxos::rsm::formats::Formats;
@@ -41,7 +42,9 @@ impl<S: StateMachine> Node<S> {
     pub(super) fn rules_for_batch(&mut self, index: usize) -> Formats {
         let hosted = &self.hosted[index];
         let rules = hosted.machine.rules();
-        let is_wanted = hosted.backlog.may_be_cleared || self.identity.formats() >= rules;
+        let is_wanted = hosted.backlog.may_be_cleared
+            || hosted.machine.has_large_values()
+            || self.identity.formats() >= rules;
         // A hold may have arrived since the last check (P21).
         let is_allowed = is_wanted && self.links.peer_below(rules, None).is_none();
         if is_allowed && self.mark(rules).is_ok() { rules } else { Formats::BASE }

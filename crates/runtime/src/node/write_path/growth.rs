@@ -11,6 +11,7 @@ use paxos::mutants::{self, Mutant};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::room::Room;
 use paxos::rsm::state_machine::StateMachine;
+use paxos::rsm::work;
 
 use crate::node::Node;
 use crate::node::api::{RefusedReason, WriteFlags};
@@ -55,7 +56,8 @@ impl<S: StateMachine> Node<S> {
                 return Err(RefusedReason::Busy);
             }
         }
-        self.capacity.take_room(&self.log, index, hosted.replica.voters(), *flags, request.len())
+        let freed_bytes = || work::freed_bytes(&hosted.machine.value_uses(request));
+        self.capacity.take_room(&self.log, index, hosted.replica.voters(), *flags, request.len(), freed_bytes)
     }
 
     /// Whether the unanswered writes of a replica might exceed its group's part of the room.
@@ -82,8 +84,29 @@ impl<S: StateMachine> Node<S> {
         if !hosted.machine.checks_room() || !(is_in_use || hosted.writes.growth_max() > 0) {
             return None;
         }
-        let room = self.capacity.room(&self.log, &self.hosted, index);
-        let is_needed = is_in_use || self.might_not_fit(index, &room);
+        let mut room = self.capacity.room(&self.log, &self.hosted, index);
+        let committed_bytes = self.hosted.iter().map(|hosted| hosted.machine.committed_bytes()).sum();
+        room.share_bytes = self.share_bytes(&room, committed_bytes);
+        let is_needed = is_in_use || room.share_bytes == 0 || self.might_not_fit(index, &room);
         (is_needed && self.may_use_room() && self.mark(Formats::ROOM).is_ok()).then_some(room)
+    }
+
+    /// The part of the room for one batch, in bytes. It is 0 only if transactions have committed more than fits.
+    fn share_bytes(&self, room: &Room, committed_bytes: u64) -> u64 {
+        let Some(left) = room.free_bytes().checked_sub(committed_bytes) else { return 0 };
+        // Each group may have a full pipeline of batches that the room doesn't contain.
+        let batches = self.capacity.sharing_groups(self.hosted.len()) * self.options.bounds.pipeline;
+        (left / batches).max(1)
+    }
+
+    /// The formats that make `apply` respect an empty share, if the cluster may use them. Marks the data directory for them.
+    pub(super) fn formats_for_room(&mut self, room: Option<Room>) -> Formats {
+        let is_wanted = room.is_some_and(|room| room.share_bytes == 0);
+        let is_allowed = is_wanted && self.links.peer_below(Formats::EMPTY_SHARES, None).is_none();
+        if is_allowed && self.mark(Formats::EMPTY_SHARES).is_ok() {
+            Formats::EMPTY_SHARES
+        } else {
+            Formats::BASE
+        }
     }
 }

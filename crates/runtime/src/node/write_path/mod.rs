@@ -36,6 +36,8 @@ impl<S: StateMachine> Node<S> {
         let growth_max = self.expect_growth(&mut flags);
         let Some(caller) = self.hosted[index].begin_write(&request, growth_max, caller, now) else { return };
         let mut write = Queued { id, request, sent_at, flags, caller };
+        let hosted = &mut self.hosted[index];
+        hosted.writes.estimate_work(&mut write, &hosted.machine);
         match self.admit_write(index, &mut write, now) {
             Ok(()) => self.queue_write(index, write),
             Err(reason) => self.refuse_write(index, write.caller, reason),
@@ -166,6 +168,7 @@ impl<S: StateMachine> Node<S> {
         }
         let rules = self.rules_for_batch(index).max(self.formats_for_shrinking(index));
         let room = self.room_for_batch(index);
+        let rules = rules.max(self.formats_for_room(room));
         let hosted = &mut self.hosted[index];
         let bytes_max = bytes_max.min(hosted.overload.batch_bytes());
         let bytes_max = bytes_max.min(room.as_ref().map_or(usize::MAX, growth::batch_bytes));
