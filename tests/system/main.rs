@@ -28,6 +28,7 @@ mod limits;
 mod members;
 mod metrics;
 mod mirror;
+mod months;
 mod moves;
 mod nemesis;
 mod non_members;
