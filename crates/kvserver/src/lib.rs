@@ -233,6 +233,7 @@ async fn start_node(
 
 /// Starts the loops that work for the groups, the watchers and the cluster.
 fn spawn_background_work(host: &mut Host, parts: Parts, config: &Config) {
+    host.spawn(parts.expire_leftovers());
     let Parts { groups, crash, reporter, balancer, feeds, .. } = parts;
     let duties = Duties::new(groups.clone(), crash, &config.serving);
     host.spawn(duties.clone().send_new());

@@ -2,6 +2,7 @@
 //! service receives those that it needs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use client_faults::ClientFaults;
 use daemon::config::{Config, Serving};
@@ -13,6 +14,7 @@ use daemon::ports::context::PortContext;
 use daemon::ports::middleware::{GrpcService, Middleware as _};
 use runtime::env::Env;
 use security::Security;
+use tokio::time::{Instant, sleep};
 use tonic::service::Routes;
 use wire::v1::admin_server::AdminServer;
 use wire::v1::client_server::ClientServer;
@@ -27,6 +29,7 @@ use crate::clients::forward::Forwarder;
 use crate::clients::large::LargeAnswers;
 use crate::clients::metering::Metering;
 use crate::clients::relay::{Relay, RelayedCalls};
+use crate::clients::sessions::Lender;
 use crate::clients::stream::Streams;
 use crate::clients::ticket::Gate;
 use crate::clients::unary::Unary;
@@ -49,6 +52,9 @@ use crate::stats::Stats;
 
 /// Maximum size of a message about nodes, groups and shards, in bytes. All shards of a cluster fit.
 const ORDER_BYTES_MAX: usize = 256 << 10;
+
+/// Time between two checks for leftovers. They expire after ten minutes or more, so a minute adds little.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The only call of the unary service with an endless stream of answers.
 const WATCH: &str = "/synod.v1.Kv/Watch";
@@ -77,6 +83,7 @@ pub(crate) struct Parts {
     pub(crate) large: Arc<LargeAnswers>,
     pub(crate) feeds: Arc<Feeds>,
     pub(crate) gate: Gate,
+    lender: Arc<Lender>,
 }
 
 impl Parts {
@@ -116,6 +123,7 @@ impl Parts {
             large,
             feeds,
             gate,
+            lender: Arc::default(),
         }
     }
 
@@ -182,6 +190,20 @@ impl Parts {
     pub(crate) fn unary(&self) -> Unary {
         let forwarder = Forwarder::new(self.groups.clone(), self.executor.clone());
         Unary::new(forwarder, self.feeds.clone(), self.stats.clone(), self.large.clone())
+    }
+
+    /// Returns the task that frees the node's leftovers without any request (P22).
+    pub(crate) fn expire_leftovers(&self) -> impl Future<Output = ()> + Send + use<> {
+        let lender = self.lender.clone();
+        let executor = self.executor.clone();
+        async move {
+            loop {
+                sleep(EXPIRY_INTERVAL).await;
+                let now = Instant::now();
+                lender.expire(now);
+                executor.expire_dates(now);
+            }
+        }
     }
 
     pub(crate) fn metrics(&self) -> Metrics {

@@ -7,6 +7,7 @@ use kvstore::command::Reply;
 use kvstore::machine::{self, Machine};
 use paxos::ids::GroupId;
 use runtime::api::{Call, CallResult, Refused, RefusedReason};
+use tokio::time::Instant;
 
 use crate::clients::cluster_time::ClusterTime;
 use crate::clients::sessions::Dates;
@@ -48,6 +49,11 @@ impl Executor {
         let mut result = self.ask_dated(group, call).await?;
         ticket.settle(&mut result, &self.gate.stats.usage);
         Some(result)
+    }
+
+    /// Drops the dates of abandoned transactions.
+    pub(crate) fn expire_dates(&self, now: Instant) {
+        self.dates.expire(now);
     }
 
     async fn ask_dated(&self, group: GroupId, call: Call<Machine>) -> Option<CallResult<Machine>> {

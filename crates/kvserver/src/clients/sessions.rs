@@ -28,6 +28,9 @@ pub(crate) const LENT_FOR: Duration = Duration::from_secs(60);
 const MARGIN: Duration = Duration::from_secs(5);
 /// Maximum number of sessions that are lent at the same time. A shard remembers as many sessions.
 const LENT_MAX: usize = 100_000;
+/// How long a free session waits for another borrower. Shards remember a session for 63 minutes. If it were dropped
+/// earlier, its replacement would take a second entry in their tables.
+const FREE_FOR: Duration = Duration::from_secs(65 * 60);
 /// Number of sequence numbers that each borrower may use.
 const SEQUENCES: u64 = 1 << 32;
 /// Timestamps are rounded to multiples of this, in ms. All releases must agree on it. A request can be repeated for the
@@ -40,8 +43,10 @@ const ROUND_UP_MS: u64 = 180_000;
 pub(super) const FRESH_MS: u64 = 30_000;
 const _: () =
     assert!(FRESH_MS + CLOCK_LEAD_MS_MAX < ROUND_UP_MS, "P9: a reply outlasts the retries of its request");
-/// How long the date of a transaction is kept. Clients retry within this time.
+/// Minimum time for which the date of a transaction is kept. Clients retry within this time.
 const DATED_FOR: Duration = Duration::from_secs(60);
+/// Maximum time for which a date is kept. It exceeds the hour in which a client may repeat a request.
+const DATED_FOR_MAX: Duration = Duration::from_secs(2 * 3600);
 /// Maximum number of dates. If it is reached, further transactions are as old as their last try.
 const DATES_MAX: usize = 16_384;
 
@@ -151,8 +156,8 @@ pub(crate) struct Lent {
 
 #[derive(Default)]
 struct Pool {
-    /// Sessions that aren't in use, by the user who had them.
-    free: HashMap<String, Vec<Lent>>,
+    /// Sessions that aren't in use, by the user who had them, each with the time when it was taken back.
+    free: HashMap<String, Vec<(Lent, Instant)>>,
     /// Sessions in use, each with the time from which on it is free and its user, ordered by that time.
     lent: VecDeque<(Instant, Lent, String)>,
 }
@@ -172,10 +177,17 @@ struct Pool {
 pub(crate) struct Lender(Mutex<Pool>);
 
 impl Pool {
-    fn take_back(&mut self, Lent { client, from }: Lent, user: String) {
+    fn take_back_overdue(&mut self, now: Instant) {
+        while let Some((_, lent, user)) = self.lent.pop_front_if(|(free_from, ..)| *free_from <= now) {
+            self.take_back(lent, user, now);
+        }
+    }
+
+    fn take_back(&mut self, Lent { client, from }: Lent, user: String, now: Instant) {
         // A session without enough sequence numbers for another client is dropped.
         let next = from.0.checked_add(SEQUENCES).filter(|next| next.checked_add(SEQUENCES).is_some());
-        self.free.entry(user).or_default().extend(next.map(|next| Lent { client, from: Sequence(next) }));
+        let free = next.map(|next| (Lent { client, from: Sequence(next) }, now));
+        self.free.entry(user).or_default().extend(free);
     }
 }
 
@@ -184,13 +196,11 @@ impl Lender {
     /// free last is lent first, so that shards can forget the others.
     pub(crate) fn lend(&self, user: &str, now: Instant, draw: impl FnOnce() -> ClientId) -> Option<Lent> {
         let mut sessions = self.0.lock();
-        while let Some((_, lent, user)) = sessions.lent.pop_front_if(|(free_from, ..)| *free_from <= now) {
-            sessions.take_back(lent, user);
-        }
+        sessions.take_back_overdue(now);
         if sessions.lent.len() >= LENT_MAX {
             return None;
         }
-        let free = sessions.free.get_mut(user).and_then(Vec::pop);
+        let free = sessions.free.get_mut(user).and_then(Vec::pop).map(|(lent, _)| lent);
         let lent = free.unwrap_or_else(|| Lent { client: draw(), from: Sequence(1) });
         sessions.lent.push_back((now + LENT_FOR + MARGIN, lent, user.to_owned()));
         Some(lent)
@@ -203,7 +213,23 @@ impl Lender {
         // The session was most likely lent recently, so the search begins at the end.
         let at = sessions.lent.iter().rposition(|(_, lent, _)| *lent == ended);
         let lent = at.and_then(|at| sessions.lent.remove(at));
-        lent.map(|(_, lent, user)| sessions.take_back(lent, user)).is_some()
+        lent.map(|(_, lent, user)| sessions.take_back(lent, user, Instant::now())).is_some()
+    }
+
+    /// Takes back the sessions whose lending time is over, and drops those that have been free for [`FREE_FOR`].
+    ///
+    /// This keeps P9, as a restart of the node does. A dropped id is never lent again, because new ids are random.
+    /// Only the shards recognise repeated requests, and they remember the session independently of the lender.
+    pub(crate) fn expire(&self, now: Instant) {
+        let mut sessions = self.0.lock();
+        sessions.take_back_overdue(now);
+        sessions.lent.shrink_to_fit();
+        sessions.free.retain(|_, free| {
+            free.retain(|(_, since)| now < *since + FREE_FOR);
+            free.shrink_to_fit();
+            !free.is_empty()
+        });
+        sessions.free.shrink_to_fit();
     }
 }
 
@@ -253,6 +279,16 @@ impl Dates {
     /// Drops the date of a transaction that won't be retried.
     pub(crate) fn forget(&self, id: &RequestId) {
         self.known.lock().remove(id);
+    }
+
+    /// Drops the dates of abandoned transactions.
+    ///
+    /// This keeps P9, as a change of the leader does. A later retry gets a new date, which only makes it younger in
+    /// conflicts. The shard still recognises it as a repetition, and [`Dates::date`] still checks its timestamp.
+    pub(crate) fn expire(&self, now: Instant) {
+        let mut known = self.known.lock();
+        known.retain(|_, (_, at)| now < *at + DATED_FOR_MAX);
+        known.shrink_to_fit();
     }
 
     fn first_asked(&self, id: RequestId, now: LogTime) -> LogTime {
@@ -362,6 +398,23 @@ mod tests {
         assert!(lender.lend("shop", now + LENT_FOR + MARGIN, NOBODY_NEW).is_some());
     }
 
+    #[test]
+    fn sessions_expire_without_another_borrower() {
+        let (lender, now) = (Lender::default(), Instant::now());
+        lender.lend("shop", now, || ClientId(1)).unwrap();
+        lender.expire(now + LENT_FOR);
+        assert_eq!(lender.0.lock().lent.len(), 1, "its client may still use it");
+        let overdue = now + LENT_FOR + MARGIN;
+        lender.expire(overdue);
+        assert_eq!(lender.0.lock().lent.capacity(), 0);
+        lender.expire(overdue + FREE_FOR / 2);
+        assert_eq!(lender.0.lock().free["shop"].len(), 1, "shards still remember it");
+        lender.expire(overdue + FREE_FOR);
+        assert!(lender.0.lock().free.is_empty());
+        let next = lender.lend("shop", overdue + FREE_FOR, || ClientId(2));
+        assert_eq!(next, Some(Lent { client: ClientId(2), from: Sequence(1) }), "P9: a new id");
+    }
+
     fn incr(lent: Lent, sequence: u64) -> Vec<u8> {
         codec::encode(&Request {
             client: lent.client,
@@ -429,6 +482,16 @@ mod tests {
             op: Op::<Vec<u8>>::Txn(Box::new(txn)),
         };
         admit_write(256, codec::encode(&request).into()).ok().unwrap().call
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_date_of_an_abandoned_transaction_expires() {
+        let Parts { executor, .. } = FakeNode::parts(&Arc::default(), |_| {});
+        assert!(executor.dates.date(&call(1, 0), 5_000).is_some());
+        executor.expire_dates(Instant::now() + DATED_FOR);
+        assert_eq!(executor.dates.known.lock().len(), 1);
+        executor.expire_dates(Instant::now() + DATED_FOR_MAX);
+        assert!(executor.dates.known.lock().is_empty());
     }
 
     #[tokio::test]
