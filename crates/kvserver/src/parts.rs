@@ -84,6 +84,7 @@ pub(crate) struct Parts {
     pub(crate) feeds: Arc<Feeds>,
     pub(crate) gate: Gate,
     lender: Arc<Lender>,
+    relay: Relay,
 }
 
 impl Parts {
@@ -110,6 +111,7 @@ impl Parts {
         let backlog = Backlog::new(answer_bytes, ports.connections.clone());
         let large = Arc::new(LargeAnswers::new(context.clone(), stats.clone(), backlog));
         let feeds = Feeds::new(groups.clone());
+        let relay = Relay::new(context.clone());
         Parts {
             context,
             ports,
@@ -124,6 +126,7 @@ impl Parts {
             feeds,
             gate,
             lender: Arc::default(),
+            relay,
         }
     }
 
@@ -167,7 +170,7 @@ impl Parts {
         let snapshots = SnapshotsServer::new(SnapshotService::new(groups.clone(), large.clone()))
             .max_decoding_message_size(CALL_BYTES_MAX)
             .max_encoding_message_size(max);
-        let relay = Relay::new(context.clone());
+        let relay = self.relay.clone();
         let breakable = config.faults.then(|| ports.connections.clone());
         let admin_v2 =
             v2::admin_server::AdminServer::new(AdministrationV2 { context: context.clone(), breakable })
@@ -196,12 +199,16 @@ impl Parts {
     pub(crate) fn expire_leftovers(&self) -> impl Future<Output = ()> + Send + use<> {
         let lender = self.lender.clone();
         let executor = self.executor.clone();
+        let groups = self.groups.clone();
+        let relay_channels = self.relay.channels.clone();
         async move {
             loop {
                 sleep(EXPIRY_INTERVAL).await;
                 let now = Instant::now();
                 lender.expire(now);
                 executor.expire_dates(now);
+                groups.channels.expire(now);
+                relay_channels.expire(now);
             }
         }
     }

@@ -8,7 +8,6 @@
 //! connection of a client, so the same limits apply. The relay authenticates the user, and checks the rule of the call.
 //! Only the destination sees the keys of a stream, so it checks those.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -24,7 +23,6 @@ use daemon::ports::connections::{Connection, Connections, UnderWay};
 use daemon::ports::middleware::{GrpcService, Middleware, ResponseFuture};
 use daemon::refusal::{Rejected, refusal_of, status, status_invalid, status_of};
 use hyper::body::{Body as HttpBody, Frame};
-use parking_lot::Mutex;
 use paxos::ids::NodeId;
 use security::caller::{Caller, Credentials};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -39,6 +37,7 @@ use wire::channel::Channel;
 use wire::relay::{CLUSTER_KEY, NODE_KEY};
 use wire::v1;
 
+use crate::groups::channels::Channels;
 use crate::node::context::NodeContext;
 
 /// On the peer port, this name precedes the path of a relayed call.
@@ -61,8 +60,8 @@ const KEEP_ALIVE: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub(crate) struct Relay {
     context: Arc<NodeContext>,
-    /// The connection to each node, with its address. Groups don't use these, so that no client can delay them.
-    channels: Arc<Mutex<BTreeMap<NodeId, (String, Channel)>>>,
+    /// The connections to other nodes. Groups don't use these, so that no client can delay them.
+    pub(crate) channels: Arc<Channels>,
     calls: Arc<Semaphore>,
 }
 
@@ -111,10 +110,6 @@ impl Relay {
     /// Returns `None` if the node's address is unknown.
     fn channel(&self, node: NodeId) -> Option<Channel> {
         let address = self.context.node.address_of(node)?;
-        let mut channels = self.channels.lock();
-        if let Some((_, channel)) = channels.get(&node).filter(|(known, _)| *known == address) {
-            return Some(channel.clone());
-        }
         let tuned = |endpoint: Endpoint| {
             endpoint
                 .connect_timeout(CONNECT_TIMEOUT)
@@ -125,9 +120,8 @@ impl Relay {
                 .http2_keep_alive_interval(KEEP_ALIVE)
                 .keep_alive_timeout(KEEP_ALIVE)
         };
-        let channel = self.context.env.connect_lazily(node, &address, tuned)?;
-        channels.insert(node, (address, channel.clone()));
-        Some(channel)
+        self.channels
+            .get_or_connect(node, &address, || self.context.env.connect_lazily(node, &address, tuned))
     }
 }
 

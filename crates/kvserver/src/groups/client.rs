@@ -47,6 +47,7 @@ use wire::v1::groups_client::GroupsClient;
 use crate::extensions::{ClusterSnapshotAnswer, ClusterSnapshotId, ClusterSnapshotQuery, Limiter};
 use crate::groups::answer::{Responder, flags_of};
 use crate::groups::bundles::{BundleSwitch, entry_of};
+use crate::groups::channels::Channels;
 use crate::groups::failpoints::{Crash, Point};
 use crate::groups::outbox::{OutboundMessage, Queue};
 use crate::groups::search::LeaderSearch;
@@ -135,7 +136,7 @@ pub(crate) struct GroupClient {
     /// Identifies this process in requests between groups. It is only used to match replies.
     client: ClientId,
     last: AtomicU64,
-    channels: Mutex<HashMap<(NodeId, String), Channel>>,
+    pub(crate) channels: Channels,
     leaders: Mutex<HashMap<GroupId, NodeId>>,
     /// The shardmaster's leader and its peer address, as another node last named them.
     named_master: Mutex<Option<(NodeId, String)>>,
@@ -154,7 +155,7 @@ impl GroupClient {
             responder,
             reporter,
             last: AtomicU64::new(0),
-            channels: Mutex::default(),
+            channels: Channels::default(),
             leaders: Mutex::default(),
             named_master: Mutex::default(),
             queues: Mutex::default(),
@@ -608,11 +609,6 @@ impl GroupClient {
 
     /// The connection is established when it is first used.
     fn channel(&self, node: NodeId, address: &str) -> Option<Channel> {
-        let mut channels = self.channels.lock();
-        let key = (node, address.to_string());
-        if let Some(channel) = channels.get(&key) {
-            return Some(channel.clone());
-        }
         let tuned = |endpoint: Endpoint| {
             endpoint
                 .connect_timeout(CONNECT_TIMEOUT)
@@ -622,9 +618,7 @@ impl GroupClient {
                 .http2_keep_alive_interval(KEEP_ALIVE)
                 .keep_alive_timeout(KEEP_ALIVE)
         };
-        let channel = self.context.env.connect_lazily(node, address, tuned)?;
-        channels.insert(key, channel.clone());
-        Some(channel)
+        self.channels.get_or_connect(node, address, || self.context.env.connect_lazily(node, address, tuned))
     }
 
     // --------------------------------------------------------------------------- messages about transactions
