@@ -1,6 +1,6 @@
 //! The pool of connections that the watches of a client share.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
@@ -11,35 +11,56 @@ use crate::error::Error;
 /// Maximum number of watches on a connection. Nodes of release 0.2.0 accept 256 calls.
 const CHANNEL_WATCHES: usize = 200;
 
-/// The connections of a client's watches. Many watches share one.
+/// The result of an attempt to connect.
+type ChannelCell = OnceCell<Result<Channel, Error>>;
+
+/// The connections of a client's watches, with their addresses. Many watches share one, and it closes with the last.
 #[derive(Default)]
-pub(crate) struct WatchChannels(Mutex<Vec<WatchChannel>>);
+pub(crate) struct WatchChannels(Mutex<Vec<(String, Weak<ChannelCell>)>>);
 
 /// A connection to a node. Each watch that uses it has a clone.
 #[derive(Clone)]
 pub(crate) struct WatchChannel {
-    address: String,
     /// Empty while one of the watches connects. The others wait for it, and share its result.
-    pub(crate) channel: Arc<OnceCell<Result<Channel, Error>>>,
+    pub(crate) channel: Arc<ChannelCell>,
 }
 
 impl WatchChannels {
     /// A connection to this node with room for another watch. It may not be open yet.
     pub(crate) fn to(&self, address: &str) -> WatchChannel {
         let mut channels = self.0.lock();
-        // The list has a clone of its own.
-        channels.retain(|it| Arc::strong_count(&it.channel) > 1);
-        let has_room =
-            |it: &&WatchChannel| it.address == address && Arc::strong_count(&it.channel) <= CHANNEL_WATCHES;
-        channels.iter().find(has_room).cloned().unwrap_or_else(|| {
-            let added = WatchChannel { address: address.to_string(), channel: Arc::default() };
-            channels.push(added.clone());
+        channels.retain(|(_, channel)| channel.strong_count() > 0);
+        let shared = channels
+            .iter()
+            .filter(|(known, channel)| known == address && channel.strong_count() < CHANNEL_WATCHES)
+            .find_map(|(_, channel)| channel.upgrade());
+        let channel = shared.unwrap_or_else(|| {
+            let added = Arc::new(ChannelCell::new());
+            channels.push((address.to_string(), Arc::downgrade(&added)));
             added
-        })
+        });
+        WatchChannel { channel }
     }
 
     /// Lets no further watch use a connection, because it may be broken.
     pub(crate) fn remove(&self, broken: &WatchChannel) {
-        self.0.lock().retain(|it| !Arc::ptr_eq(&it.channel, &broken.channel));
+        self.0.lock().retain(|(_, channel)| !std::ptr::eq(channel.as_ptr(), Arc::as_ptr(&broken.channel)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_closes_with_its_last_watch() {
+        let channels = WatchChannels::default();
+        let first = channels.to("n1");
+        let second = channels.to("n1");
+        let connection = Arc::downgrade(&first.channel);
+        drop(first);
+        assert_eq!(connection.strong_count(), 1, "the watches share it");
+        drop(second);
+        assert_eq!(connection.strong_count(), 0);
     }
 }
