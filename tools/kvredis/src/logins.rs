@@ -1,5 +1,6 @@
 //! Gives each token its own client of the cluster. The gateway checks no rights itself, so it can't grant too many.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,14 +9,20 @@ use client::{Access, Client, ClientOptions, Consistency, ErrorKind, Tls, Token};
 use parking_lot::Mutex;
 use ring::digest;
 use tokio::sync::OnceCell;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::abort::Abort;
 use crate::engine::Engine;
 use crate::faults::Faults;
 use crate::gateway::Gateway;
+use crate::layout;
 use crate::limits::USERS_MAX;
 use crate::user::User;
+
+/// Maximum time for which a login is kept without a connection. Clients that connect for each request keep their scripts.
+pub(crate) const LOGIN_IDLE_MAX: Duration = Duration::from_secs(600);
+/// Number of checks for idle logins within that time.
+const IDLE_CHECKS: u32 = 10;
 
 /// The result of a login. Concurrent logins share one attempt, also if it fails.
 type LoginAttempt = Arc<OnceCell<Result<Arc<Engine>, Abort>>>;
@@ -39,7 +46,19 @@ pub(crate) struct Logins {
     pub(crate) gateway: Arc<Gateway>,
     upstream: Upstream,
     /// By root and the token's hash, so that the duration of a search reveals nothing about a token.
-    known: Mutex<HashMap<(String, Vec<u8>), LoginAttempt>>,
+    known: Mutex<HashMap<(String, Vec<u8>), KnownLogin>>,
+}
+
+struct KnownLogin {
+    attempt: LoginAttempt,
+    /// The time of the last login, or of the last check that found a connection.
+    used_at: Instant,
+}
+
+impl KnownLogin {
+    fn engine(&self) -> Option<&Arc<Engine>> {
+        self.attempt.get()?.as_ref().ok()
+    }
 }
 
 impl Logins {
@@ -92,22 +111,61 @@ impl Logins {
     /// The users who have logged in to a root.
     fn engines(&self, root: &str) -> Vec<Arc<Engine>> {
         let known = self.known.lock();
-        let engines = known.values().filter_map(|login| login.get()?.as_ref().ok());
+        let engines = known.values().filter_map(KnownLogin::engine);
         engines.filter(|engine| engine.user.root == root && !engine.user.is_retired()).cloned().collect()
     }
 
     fn find(&self, id: (String, Vec<u8>)) -> Result<LoginAttempt, Abort> {
         let mut known = self.known.lock();
         let is_full = known.len() >= USERS_MAX;
-        known.retain(|_, login| match login.get() {
+        known.retain(|_, login| match login.attempt.get() {
             Some(Ok(engine)) => !engine.user.is_retired() && (!is_full || Arc::strong_count(engine) > 1),
             Some(Err(_)) => false,
-            None => Arc::strong_count(login) > 1,
+            None => Arc::strong_count(&login.attempt) > 1,
         });
         if known.len() >= USERS_MAX && !known.contains_key(&id) {
             return Err(Abort::TryAgain(format!("the gateway already serves {USERS_MAX} different tokens")));
         }
-        Ok(known.entry(id).or_default().clone())
+        let now = Instant::now();
+        let login = known.entry(id).or_insert_with(|| KnownLogin { attempt: Arc::default(), used_at: now });
+        login.used_at = now;
+        Ok(login.attempt.clone())
+    }
+
+    /// Drops the logins that have had no connection for `idle_max`, with their clients and caches (P22). Runs until it
+    /// is dropped.
+    ///
+    /// One idle login of each root stays, because the sweeper and the evictor may have no other that may write the root.
+    pub(crate) async fn expire(self: Arc<Logins>, idle_max: Duration) {
+        loop {
+            sleep(idle_max / IDLE_CHECKS).await;
+            for root in self.roots() {
+                let idle = self.refresh_and_list_idle(&root, idle_max);
+                let spare = choose_spare(idle).await;
+                self.known.lock().retain(|_, login| {
+                    let Some(engine) = login.engine() else { return true };
+                    // A client may have logged in meanwhile.
+                    let is_idle = login.used_at.elapsed() >= idle_max;
+                    let is_spare = spare.iter().any(|other| Arc::ptr_eq(other, engine));
+                    !(engine.user.is_retired() || (is_idle && is_spare))
+                });
+            }
+        }
+    }
+
+    /// Counts the logins with connections as used. Returns the idle logins of a root, the most recently used first.
+    fn refresh_and_list_idle(&self, root: &str, idle_max: Duration) -> Vec<Arc<Engine>> {
+        let mut idle = Vec::new();
+        for login in self.known.lock().values_mut() {
+            let Some(engine) = login.engine().cloned() else { continue };
+            if !engine.user.peers.lock().is_empty() {
+                login.used_at = Instant::now();
+            } else if engine.user.root == root && login.used_at.elapsed() >= idle_max {
+                idle.push((login.used_at, engine));
+            }
+        }
+        idle.sort_by_key(|(used_at, _)| Reverse(*used_at));
+        idle.into_iter().map(|(_, engine)| engine).collect()
     }
 
     async fn connect(&self, root: &str, token: Option<Token>) -> Result<Arc<Engine>, Abort> {
@@ -184,6 +242,24 @@ impl Background {
     pub(crate) fn engines(&self) -> Vec<Arc<Engine>> {
         self.own.iter().cloned().chain(self.logins.engines(&self.root)).collect()
     }
+}
+
+/// Returns the idle logins that background work doesn't need: all but the first that may write the root, or else all but
+/// the last. While the cluster can't answer, it returns only those that were refused.
+async fn choose_spare(mut idle: Vec<Arc<Engine>>) -> Vec<Arc<Engine>> {
+    let mut spare = Vec::new();
+    while idle.len() > 1 {
+        let engine = idle.remove(0);
+        // This fails for a user who may not write the root. Its only effect is an earlier sweep.
+        let key = layout::swept_key(&engine.user.root);
+        let deleted = engine.user.client.delete(&key).await;
+        match deleted {
+            Ok(_) => spare.append(&mut idle),
+            Err(error) if is_refusal(&error) || error.is_another_cluster() => spare.push(engine),
+            Err(_) => break,
+        }
+    }
+    spare
 }
 
 pub(crate) fn is_refusal(error: &client::Error) -> bool {

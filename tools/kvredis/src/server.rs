@@ -22,7 +22,7 @@ use crate::evictor::{Evictor, moves};
 use crate::faults::Faults;
 use crate::gateway::Gateway;
 use crate::limits::GUEST_TIMEOUT;
-use crate::logins::{Logins, Upstream};
+use crate::logins::{LOGIN_IDLE_MAX, Logins, Upstream};
 use crate::peer::Peer;
 use crate::sweeper::Sweeper;
 use crate::{health, metrics, tls};
@@ -81,6 +81,7 @@ impl Server<'_> {
             background.spawn(moves::make_room(logins.clone()));
         }
         background.spawn(health::watch(logins.clone()));
+        background.spawn(logins.clone().expire(LOGIN_IDLE_MAX));
         if let Some(faults) = &faults {
             background.spawn(faults.clone().poll());
         }

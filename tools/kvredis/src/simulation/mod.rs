@@ -5,6 +5,7 @@
 mod faults;
 mod shortcuts;
 mod timing;
+mod tokens;
 
 use std::sync::Arc;
 use std::time::Duration;
