@@ -192,7 +192,7 @@ impl Parts {
 
     pub(crate) fn unary(&self) -> Unary {
         let forwarder = Forwarder::new(self.groups.clone(), self.executor.clone());
-        Unary::new(forwarder, self.feeds.clone(), self.stats.clone(), self.large.clone())
+        Unary::new(forwarder, self.feeds.clone(), self.stats.clone(), self.large.clone(), self.lender.clone())
     }
 
     /// Returns the task that frees the node's leftovers without any request (P22).

@@ -116,6 +116,7 @@ impl Unary {
         feeds: Arc<Feeds>,
         stats: Arc<Stats>,
         large: Arc<LargeAnswers>,
+        lender: Arc<Lender>,
     ) -> Unary {
         let context = feeds.context.clone();
         let sessions = Arc::new(Sessions::new(SHARDS_MAX, context.env.rng()));
@@ -126,7 +127,7 @@ impl Unary {
             large,
             forwarder,
             sessions,
-            lender: Arc::default(),
+            lender,
             room,
             batched: Arc::default(),
             feeds,
