@@ -191,7 +191,7 @@ mod tests {
         let nodes = (1..=3).map(|id| Node { id: Some(id), address: format!("h:{id}") }).collect();
         let statuses = (1..=3).map(|node| Ok(StatusResponse { node, ..StatusResponse::default() })).collect();
         let held = Upgrade { held: true, ..Upgrade::default() };
-        let upgrades = (1..=3).map(|id| Ok((id <= holders).then_some(held))).collect();
+        let upgrades = (1..=3).map(|id| Ok((id <= holders).then(|| held.clone()))).collect();
         Reports { nodes, statuses, upgrades }
     }
 
