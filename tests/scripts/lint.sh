@@ -28,7 +28,7 @@ shellcheck --external-sources --severity=warning tests/scripts/*.sh bench/*.sh d
 (
   cd tools/kvredis/tests
   selene --no-summary ../src/scripts/prelude.lua
-  lint_python --config pyproject.toml . ../../../bench/{redis_*,sharded}.py
+  lint_python --config pyproject.toml . ../../../bench/{redis_*,sharded,soak}.py
 )
 (
   cd clients/python
@@ -39,7 +39,7 @@ lint_python --line-length 120 deploy/grafana tests/{deployment,monitoring}
 lint_python --line-length 120 --target-version py39 exercises/python
 ruff check --line-length 120 tests/scripts/python bench/calls.py
 MYPYPATH=clients/python/src:clients/python/tests mypy --strict --follow-imports silent \
-  --config-file clients/python/pyproject.toml bench/{redis_*,sharded}.py tools/kvredis/tests/{resp,servers}.py
+  --config-file clients/python/pyproject.toml bench/{redis_*,sharded,soak}.py tools/kvredis/tests/{resp,servers}.py
 mypy --strict --python-version 3.9 exercises/python
 mypy --disallow-untyped-defs deploy/grafana
 mypy --disallow-untyped-defs --ignore-missing-imports --no-site-packages --follow-imports=skip tests/scripts/python bench/calls.py

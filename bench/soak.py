@@ -1,0 +1,150 @@
+"""Runs a light, mixed load on three nodes and a gateway, and checks that memory, open files and threads stay level.
+
+Usage: soak.py [--minutes 60]
+
+SYNOD_KVCTL names the program, and `kvredis` must be beside it. It needs Linux, and the packages of the Python client.
+The exit code is 1 if a call fails, or if a figure of the last quarter exceeds that of the second by more than a tenth.
+"""
+
+import argparse
+import asyncio
+import json
+import os
+import socket
+import statistics
+import sys
+import time
+from collections import defaultdict
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+
+sys.path.extend(
+    str(Path(__file__).resolve().parents[1] / directory)
+    for directory in ("tools/kvredis/tests", "clients/python/src", "clients/python/tests")
+)
+import synod
+import synod.aio
+from resp import Connection, Error
+from synod.testing import Cluster
+
+ROUND_S = 1.0
+ROUNDS_PER_MOVE = 120
+TIMEOUT_S = 60
+KEYS = 200
+VALUE = b"x" * 10_000
+# A figure counts as level if it grows by at most this part, plus this amount. Small counts vary by a few.
+GROWTH_PART = 0.1
+GROWTH_AMOUNT = 2
+
+Samples = dict[tuple[str, str], list[float]]
+
+
+def use_python(cluster: Cluster, number: int) -> None:
+    """A short-lived client. Every tenth one forgets its lock and its watch."""
+    key = f"item/{number % KEYS}"
+    with synod.Client(cluster.endpoints, timeout=TIMEOUT_S) as client:
+        watch = client.watch(key)
+        lock = client.lock(f"lock/{number}")
+        client.put(key, VALUE)
+        assert watch.poll(TIMEOUT_S) is not None
+        client.put(f"login/{number}", "ann", ttl=30)
+        client.txn(synod.Txn().put(f"job/{number}", VALUE * 2).incr("jobs/added"))
+        client.txn(synod.Txn().get(f"job/{number}").delete(f"job/{number}").incr("jobs/done"))
+        if number % 10 != 0:
+            lock.release()
+            watch.close()
+
+
+async def use_asyncio(client: synod.aio.Client, number: int) -> None:
+    await asyncio.gather(*(client.put(f"item/{(number * 20 + task) % KEYS}", VALUE) for task in range(20)))
+
+
+def use_gateway(cluster: Cluster, number: int) -> None:
+    """A short-lived connection that uses a cache, a queue, a stream, a script and a channel."""
+    host, _, port = cluster.redis.rpartition(":")
+    with closing(Connection(socket.create_connection((host, int(port))))) as redis:
+        replies = redis.pipeline(
+            ("SET", f"cache:{number}", VALUE, "EX", 30),
+            ("RPUSH", "queue", VALUE),
+            ("BLPOP", "queue", 1),
+            ("XADD", "events", "MAXLEN", 100, "*", "body", VALUE),
+            ("HSET", "users", number % KEYS, number),
+            ("EVAL", "return redis.call('incr', KEYS[1])", 1, "visits"),
+            ("PUBLISH", "news", number),
+            ("SUBSCRIBE", "news"),
+        )
+        assert not any(isinstance(reply, Error) for reply in replies), replies
+
+
+def find_processes(cluster: Cluster) -> dict[str, int]:
+    """Returns the ids of this process, the nodes and the gateway."""
+    processes = {"python": os.getpid()}
+    children = [os.getpid()]
+    while children:
+        for task in Path(f"/proc/{children.pop()}/task").iterdir():
+            for child in map(int, (task / "children").read_text().split()):
+                children.append(child)
+                name = Path(f"/proc/{child}/comm").read_text().strip()
+                if name in ("kvserver", "kvredis"):
+                    processes[f"{name} {child}"] = child
+    assert len(processes) == 2 + len(cluster.endpoints), processes
+    return processes
+
+
+def sample(processes: dict[str, int], samples: Samples) -> None:
+    for name, pid in processes.items():
+        status = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
+        # The program's own file isn't counted, because the kernel loads and drops its pages.
+        memory_kib = sum(int(status[field].split()[0]) for field in ("RssAnon", "VmSwap"))
+        samples[name, "memory, MiB"].append(memory_kib / 1024)
+        samples[name, "open files"].append(len(os.listdir(f"/proc/{pid}/fd")))
+        samples[name, "threads"].append(int(status["Threads"]))
+
+
+def move_a_shard(cluster: Cluster, number: int) -> None:
+    place = json.loads(cluster.kvctl("-o", "json", "locate", f"item/{number % KEYS}"))["keys"][0]
+    cluster.kvctl("shard", "move", str(place["shard"]), "--to", str(3 - place["group"]))
+
+
+def run(cluster: Cluster, seconds: float, report: Callable[[str], None]) -> Samples:
+    samples: Samples = defaultdict(list)
+    processes = find_processes(cluster)
+    began = time.monotonic()
+    with asyncio.Runner() as runner:
+        client = synod.aio.Client(cluster.endpoints, timeout=TIMEOUT_S)
+        for number in range(int(seconds / ROUND_S)):
+            if time.monotonic() > began + seconds:
+                break
+            use_python(cluster, number)
+            runner.run(use_asyncio(client, number))
+            use_gateway(cluster, number)
+            if number % ROUNDS_PER_MOVE == 0:
+                move_a_shard(cluster, number)
+                report(f"{(time.monotonic() - began) / 60:.0f} minutes, {number} rounds")
+            sample(processes, samples)
+            time.sleep(max(0, began + (number + 1) * ROUND_S - time.monotonic()))
+        runner.run(client.close())
+    return samples
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--minutes", type=float, default=60)
+    minutes = parser.parse_args().minutes
+    with Cluster(None, "--groups", "2", "--redis") as cluster:
+        samples = run(cluster, minutes * 60, lambda text: print(text, file=sys.stderr))
+    print("| process | figure | medians of the four quarters | level |\n|---|---|---|---|")
+    is_all_level = True
+    for (name, figure), values in samples.items():
+        size = len(values) // 4
+        quarters = [statistics.median(values[quarter * size : (quarter + 1) * size]) for quarter in range(4)]
+        is_level = quarters[3] <= quarters[1] * (1 + GROWTH_PART) + GROWTH_AMOUNT
+        is_all_level &= is_level
+        medians = ", ".join(f"{median:.0f}" for median in quarters)
+        print(f"| {name.split()[0]} | {figure} | {medians} | {'yes' if is_level else 'no'} |")
+    return 0 if is_all_level else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
