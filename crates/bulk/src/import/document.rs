@@ -45,6 +45,11 @@ impl Document {
         self.around != Around::Nothing
     }
 
+    /// Whether the values are the items of a plain array.
+    pub(super) fn is_array(&self) -> bool {
+        self.around == Around::Array
+    }
+
     /// Whether the values are the pairs in a response of etcd.
     pub(super) fn is_etcd(&self) -> bool {
         self.around == Around::EtcdPairs

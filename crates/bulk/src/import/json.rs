@@ -15,10 +15,13 @@ use super::document::KVCTL_ARRAYS;
 use super::header::is_about_expiry;
 use super::notes::{Notes, Topic};
 use super::options::{Null, ReadOptions};
-use crate::records::{LineFormat, Record, malformed};
+use crate::records::{LineFormat, NOT_UTF8, Record, malformed, reason};
 
 /// The fields that `kvctl -o json` prints beside a key and its value.
 const KVCTL_FIELDS: [&str; 6] = ["v", "version", "found", "kind", "op", "previous"];
+
+/// The reason for refusing an item that `kvctl -o json` has printed.
+const NO_PAIR: &str = "this output of kvctl lacks a key or its value";
 
 /// The fields of an object in their order, with their values as they are written.
 pub(super) struct Fields<'a>(Vec<(String, &'a str)>);
@@ -39,6 +42,18 @@ impl<'a> Fields<'a> {
     /// Whether the names of the fields could be keys, because they aren't those of a record.
     pub(super) fn is_map(&self) -> bool {
         !self.0.is_empty() && self.get("key").is_none() && self.get("value").is_none() && !self.is_of_kvctl()
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|(name, _)| name.as_str())
+    }
+
+    /// Returns the items in the output of `kvctl -o json`. They are still in their object if `v` isn't its first field.
+    pub(super) fn output_items(&self) -> Option<Vec<&'a RawValue>> {
+        if !self.is_of_kvctl() || self.get("key").is_some() {
+            return None;
+        }
+        KVCTL_ARRAYS.iter().find_map(|name| serde_json::from_str(self.get(name)?).ok())
     }
 
     fn is_of_kvctl(&self) -> bool {
@@ -94,20 +109,24 @@ impl Converter<'_> {
         self.pair(key, value, fields.get("ttl_ms"))
     }
 
+    /// Returns the records among the items of [`Fields::output_items`].
+    pub(super) fn output_records(&mut self, items: &[&RawValue]) -> Result<Vec<Record>, Failure> {
+        let mut records = Vec::new();
+        for item in items {
+            let fields = Fields::of(item.get().as_bytes()).ok_or_else(|| malformed(NO_PAIR))?;
+            records.extend(self.record(&fields, true)?);
+        }
+        Ok(records)
+    }
+
     /// Returns the records of an object whose names are keys, or of an array with a key and its value.
-    pub(super) fn pairs(&mut self, json: &[u8]) -> Result<Vec<Record>, Failure> {
-        let pairs: Vec<(String, &str)> = match (Fields::of(json), as_pair(json)) {
+    pub(super) fn pairs(&mut self, json: &[u8], fields: Option<Fields>) -> Result<Vec<Record>, Failure> {
+        let pairs: Vec<(String, &str)> = match (fields, as_pair(json)) {
             (Some(Fields(all)), _) => {
                 all.into_iter().map(|(name, value)| (Value::from(name).to_string(), value)).collect()
             }
             (None, Some([key, value])) => vec![(key.get().to_owned(), value.get())],
-            (None, None) => {
-                // This names a syntax error or a wrong encoding.
-                let why = LineFormat::Jsonl.read(json).err().filter(|_| json.starts_with(b"{"));
-                return Err(malformed(
-                    why.as_deref().unwrap_or("neither an object nor [KEY, VALUE] in UTF-8"),
-                ));
-            }
+            (None, None) => return Err(no_pairs(json)),
         };
         pairs.iter().filter_map(|(key, value)| self.pair(key, value, None).transpose()).collect()
     }
@@ -121,7 +140,7 @@ impl Converter<'_> {
             _ if fields.is_frame() => return Ok(()),
             (Some(_), _) => "a watch reports the removal of a key, but an import can't remove keys",
             (None, Some(_)) => "this is the error of a kvctl command, so its output is incomplete",
-            (None, None) => "this output of kvctl lacks a key or its value",
+            (None, None) => NO_PAIR,
         }))
     }
 
@@ -148,6 +167,8 @@ impl Converter<'_> {
         } else {
             value.to_owned()
         };
+        // `kvctl -o json ttl` prints null for a permanent key.
+        let ttl_ms = ttl_ms.filter(|ttl_ms| *ttl_ms != "null").map(whole_ms).transpose()?;
         let ttl = ttl_ms.map(|ttl_ms| format!(",\"ttl_ms\":{ttl_ms}")).unwrap_or_default();
         LineFormat::Jsonl
             .read(format!("{{\"key\":{key},\"value\":{value}{ttl}}}").as_bytes())
@@ -158,6 +179,25 @@ impl Converter<'_> {
 /// Returns the two items of an array.
 pub(super) fn as_pair(json: &[u8]) -> Option<[&RawValue; 2]> {
     serde_json::from_slice(json).ok()
+}
+
+fn no_pairs(json: &[u8]) -> Failure {
+    if std::str::from_utf8(json).is_err() {
+        return malformed(NOT_UTF8);
+    }
+    match serde_json::from_slice::<Fields>(json) {
+        Err(error) if json.starts_with(b"{") => malformed(reason(&error)),
+        _ => malformed("neither an object nor [KEY, VALUE]"),
+    }
+}
+
+/// Reads a time to live. Libraries for tables write a column with gaps as floats, such as `6000.0`.
+fn whole_ms(json: &str) -> Result<u64, Failure> {
+    match json.trim_matches('"').parse::<f64>() {
+        // The cast saturates, and both ends are invalid times to live.
+        Ok(ms) if ms.fract() == 0.0 => Ok(ms as u64),
+        _ => Err(malformed("ttl_ms must be a whole number of milliseconds, or null")),
+    }
 }
 
 fn check_unknown(names: &[&str]) -> Result<(), Failure> {

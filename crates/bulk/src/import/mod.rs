@@ -19,6 +19,7 @@ mod format;
 pub(crate) mod header;
 mod joined;
 mod json;
+mod maps;
 mod notes;
 mod options;
 mod parser;

@@ -12,6 +12,7 @@ pub(super) enum Topic {
     Line(u64),
     LateHeader,
     RepeatedHeader,
+    RepeatedName,
     RepeatedSkip,
     DroppedMark,
     KeptMark,

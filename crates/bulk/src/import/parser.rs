@@ -10,9 +10,10 @@ use cmdline::output::quoted;
 
 use super::csv::{Field, Rows};
 use super::detect::{Beginning, detect};
-use super::format::{Format, Layout};
+use super::format::{Format, Layout, begins_json};
 use super::joined::{self, KeyOrder, MARK, UTF16_MARKS};
 use super::json::{self, Converter, Fields};
+use super::maps::Maps;
 use super::notes::{Notes, Topic};
 use super::options::{Leased, ReadOptions};
 use super::pieces::{Pieces, Stop};
@@ -31,6 +32,7 @@ pub(super) struct Parser {
     rows: Rows,
     table: Table,
     dump: etcd::Dump,
+    pub(super) maps: Maps,
     /// The partition and namespace of Consul's first pair.
     scope: Option<[String; 2]>,
     /// Whether the text begins like the output of `redis-cli --csv`, which quotes every string.
@@ -77,6 +79,7 @@ impl Parser {
             layout,
             table,
             dump: etcd::Dump::default(),
+            maps: Maps::default(),
             scope: None,
             records: 0,
             order: KeyOrder::default(),
@@ -102,8 +105,10 @@ impl Parser {
             self.note_repeated_skip().await?;
             let parsed = match self.layout {
                 _ if !self.pending.is_empty() => Some(Ok(self.pending.pop_front())),
-                Layout::Lines => self.next_piece().await?.map(|line| self.parse_line(&line)),
-                Layout::Document => self.next_piece().await?.map(|value| self.parse(&value)),
+                Layout::Lines | Layout::Document => {
+                    let piece = self.next_piece().await?;
+                    piece.map(|piece| self.parse_piece(&piece)).transpose()?.map(Ok)
+                }
                 Layout::Table => self.next_row().await?.map(|row| self.parse_row(&row)),
             };
             let Some(parsed) = parsed else { return Ok(self.finish().map(|()| None)?) };
@@ -157,6 +162,17 @@ impl Parser {
         Ok(piece)
     }
 
+    /// A syntax error comes before any other reason, because it may be the cause of that.
+    fn parse_piece(&mut self, piece: &[u8]) -> Result<Option<Record>, Stop> {
+        let is_line = self.layout == Layout::Lines;
+        let parsed = if is_line { self.parse_line(piece) } else { self.parse(piece) };
+        let has_json = !matches!(self.format, Format::Tsv | Format::Redis);
+        if parsed.is_err() && has_json && (!is_line || begins_json(piece.trim_ascii())) {
+            self.pieces.check_syntax(piece)?;
+        }
+        parsed.map_err(|failure| Stop::at(self.pieces.line(), failure))
+    }
+
     /// Parses a line, which may be the first of a joined file.
     fn parse_line(&mut self, mut line: &[u8]) -> Result<Option<Record>, Failure> {
         // Nearly all lines begin with a byte that rules out a mark.
@@ -202,7 +218,9 @@ impl Parser {
         match self.format {
             Format::Jsonl => LineFormat::Jsonl.read(piece).or_else(|why| self.parse_other_json(piece, &why)),
             Format::Pairs => {
-                self.pending = self.converter().pairs(piece)?.into();
+                let fields = Fields::of(piece);
+                self.maps.check(fields.as_ref(), &self.pieces, &mut self.notes)?;
+                self.pending = self.converter().pairs(piece, fields)?.into();
                 Ok(None)
             }
             Format::Tsv => self.parse_tsv(piece),
@@ -222,6 +240,10 @@ impl Parser {
                 .hint("--format pairs reads an object whose names are the keys, or [KEY, VALUE]"));
         }
         if let Some(fields) = Fields::of(piece) {
+            if let Some(items) = fields.output_items() {
+                self.pending = self.converter().output_records(&items)?.into();
+                return Ok(None);
+            }
             return self.converter().record(&fields, in_output);
         }
         if foreign::is_comment(piece) {

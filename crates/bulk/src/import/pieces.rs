@@ -2,12 +2,13 @@
 
 use client::{ErrorKind, Outcome};
 use cmdline::failure::Failure;
+use serde::de::IgnoredAny;
 use textfile::NotText;
 
 use super::csv::{Field, Rows};
 use super::document::Document;
 use super::source::{HEAD_BYTES, Text};
-use crate::records::{LINE_BYTES_MAX, malformed};
+use crate::records::{LINE_BYTES_MAX, malformed, reason};
 
 /// The reason why there is no next record.
 #[derive(Debug)]
@@ -144,6 +145,7 @@ impl Pieces {
                 if value.is_empty() && !self.document.is_open() {
                     return Ok(None);
                 }
+                self.check_beginning(&value)?;
                 let why = "the JSON document ends too early; is the file cut off?";
                 return Err(Stop::at(self.lines + 1, malformed(why)));
             }
@@ -152,11 +154,29 @@ impl Pieces {
                 self.line = self.lines + lines + 1;
             }
             self.consume(taken.bytes, taken.lines);
-            self.check_length(&value)?;
+            self.check_length(&value).or_else(|stop| self.check_beginning(&value).and(Err(stop)))?;
             if taken.is_whole {
                 return Ok(Some(value));
             }
         }
+    }
+
+    /// Fails if the last piece begins like an object or an array, but isn't JSON.
+    pub(super) fn check_syntax(&self, piece: &[u8]) -> Result<(), Stop> {
+        syntax_error(piece).map_or(Ok(()), |error| Err(self.invalid_json(&error)))
+    }
+
+    /// Checks a value without an end. A missing quote or bracket makes it swallow the rest of the text.
+    fn check_beginning(&self, value: &[u8]) -> Result<(), Stop> {
+        let error = syntax_error(value).filter(|error| !error.is_eof());
+        error.map_or(Ok(()), |error| Err(self.invalid_json(&error)))
+    }
+
+    fn invalid_json(&self, error: &serde_json::Error) -> Stop {
+        // The column is 0 if the wrong byte is the line feed of the previous line.
+        let lines_before = error.line().saturating_sub(1 + usize::from(error.column() == 0));
+        let line = (self.line + lines_before as u64).min(self.lines + 1);
+        Stop::at(line, malformed(format!("invalid JSON: {}", reason(error))))
     }
 
     /// Returns the next row, or `None` at the end.
@@ -196,6 +216,11 @@ impl Pieces {
 
 pub(super) fn too_large(message: String) -> Failure {
     Failure::from(client::Error { kind: ErrorKind::TooLarge, outcome: Outcome::NotExecuted, message })
+}
+
+fn syntax_error(piece: &[u8]) -> Option<serde_json::Error> {
+    let is_nested = matches!(piece.trim_ascii_start(), [b'{' | b'[', ..]);
+    serde_json::from_slice::<IgnoredAny>(piece).err().filter(|_| is_nested)
 }
 
 fn unreadable(why: &NotText, line: u64) -> Stop {

@@ -88,6 +88,12 @@ impl Records {
             }
             self.parser.check_so_far()?;
         }
+        // The first row of a table must not be written as pairs.
+        while self.parser.maps.are_in_doubt()
+            && let Some(later) = self.parse().await?
+        {
+            self.held.push_back(later);
+        }
         Ok(entry)
     }
 

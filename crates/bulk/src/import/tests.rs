@@ -276,6 +276,78 @@ fn json_of_other_programs_is_copied_as_it_is_written() {
 }
 
 #[test]
+fn rows_are_not_collapsed_into_pairs() {
+    let pairs = "- --format pairs";
+    for rows in [
+        r#"[{"id":1,"name":"apple"},{"id":2,"name":"pear"}]"#,
+        r#"[{"id":1},{"id":2,"name":"pear"}]"#,
+        r#"[{"key":"a","value":1},{"key":"b","value":2}]"#,
+        "{\"id\":1,\"name\":\"apple\"}\n{\"name\":\"pear\",\"id\":2,\"ripe\":true}\n",
+    ] {
+        refuses(pairs, rows, 0, "look like rows");
+    }
+    refuses(pairs, r#"[{"title":"fruit"},{"id":1},{"id":2}]"#, 2, "look like rows");
+    refuses(pairs, r#"[{"\u001b":1},{"\u001b":2}]"#, 0, "look like rows");
+    accepts(pairs, r#"[{"a":1},{"b":2}]"#, &[("a", "1"), ("b", "2")], "");
+    accepts(pairs, r#"[["a",1],["a",2]]"#, &[("a", "1"), ("a", "2")], "");
+    let overlay = [("a", "1"), ("b", "2"), ("b", "3")];
+    accepts(
+        pairs,
+        "{\"a\":1,\"b\":2}\n{\"b\":3}\n",
+        &overlay,
+        "line 2: \"b\" is also in the previous object",
+    );
+}
+
+#[test]
+fn a_syntax_error_is_named_with_its_line() {
+    for (text, reason) in [
+        ("{\n \"a\": \"x\",\n \"b\": \"y\"\n \"c\": \"z\"\n}\n", "line 4: invalid JSON: expected `,` or `}`"),
+        ("{\n \"a\": \"x\",\n \"b\": \"y,\n \"c\": \"z\"\n}\n", "line 3: invalid JSON: control character"),
+        ("{\n \"a\": \"x\",\n \"b\": 'y'\n}\n", "line 3: invalid JSON: expected value"),
+        ("{\n \"a\": \"x\",\n \"b\": \"C:\\dir\"\n}\n", "line 3: invalid JSON: invalid escape"),
+        ("[\n [\"a\",\n  1 2]\n]\n", "line 3: invalid JSON: expected `,` or `]`"),
+    ] {
+        for arguments in ["-", "- --format pairs", "- --format etcd", "- --format consul"] {
+            refuses(arguments, text, 0, reason);
+        }
+    }
+    let record = "{\"key\":\"a\",\"value\":1}\n";
+    refuses("-", format!("{record}{{\"id\":1 \"key\":\"b\"}}\n"), 1, "line 2: invalid JSON: expected `,`");
+    refuses("- --format pairs", r#"{"a":1,"\ud800":2}"#, 0, "escape");
+    refuses("- --format pairs", b"{\"a\":\"Z\xfcrich\"}", 0, "isn't UTF-8");
+}
+
+#[test]
+fn a_time_to_live_may_be_null_or_a_whole_float() {
+    let record = |ttl_ms: &str| format!(r#"{{"key":"a","value":"1","ttl_ms":{ttl_ms}}}"#);
+    accepts("-", &record("null"), &[("a", "1")], "");
+    for ttl_ms in ["6000000.0", "6e6", "\"6000000.0\""] {
+        let expected = Record { ttl_ms: Some(6_000_000), ..Record::new("a", "1") };
+        assert_eq!(read("-", record(ttl_ms)).records, [expected], "{ttl_ms}");
+    }
+    refuses("-", record("1.5"), 0, "ttl_ms must be a whole number");
+    for wrong in ["0.0", "-1", "1e30", "\"NaN\"", "false", "[]"] {
+        refuses("-", record(wrong), 0, "ttl_ms");
+    }
+}
+
+#[test]
+fn the_fields_of_kvctl_s_output_may_have_any_order() {
+    let items = r#"[{"key":"a","value":"1","version":1},{"found":false,"key":"x"},{"key":"b","value":"2"}]"#;
+    for name in ["pairs", "keys", "results"] {
+        let line = format!(r#"{{"count":2,"{name}":{items},"v":1}}"#);
+        for text in [line.replace(',', ",\n"), line] {
+            accepts("-", &text, &[("a", "1"), ("b", "2")], "won't expire");
+        }
+    }
+    refuses("-", r#"{"pairs":[{"key":"a","version":1}],"v":1}"#, 0, "lacks a key or its value");
+    refuses("-", r#"{"keys":["a"],"v":1}"#, 0, "lacks a key or its value");
+    let record = "{\n\"keys\":[1],\"key\":\"a\",\"value\":\"1\"}";
+    accepts("- --ignore-field keys", record, &[("a", "1")], "");
+}
+
+#[test]
 fn no_hint_is_given_that_would_lose_or_change_a_record() {
     for (arguments, text) in [
         ("-", r#"{"key":"a","value":"1","ttl":60}"#),
