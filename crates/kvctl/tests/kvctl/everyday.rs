@@ -200,6 +200,17 @@ fn an_empty_backup_is_called_empty() {
 }
 
 #[test]
+fn a_restore_fails_for_a_prefix_that_the_backup_lacks_and_writes_the_others() {
+    let backup = include_bytes!("../../../../tests/golden/backup/version-1.backup");
+    let cluster = Fake::start(1);
+    let arguments = ["backup", "restore", "-", "--prefix", "", "--prefix", "typo/"];
+    let (code, stdout, stderr) = run_with(&cluster, &arguments, backup);
+    assert_eq!(code, 3, "{stderr}");
+    assert!(stdout.starts_with("restored 4 keys"), "{stdout}");
+    assert!(stderr.contains("no key with the prefix \"typo/\""), "{stderr}");
+}
+
+#[test]
 fn a_closed_pipe_is_no_failure() {
     let cluster = Fake::start(1);
     run(&cluster, &["put", "a", "b"]);

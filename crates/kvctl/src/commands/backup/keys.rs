@@ -102,7 +102,10 @@ pub(super) async fn restore(
     context.tally.finish();
     let verb = if selection.dry_run { "would restore" } else { "restored" };
     let text = format!("{verb} {} as of {}", plural(count, "key"), date(&contents.header));
-    report(&contents, json!({ "keys": count, "dry_run": selection.dry_run }), &text, context)
+    report(&contents, json!({ "keys": count, "dry_run": selection.dry_run }), &text, context)?;
+    let Some(prefix) = unmatched.first() else { return Ok(()) };
+    let text = format!("{} has no key with the prefix {}", name(path), quoted(&prefix.0));
+    Err(Failure::new(Exit::NotFound, "NOT_FOUND", text))
 }
 
 fn record_of(SnapshotEntry { key, value, ttl_ms, .. }: SnapshotEntry) -> Record {
