@@ -2,17 +2,20 @@
 
 use std::time::{Duration, Instant};
 
-use redis::Cmd;
+use redis::{Arg, Cmd};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::Name;
-use super::server::{Clock, Endpoint, Error, Reply, Server, command, parse};
+use super::error::{Error, Reply, parse};
+use super::server::{Clock, Endpoint, Server, command};
 use crate::layout::Kind;
 use crate::limits::TTL_MS_MAX;
 
 /// Maximum number of elements in a part, and their approximate size. Neither server then pauses for long.
 pub(super) const PART_ELEMENTS: usize = 1000;
 pub(super) const PART_BYTES: usize = 1 << 20;
+/// Maximum size of a transaction with several commands. It leaves room for parts that are larger than estimated.
+pub(super) const TRANSACTION_BYTES_MAX: usize = 4 * PART_BYTES;
 /// Assumed size of an element if the server refuses `MEMORY USAGE`.
 const ASSUMED_BYTES: usize = 4 << 10;
 /// Maximum difference between deadlines that count as equal. A write takes time, and Synod's pause during elections.
@@ -24,6 +27,7 @@ pub(super) struct Outline {
     pub(super) kind: Kind,
     /// Number of elements, or the length of a string.
     pub(super) len: usize,
+    /// An estimate from a few samples. It may be far too low.
     pub(super) bytes: usize,
     /// It is on this machine's clock, so the servers' clocks may differ.
     pub(super) deadline: Option<Instant>,
@@ -144,10 +148,74 @@ pub(super) struct Part {
 }
 
 impl Part {
+    /// The size of the writes.
+    pub(super) fn bytes(&self) -> usize {
+        self.writes.iter().map(command_bytes).sum()
+    }
+
     /// Adds an element to the digest.
     pub(super) fn hash(&mut self, fields: impl IntoIterator<Item = impl AsRef<[u8]>>) {
         let chain = |hash: u128, field: &[u8]| hash.rotate_left(1) ^ xxh3_128_with_seed(field, hash as u64);
         self.digest =
             self.digest.wrapping_add(fields.into_iter().fold(0, |hash, field| chain(hash, field.as_ref())));
+    }
+}
+
+/// The size of each argument.
+pub(super) fn argument_bytes(command: &Cmd) -> impl Iterator<Item = usize> {
+    command.args_iter().map(|arg| if let Arg::Simple(bytes) = arg { bytes.len() } else { 0 })
+}
+
+pub(super) fn command_bytes(command: &Cmd) -> usize {
+    argument_bytes(command).sum()
+}
+
+/// Cuts a list into batches of at most `bytes_max`. A larger item gets a batch of its own.
+pub(super) fn cut<T>(
+    items: impl IntoIterator<Item = T>,
+    bytes_max: usize,
+    bytes_of: impl Fn(&T) -> usize,
+) -> Vec<Vec<T>> {
+    let mut batches: Vec<Vec<T>> = Vec::new();
+    let mut batch_bytes = 0;
+    for item in items {
+        let bytes = bytes_of(&item);
+        batch_bytes += bytes;
+        match batches.last_mut() {
+            Some(batch) if batch_bytes <= bytes_max => batch.push(item),
+            _ => {
+                batches.push(vec![item]);
+                batch_bytes = bytes;
+            }
+        }
+    }
+    batches
+}
+
+/// Number of elements in the next part of a key. It follows the sizes that were really read.
+pub(super) struct PartLen(usize);
+
+impl PartLen {
+    pub(super) fn new(outline: &Outline) -> PartLen {
+        PartLen(outline.part_len())
+    }
+
+    /// Reads a part with `read`, which takes the number of elements. Returns that number, too.
+    pub(super) fn read<T>(
+        &mut self,
+        mut read: impl FnMut(usize) -> Result<T, Error>,
+    ) -> Result<(T, usize), Error> {
+        loop {
+            match read(self.0) {
+                // A gateway refuses a reply that is too large.
+                Err(Error::Refused(_)) if self.0 > 1 => self.0 = self.0.div_ceil(4),
+                result => return Ok((result?, self.0)),
+            }
+        }
+    }
+
+    pub(super) fn adapt(&mut self, last: &Part) {
+        let fitting = PART_BYTES * self.0 / last.bytes().max(1);
+        self.0 = fitting.clamp(1, PART_ELEMENTS.min(2 * self.0));
     }
 }

@@ -1,67 +1,93 @@
 //! `kvredis copy`: copies keys between two servers of Redis' protocol, with ordinary commands.
 //!
-//! This module scans the names, and hands them to a few threads. Each thread has a connection to each `server`. It reads
-//! the `content` of its keys on both sides, and `transfer` writes those that are missing or differ. A run keeps no state:
-//! the next one finds the finished keys equal, and skips them.
+//! This module chooses the `databases`, scans their `names`, and hands those to a few threads. Each thread has a connection
+//! to each `server`. It reads the `content` of its keys on both sides, and `transfer` writes those that are missing or
+//! differ. `absence` decides which keys may be deleted. A run keeps no state: the next one finds the finished keys equal,
+//! and skips them.
 
+mod absence;
 pub(crate) mod args;
+mod connection;
 mod content;
+mod databases;
+mod error;
+mod facts;
 mod interrupt;
+mod lifeline;
+mod names;
 mod reader;
 mod report;
 mod server;
 mod staging;
 mod stream;
+mod tls;
 mod transfer;
 
-use std::collections::BTreeSet;
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
 
-use cmdline::failure::{Exit, Failure};
+use cmdline::failure::Failure;
 use cmdline::output::{self, Format};
 use cmdline::settings::Flags;
 use parking_lot::Mutex;
 
 use crate::glob;
-use crate::limits::DATABASES;
+use absence::Guard;
 use args::CopyArgs;
+use databases::Pair;
+use error::{Error, check_interrupt};
+use names::Names;
 use report::{Report, Verdict};
-use server::{Endpoint, Error, Server, check_interrupt, command, parse};
+use server::{Access, Endpoint, Server, command};
 use transfer::Transfer;
 
 /// Number of threads. They mostly wait for replies.
 const THREADS: usize = 4;
-/// Number of keys that one `SCAN` visits. It is the most that a gateway allows.
-const SCAN_COUNT: usize = 1000;
 /// Number of keys that a thread takes at once. A gateway commits them in one usual transaction.
 const BATCH_KEYS: usize = 256;
 
 type Name = Vec<u8>;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Side {
+    Source,
+    Target,
+}
+
+impl Side {
+    /// Its name on the command line.
+    fn name(self) -> &'static str {
+        match self {
+            Side::Source => "FROM",
+            Side::Target => "TO",
+        }
+    }
+}
+
 pub(crate) fn run(args: &CopyArgs, flags: &Flags, format: Format) -> Result<(), Failure> {
     let [from, to] = args.endpoints(flags)?;
-    let databases = choose_databases(&from, &to)?;
-    let estimate = databases.iter().filter_map(|(number, _)| from.facts.keys.get(number)).sum();
+    check_sides(&from, &to)?;
+    let pairs = databases::choose(&from, &to, args).map_err(Error::into_failure)?;
+    let estimate = pairs.iter().filter_map(|pair| from.facts.keys.get(&pair.from.number())).sum();
     let report = Report::new(format, estimate);
-    let runs = databases.into_iter().map(|(source, target)| Run {
+    let runs = Vec::from_iter(pairs.into_iter().map(|Pair { from, to, target_access }| Run {
         args,
-        from: from.select(source),
-        to: to.select(target),
+        from,
+        to,
+        target_access,
+        guard: Guard::default(),
         report: &report,
-    });
-    let runs = Vec::from_iter(runs);
+    }));
     if args.prune {
-        check_not_empty(&runs)?;
+        absence::check_prune(&runs).map_err(Error::into_failure)?;
     }
     interrupt::listen()?;
     let ended = runs.iter().try_for_each(Run::execute);
-    let ended = ended.and_then(|()| if args.compare { Ok(()) } else { to.check_evictions() });
-    report.finish(args, ended.map_err(Error::into_failure))
+    let ended = ended.and_then(|()| check_end(&from, &to, args));
+    report.finish(args, ended)
 }
 
-/// Returns the numbers of each source and its target.
-fn choose_databases(from: &Endpoint, to: &Endpoint) -> Result<Vec<(u32, u32)>, Failure> {
+fn check_sides(from: &Endpoint, to: &Endpoint) -> Result<(), Failure> {
     if to.facts.is_cluster {
         return Err(Failure::usage(format!("{to} is a node of a Redis Cluster, which can't be a target")));
     }
@@ -70,33 +96,16 @@ fn choose_databases(from: &Endpoint, to: &Endpoint) -> Result<Vec<(u32, u32)>, F
             "{from} has only a part of its Redis Cluster's keys: copy from each primary"
         ));
     }
-    if let Some(source) = from.database {
-        return Ok(vec![(source, to.database.unwrap_or(source))]);
-    }
-    if to.database.is_some() {
+    if from.database.is_none() && to.database.is_some() {
         return Err(Failure::usage("TO names a database, so FROM must name one, too").hint("add /0 to FROM"));
     }
-    // A gateway's `INFO` may be outdated, and many hosted services have only one database.
-    let mut databases = Vec::new();
-    for number in BTreeSet::from_iter((0..DATABASES.into()).chain(from.facts.keys.keys().copied())) {
-        if from.facts.keys.contains_key(&number)
-            || from.select(number).exists().map_err(Error::into_failure)?
-        {
-            databases.push((number, number));
-        }
-    }
-    Ok(databases)
+    Ok(())
 }
 
-/// With FROM and TO swapped, `--prune` would erase the data that it should copy.
-fn check_not_empty(runs: &[Run<'_>]) -> Result<(), Failure> {
-    for run in runs {
-        if Names::of(&run.from, "*").next_page().map_err(Error::into_failure)?.is_some() {
-            return Ok(());
-        }
-    }
-    let failure = Failure::new(Exit::Precondition, "EMPTY", "FROM has no keys, so --prune would only delete");
-    Err(failure.hint("check the order of FROM and TO"))
+/// The result is true only if neither side has lost keys meanwhile.
+fn check_end(from: &Endpoint, to: &Endpoint, args: &CopyArgs) -> Result<(), Error> {
+    Server::new(from).verify()?;
+    if args.compare { Server::new(to).verify() } else { to.check_evictions() }
 }
 
 /// The work on one database.
@@ -104,44 +113,50 @@ struct Run<'a> {
     args: &'a CopyArgs,
     from: Endpoint,
     to: Endpoint,
+    target_access: Access,
+    guard: Guard,
     report: &'a Report,
 }
 
 impl Run<'_> {
     fn execute(&self) -> Result<(), Error> {
-        if !self.to.exists()? {
-            return self.for_each_batch(&self.from, |_, names| {
-                for name in names {
-                    self.record(name, Verdict::Failed("the target lacks this database".to_owned()));
-                }
-                Ok(())
-            });
+        match &self.target_access {
+            Access::Open => {}
+            Access::Absent => return self.fail_all("the target lacks this database"),
+            Access::Refused(reason) => return self.fail_all(reason),
         }
         if !self.args.compare {
             self.delete_leftovers()?;
         }
-        if self.args.compare || self.args.prune {
+        if self.args.visits_target() {
             self.for_each_batch(&self.to, |transfer, names| transfer.visit_extra(names))?;
         }
         self.for_each_batch(&self.from, |transfer, names| transfer.copy(names))
     }
 
+    fn fail_all(&self, reason: &str) -> Result<(), Error> {
+        self.for_each_batch(&self.from, |_, names| {
+            for name in names {
+                self.record(name, Verdict::Failed(reason.to_owned()));
+            }
+            Ok(())
+        })
+    }
+
     fn record(&self, name: &[u8], verdict: Verdict) {
-        self.report.record(self.from.database.unwrap_or(0), name, verdict);
+        self.report.record(self.from.number(), name, verdict);
     }
 
     /// Deletes the temporary keys of interrupted runs. Those of other patterns may still be in use.
     fn delete_leftovers(&self) -> Result<(), Error> {
         let pattern = format!("{}{}*", self.args.pattern, staging::INFIX);
+        let is_ours = |name: &Name| {
+            staging::final_name(name).is_some_and(|name| glob::matches(self.args.pattern.as_bytes(), name))
+        };
         let mut names = Names::of(&self.to, &pattern);
-        while let Some(page) = names.next_page()? {
-            let is_ours = |name: &&Name| {
-                staging::final_name(name)
-                    .is_some_and(|name| glob::matches(self.args.pattern.as_bytes(), name))
-            };
-            names.server.pipeline(&Vec::from_iter(
-                page.iter().filter(is_ours).map(|name| command!("UNLINK", name)),
-            ))?;
+        let mut target = Server::new(&self.to);
+        while let Some(page) = names.next_page_of(is_ours)? {
+            target.pipeline(&Vec::from_iter(page.iter().map(|name| command!("UNLINK", name))))?;
         }
         Ok(())
     }
@@ -166,8 +181,7 @@ impl Run<'_> {
         thread::scope(|scope| {
             let threads = [(); THREADS].map(|()| scope.spawn(serve));
             let mut names = Names::of(side, &self.args.pattern);
-            while let Some(mut page) = names.next_page()? {
-                page.retain(|name| staging::final_name(name).is_none());
+            while let Some(page) = names.next_page()? {
                 if page.chunks(BATCH_KEYS).any(|batch| sender.send(batch.to_vec()).is_err()) {
                     break;
                 }
@@ -189,44 +203,5 @@ impl Queue {
     /// Stops the scan and the other threads.
     fn close(&self) {
         *self.0.lock() = None;
-    }
-}
-
-/// A `SCAN` in progress.
-struct Names<'a> {
-    server: Server<'a>,
-    pattern: &'a str,
-    /// `None` at the end.
-    cursor: Option<String>,
-    /// The run of the server that has returned the cursor.
-    run_id: Option<String>,
-}
-
-impl<'a> Names<'a> {
-    fn of(endpoint: &'a Endpoint, pattern: &'a str) -> Names<'a> {
-        Names { server: Server::new(endpoint), pattern, cursor: Some("0".to_owned()), run_id: None }
-    }
-
-    /// Returns at least one name, or `None` at the end.
-    fn next_page(&mut self) -> Result<Option<Vec<Name>>, Error> {
-        while let Some(cursor) = self.cursor.take() {
-            check_interrupt()?;
-            let reply =
-                self.server.call(command!("SCAN", cursor, "MATCH", self.pattern, "COUNT", SCAN_COUNT));
-            // After a restart or a failover, Redis has another order, and the old cursor would skip keys.
-            let run_id = self.server.run_id.clone();
-            if self.run_id.replace(run_id.clone()).is_some_and(|earlier| earlier != run_id) {
-                self.cursor = Some("0".to_owned());
-                continue;
-            }
-            let (next, mut names): (String, Vec<Name>) = parse(reply?)?;
-            self.cursor = Some(next).filter(|next| next != "0");
-            names.sort_unstable();
-            names.dedup();
-            if !names.is_empty() {
-                return Ok(Some(names));
-            }
-        }
-        Ok(None)
     }
 }

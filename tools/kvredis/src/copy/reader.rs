@@ -2,8 +2,9 @@
 
 use redis::{Cmd, Value};
 
-use super::content::{Outline, PART_ELEMENTS, Part};
-use super::server::{Error, Server, command, parse};
+use super::content::{Outline, PART_BYTES, PART_ELEMENTS, Part, PartLen, cut};
+use super::error::{Error, Reply, parse};
+use super::server::{Server, command};
 use super::stream;
 use crate::layout::Kind;
 
@@ -31,7 +32,12 @@ impl Reader<'_> {
     }
 
     /// Decodes the reply to that command. Returns `None` if the key turns out to need several parts.
-    pub(super) fn decode_whole(&self, server: &mut Server<'_>, reply: Value) -> Result<Option<Part>, Error> {
+    pub(super) fn decode_whole(&self, server: &mut Server<'_>, reply: Reply) -> Result<Option<Part>, Error> {
+        let reply = match reply {
+            // A gateway refuses a reply that is too large.
+            Err(Error::Refused(_)) if self.outline.kind != Kind::String => return Ok(None),
+            reply => reply?,
+        };
         let items: Vec<Vec<u8>> = match self.outline.kind {
             Kind::Stream => return stream::decode_whole(&self.target(), reply),
             Kind::String => Vec::from_iter(parse::<Option<Vec<u8>>>(reply)?),
@@ -55,26 +61,34 @@ impl Reader<'_> {
             take(part.writes)
         };
         let Outline { kind, len, .. } = self.outline;
-        let count = self.outline.part_len();
+        let mut part_len = PartLen::new(&self.outline);
         match kind {
             Kind::String => unreachable!("a string is read at once"),
-            Kind::Stream => stream::read_parts(self.name, &self.target(), server, count, take)?,
+            Kind::Stream => stream::read_parts(self.name, &self.target(), server, part_len, take)?,
             Kind::List | Kind::SortedSet => {
                 let (verb, option) =
                     if kind == Kind::List { ("LRANGE", None) } else { ("ZRANGE", Some("WITHSCORES")) };
-                for first in (0..len).step_by(count) {
-                    let items =
-                        parse(server.call(command!(verb, self.name, first, first + count - 1, option))?)?;
-                    take(self.decode(server, items, first)?)?;
+                let mut first = 0;
+                while first < len {
+                    let (reply, count) = part_len.read(|count| {
+                        server.call(command!(verb, self.name, first, first + count - 1, option))
+                    })?;
+                    let part = self.decode(server, parse(reply)?, first)?;
+                    part_len.adapt(&part);
+                    take(part)?;
+                    first += count;
                 }
             }
             Kind::Hash | Kind::Set => {
                 let verb = if kind == Kind::Hash { "HSCAN" } else { "SSCAN" };
                 let mut cursor = Some("0".to_owned());
                 while let Some(position) = cursor {
-                    let (next, items): (String, _) =
-                        parse(server.call(command!(verb, self.name, position, "COUNT", count))?)?;
-                    take(self.decode(server, items, 0)?)?;
+                    let (reply, _) = part_len
+                        .read(|count| server.call(command!(verb, self.name, &position, "COUNT", count)))?;
+                    let (next, items): (String, _) = parse(reply)?;
+                    let part = self.decode(server, items, 0)?;
+                    part_len.adapt(&part);
+                    take(part)?;
                     cursor = Some(next).filter(|next| next != "0");
                 }
             }
@@ -123,7 +137,10 @@ impl Reader<'_> {
                 "ZADD"
             }
         };
-        part.writes.push(command!(verb, self.destination, items));
+        let width = if matches!(self.outline.kind, Kind::Hash | Kind::SortedSet) { 2 } else { 1 };
+        for elements in cut(items.chunks(width), PART_BYTES, |element| element.iter().map(Vec::len).sum()) {
+            part.writes.push(command!(verb, self.destination, elements));
+        }
         Ok(part)
     }
 

@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::args::CopyArgs;
+use super::error::Error;
 
 /// Time between two lines of progress in a log, and between two updates on a terminal.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -149,7 +150,7 @@ impl Report {
     }
 
     /// Prints the summary, also after an error.
-    pub(super) fn finish(&self, args: &CopyArgs, ended: Result<(), Failure>) -> Result<(), Failure> {
+    pub(super) fn finish(&self, args: &CopyArgs, ended: Result<(), Error>) -> Result<(), Failure> {
         self.bar.finish_and_clear();
         let counts = self.state.lock().counts;
         match self.format {
@@ -160,7 +161,9 @@ impl Report {
                 output::human_duration(self.began.elapsed())
             ))?,
         }
-        ended.map_err(|failure| failure.hint("the same command continues the copy"))?;
+        ended.map_err(|error| {
+            error.or_hint("the same command continues the copy").into_failure().after_writes()
+        })?;
         if counts == Counts::default() && args.pattern != "*" {
             output::message(format!("warning: no key matches {:?}", args.pattern));
         }

@@ -1,20 +1,27 @@
-//! A connection to a server of Redis' protocol. It outlasts outages, and tells the errors of one key from those of the run.
+//! The connections to a server of Redis' protocol. They outlast outages, but all lead to the same process with the same data.
 
-use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use cmdline::failure::{Exit, Failure};
+use cmdline::failure::Exit;
 use cmdline::output;
-use redis::{Client, Cmd, Connection, FromRedisValue, RedisError, Value};
+use redis::{Cmd, RedisError, Value};
 
-use super::interrupt;
+use super::connection::{Address, Connection};
+use super::error::{Error, Reply, check_interrupt, parse};
+use super::facts::Facts;
+use super::lifeline::Lifeline;
+use super::{Side, tls};
 
 /// Maximum time to connect and log in. A server that expects TLS may never answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before a retry. An election takes a few of them.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The replies to `SELECT` that deny the existence of a database.
+const NO_DATABASE: [&str; 3] =
+    ["DB index is out of range", "invalid DB index", "SELECT is not allowed in cluster mode"];
 
 /// Builds a command from its name and arguments. A list adds each of its items.
 macro_rules! command {
@@ -27,91 +34,17 @@ macro_rules! command {
 pub(super) use command;
 
 #[derive(Clone)]
-pub(super) enum Error {
-    /// A retry may succeed. A write may have been executed.
-    Temporary(String),
-    /// It concerns only this command, so the run goes on with other keys.
-    Refused(String),
-    /// The key was changed or deleted while it was read or written.
-    Changed,
-    /// It ends the run, with this exit code and error code.
-    Fatal(Exit, &'static str, String),
-}
-
-impl Error {
-    pub(super) fn into_failure(self) -> Failure {
-        match self {
-            Error::Temporary(reason) => Failure::new(Exit::Unavailable, "UNAVAILABLE", reason),
-            Error::Refused(reason) => Failure::new(Exit::Failed, "REFUSED", reason),
-            Error::Changed => Failure::new(Exit::Failed, "CONFLICT", "a key keeps changing"),
-            Error::Fatal(exit, code, reason) => Failure::new(exit, code, reason),
-        }
-    }
-}
-
-/// Fails after the first signal.
-pub(super) fn check_interrupt() -> Result<(), Error> {
-    if interrupt::has_happened() {
-        return Err(Error::Fatal(Exit::Interrupted, "INTERRUPTED", "the copy was interrupted".to_owned()));
-    }
-    Ok(())
-}
-
-pub(super) type Reply = Result<Value, Error>;
-
-pub(super) fn parse<T: FromRedisValue>(value: Value) -> Result<T, Error> {
-    T::from_redis_value(value).map_err(|_| Error::Refused("a reply has an unexpected form".to_owned()))
-}
-
-#[derive(Clone)]
 pub(super) struct Login {
     pub(super) user: Option<String>,
     pub(super) password: Option<String>,
 }
 
-/// The parts of a server's `INFO` that matter here.
-#[derive(Clone, Default)]
-pub(super) struct Facts {
-    /// Whether the server refuses `INFO`.
-    are_hidden: bool,
-    pub(super) is_gateway: bool,
-    pub(super) is_cluster: bool,
-    /// Whether it is known to have `PEXPIRETIME`.
-    pub(super) has_deadlines: bool,
-    /// Whether it is older than Redis 7, whose streams count their entries.
-    pub(super) lacks_stream_counters: bool,
-    pub(super) has_expiring_fields: bool,
-    /// The approximate number of keys in each database that has any.
-    pub(super) keys: BTreeMap<u32, u64>,
-    evicted_keys: u64,
-    run_id: String,
-}
-
-impl Facts {
-    fn parse(info: &str) -> Facts {
-        let mut facts = Facts { are_hidden: info.is_empty(), ..Facts::default() };
-        for (name, value) in info.lines().filter_map(|line| line.split_once(':')) {
-            let number =
-                |field: &str| value.split(',').find_map(|pair| pair.strip_prefix(field)?.parse::<u64>().ok());
-            match name {
-                "server_name" => facts.is_gateway = value == "kvredis",
-                "cluster_enabled" => facts.is_cluster = value == "1",
-                "redis_version" => {
-                    facts.lacks_stream_counters = matches!(value.as_bytes(), [b'0'..=b'6', b'.', ..]);
-                    facts.has_deadlines = !facts.lacks_stream_counters;
-                }
-                "evicted_keys" => facts.evicted_keys = value.parse().unwrap_or(0),
-                "run_id" => value.clone_into(&mut facts.run_id),
-                _ if let Some(Ok(database)) = name.strip_prefix("db").map(str::parse) => {
-                    facts.keys.insert(database, number("keys=").unwrap_or(0));
-                    facts.has_expiring_fields |=
-                        number("subexpiry=").or(number("keys_with_volatile_items=")) > Some(0);
-                }
-                _ => {}
-            }
-        }
-        facts
-    }
+/// The result of selecting a database.
+pub(super) enum Access {
+    Open,
+    Absent,
+    /// The database may exist.
+    Refused(String),
 }
 
 /// One moment on the clocks of a server and of this machine.
@@ -124,10 +57,14 @@ pub(super) struct Clock {
 /// A server, and perhaps one of its databases. Its `Display` has no password.
 #[derive(Clone)]
 pub(super) struct Endpoint {
-    client: Client,
+    side: Side,
+    address: Address,
     login: Login,
     pub(super) database: Option<u32>,
+    /// The facts at the start of the run.
     pub(super) facts: Facts,
+    /// It replaces the `run_id` of a server that shows none.
+    lifeline: Option<Arc<Lifeline>>,
     /// `None` if the server refuses `TIME`.
     pub(super) clock: Option<Clock>,
     /// The longest outage that a call outlasts.
@@ -137,19 +74,29 @@ pub(super) struct Endpoint {
 impl Endpoint {
     /// It doesn't retry, so a wrong address is reported at once.
     pub(super) fn connect(
-        client: Client,
+        side: Side,
+        address: Address,
         login: Login,
         database: Option<u32>,
         patience: Duration,
     ) -> Result<Endpoint, Error> {
-        let endpoint = Endpoint { client, login, database, facts: Facts::default(), clock: None, patience };
-        let (_, mut facts) = endpoint.open()?;
+        let facts = Facts::default();
+        let mut endpoint =
+            Endpoint { side, address, login, database, facts, lifeline: None, clock: None, patience };
+        let (connection, facts) = endpoint.log_in()?;
+        endpoint.facts = facts.clone();
+        endpoint.verify(&facts)?;
+        if facts.run_id.is_empty() && !facts.is_gateway {
+            let lifeline = Lifeline::start(connection, patience);
+            endpoint.lifeline =
+                Some(lifeline.map_err(|error| Error::fatal(Exit::Failed, "IO", error.to_string()))?);
+        }
         if facts.are_hidden {
             output::message(format!(
-                "warning: {endpoint} refuses INFO, so evictions, databases above 15 and other nodes of a cluster go unnoticed"
+                "warning: {endpoint} refuses INFO, so evictions and an outdated replica go unnoticed"
             ));
             let probe = Server::new(&endpoint).call(command!("HPTTL", "", "FIELDS", 1, ""));
-            facts.has_expiring_fields =
+            endpoint.facts.has_expiring_fields =
                 !matches!(probe, Err(Error::Refused(text)) if text.contains("unknown command"));
         }
         let time = Server::new(&endpoint).call(redis::cmd("TIME")).and_then(parse::<(u32, u32)>);
@@ -157,7 +104,7 @@ impl Endpoint {
             since_1970: Duration::from_secs(seconds.into()) + Duration::from_micros(micros.into()),
             local: Instant::now(),
         });
-        Ok(Endpoint { facts, clock, ..endpoint })
+        Ok(Endpoint { clock, ..endpoint })
     }
 
     /// Fails if the server has evicted keys since `connect`, because they may be copied ones.
@@ -168,7 +115,7 @@ impl Endpoint {
             count => {
                 let reason =
                     format!("it is full, and has evicted {count} keys; --compare lists what is missing");
-                Err(Error::Fatal(Exit::Limit, "FULL", self.describe(&reason)))
+                Err(Error::fatal(Exit::Limit, "FULL", self.describe(&reason)))
             }
         }
     }
@@ -177,11 +124,16 @@ impl Endpoint {
         Endpoint { database: Some(database), ..self.clone() }
     }
 
-    /// Whether the server has the database.
-    pub(super) fn exists(&self) -> Result<bool, Error> {
+    /// The number of the database.
+    pub(super) fn number(&self) -> u32 {
+        self.database.unwrap_or(0)
+    }
+
+    pub(super) fn access(&self) -> Result<Access, Error> {
         match self.retry(|| self.open()) {
-            Ok(_) => Ok(true),
-            Err(Error::Refused(_)) => Ok(false),
+            Ok(_) => Ok(Access::Open),
+            Err(Error::NoDatabase(_)) => Ok(Access::Absent),
+            Err(Error::Refused(reason)) => Ok(Access::Refused(reason)),
             Err(error) => Err(error),
         }
     }
@@ -194,7 +146,7 @@ impl Endpoint {
                 Err(Error::Temporary(reason))
                     if failing_since.get_or_insert_with(Instant::now).elapsed() > self.patience =>
                 {
-                    return Err(Error::Fatal(Exit::Unknown, "UNAVAILABLE", reason));
+                    return Err(Error::fatal(Exit::Unknown, "UNAVAILABLE", reason));
                 }
                 Err(Error::Temporary(_)) => {
                     check_interrupt()?;
@@ -206,21 +158,59 @@ impl Endpoint {
     }
 
     fn open(&self) -> Result<(Connection, Facts), Error> {
-        let mut connection =
-            self.client.get_connection_with_timeout(CONNECT_TIMEOUT).map_err(|error| self.broken(&error))?;
+        let (connection, facts) = self.log_in()?;
+        self.verify(&facts)?;
+        Ok((connection, facts))
+    }
+
+    fn log_in(&self) -> Result<(Connection, Facts), Error> {
+        let opened = Connection::open(&self.address, CONNECT_TIMEOUT);
+        let mut connection = opened.map_err(|error| match tls::explain(&error, self.side) {
+            Some((reason, hint)) => Error::Temporary(self.describe(&reason)).or_hint(hint),
+            None => self.broken(&error.into()),
+        })?;
         let mut call = |command| self.exchange(&mut connection, &[command], CONNECT_TIMEOUT)?.remove(0);
         if let Some(password) = &self.login.password {
-            call(command!("AUTH", &self.login.user, password))?;
+            match call(command!("AUTH", &self.login.user, password)) {
+                // Redis quotes the arguments of a command that it doesn't know.
+                Err(Error::Refused(_)) => {
+                    let reason =
+                        self.describe("it refuses AUTH; it may need no password, or know no user names");
+                    return Err(Error::fatal(Exit::Failed, "REFUSED", reason));
+                }
+                reply => reply?,
+            };
         }
         if let Some(database @ 1..) = self.database {
             call(command!("SELECT", database))?;
         }
-        let info: String = match call(redis::cmd("INFO")) {
-            // A restricted user can still copy.
-            Err(Error::Refused(_)) => String::new(),
-            reply => parse(reply?)?,
-        };
-        Ok((connection, Facts::parse(&info)))
+        let facts = Facts::read(&mut call)?;
+        if facts.is_cluster && facts.is_replica && self.side == Side::Source {
+            // Otherwise it would answer `MOVED` for its own keys, too.
+            call(redis::cmd("READONLY"))?;
+        }
+        Ok((connection, facts))
+    }
+
+    /// Fails unless the server is the one from the start of the run, and a source is up to date.
+    fn verify(&self, now: &Facts) -> Result<(), Error> {
+        let mut reason = now.break_since(&self.facts);
+        if self.lifeline.as_ref().is_some_and(|lifeline| !lifeline.ping()) {
+            reason = Some("a connection has ended, and it shows no run_id, so it may have restarted");
+        }
+        if let Some(reason) = reason {
+            let hint = match self.side {
+                Side::Source => {
+                    "it may have lost keys; check it with --compare before you use --replace or --prune"
+                }
+                Side::Target => "it may have lost keys; the same command copies them again",
+            };
+            return Err(Error::fatal(Exit::Failed, "SERVER_CHANGED", self.describe(reason)).or_hint(hint));
+        }
+        match now.staleness() {
+            Some(reason) if self.side == Side::Source => Err(outdated(self.describe(reason))),
+            _ => Ok(()),
+        }
     }
 
     fn exchange(
@@ -229,35 +219,27 @@ impl Endpoint {
         commands: &[Cmd],
         timeout: Duration,
     ) -> Result<Vec<Reply>, Error> {
-        let mut packed = Vec::new();
-        for command in commands {
-            command.write_packed_command(&mut packed);
-        }
-        let mut exchange = || {
-            connection.set_read_timeout(Some(timeout))?;
-            connection.set_write_timeout(Some(timeout))?;
-            connection.send_packed_command(&packed)?;
-            commands
-                .iter()
-                .map(|_| connection.recv_response().map(|value| self.classify(value)))
-                .collect::<Result<_, _>>()
-        };
-        exchange().map_err(|error| self.broken(&error))
+        let values = connection.exchange(commands, timeout).map_err(|error| self.broken(&error))?;
+        Ok(values.into_iter().map(|value| self.classify(value)).collect())
     }
 
     fn classify(&self, value: Value) -> Reply {
         let Value::ServerError(error) = value else { return Ok(value) };
-        let reason = self.describe(&format!("{} {}", error.code(), error.details().unwrap_or_default()));
+        let details = error.details().unwrap_or_default();
+        let reason = self.describe(&format!("{} {details}", error.code()));
         Err(match error.code() {
+            "LOADING" | "MASTERDOWN" if self.side == Side::Source => outdated(reason),
             "TRYAGAIN" | "UNKNOWN" | "LOADING" | "BUSY" | "MASTERDOWN" | "NOREPLICAS" => {
                 Error::Temporary(reason)
             }
-            // Redis has no code for this. As a refusal of `SELECT`, it would hide a database.
-            "ERR" if reason.contains("max number of clients") => Error::Temporary(reason),
+            // Redis has no codes for these.
+            "ERR" if details.contains("max number of clients") => Error::Temporary(reason),
+            "ERR" if NO_DATABASE.contains(&details) => Error::NoDatabase(reason),
+            "MOVED" => Error::Moved(reason),
             "WRONGTYPE" | "NOGROUP" => Error::Changed,
-            "NOAUTH" | "WRONGPASS" | "DENIED" => Error::Fatal(Exit::NotAllowed, "NOT_AUTHENTICATED", reason),
-            "OOM" => Error::Fatal(Exit::Limit, "FULL", reason),
-            "READONLY" | "MISCONF" => Error::Fatal(Exit::Failed, "REFUSED", reason),
+            "NOAUTH" | "WRONGPASS" | "DENIED" => Error::fatal(Exit::NotAllowed, "NOT_AUTHENTICATED", reason),
+            "OOM" => Error::fatal(Exit::Limit, "FULL", reason),
+            "READONLY" | "MISCONF" => Error::fatal(Exit::Failed, "REFUSED", reason),
             _ => Error::Refused(reason),
         })
     }
@@ -278,23 +260,34 @@ impl Endpoint {
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.client.get_connection_info().addr().fmt(f)
+        self.address.fmt(f)
     }
+}
+
+/// The error for a source whose answers may be outdated.
+fn outdated(reason: String) -> Error {
+    let hint =
+        "wait until it is up to date, or copy from its primary; if that is lost, run REPLICAOF NO ONE first";
+    Error::Temporary(reason).or_hint(hint)
 }
 
 /// It connects when it is used, and again after a failure.
 pub(super) struct Server<'a> {
     pub(super) endpoint: &'a Endpoint,
     connection: Option<Connection>,
-    /// Identifies the process of Redis behind the last connection.
-    pub(super) run_id: String,
     /// Maximum time without a reply.
     pub(super) timeout: Duration,
 }
 
 impl Server<'_> {
     pub(super) fn new(endpoint: &Endpoint) -> Server<'_> {
-        Server { endpoint, connection: None, run_id: String::new(), timeout: endpoint.patience }
+        Server { endpoint, connection: None, timeout: endpoint.patience }
+    }
+
+    /// Repeats the checks of a new connection. A replica's link may break while its connections stay open.
+    pub(super) fn verify(&mut self) -> Result<(), Error> {
+        let facts = Facts::read(|command| self.call(command))?;
+        self.endpoint.verify(&facts)
     }
 
     /// Runs a command that may be repeated.
@@ -326,11 +319,7 @@ impl Server<'_> {
     pub(super) fn attempt(&mut self, commands: &[Cmd]) -> Result<Vec<Reply>, Error> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => {
-                let (connection, facts) = self.endpoint.open()?;
-                self.run_id = facts.run_id;
-                connection
-            }
+            None => self.endpoint.open()?.0,
         };
         let replies = self.endpoint.exchange(&mut connection, commands, self.timeout)?;
         self.connection = Some(connection);

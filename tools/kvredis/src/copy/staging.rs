@@ -8,8 +8,9 @@ use std::time::Duration;
 use redis::Cmd;
 
 use super::Name;
-use super::content::{Outline, length_command};
-use super::server::{Error, Server, command, parse};
+use super::content::{Outline, TRANSACTION_BYTES_MAX, command_bytes, cut, length_command};
+use super::error::{Error, parse};
+use super::server::{Server, command};
 
 /// It stands between the final name and this number of random hexadecimal digits.
 pub(super) const INFIX: &str = ":kvredis-copy:";
@@ -32,16 +33,25 @@ pub(super) struct Staging<'a, 'b> {
     pub(super) key: Name,
     counter: Name,
     parts: usize,
+    bytes: usize,
 }
 
 impl<'a, 'b> Staging<'a, 'b> {
     pub(super) fn new(target: &'a mut Server<'b>, name: &'a [u8]) -> Staging<'a, 'b> {
         let temporary = || [name, format!("{INFIX}{:0DIGITS$x}", rand::random::<u64>()).as_bytes()].concat();
-        Staging { target, name, key: temporary(), counter: temporary(), parts: 0 }
+        Staging { target, name, key: temporary(), counter: temporary(), parts: 0, bytes: 0 }
+    }
+
+    /// Runs the commands in transactions of bounded size.
+    pub(super) fn write(&mut self, writes: Vec<Cmd>) -> Result<(), Error> {
+        self.bytes += writes.iter().map(command_bytes).sum::<usize>();
+        cut(writes, TRANSACTION_BYTES_MAX, command_bytes)
+            .into_iter()
+            .try_for_each(|part| self.write_part(part))
     }
 
     /// Writes a part exactly once.
-    pub(super) fn write(&mut self, mut writes: Vec<Cmd>) -> Result<(), Error> {
+    fn write_part(&mut self, mut writes: Vec<Cmd>) -> Result<(), Error> {
         let Staging { target, key, counter, parts, .. } = self;
         writes
             .extend([command!("EXPIRE", &*key, TTL_S), command!("SET", &*counter, *parts + 1, "EX", TTL_S)]);
@@ -64,7 +74,7 @@ impl<'a, 'b> Staging<'a, 'b> {
         let expiry = outline.expiry(self.target.endpoint, &self.key);
         self.target.call(expiry.unwrap_or_else(|| command!("PERSIST", &self.key)))?;
         let mut patient = Server::new(self.target.endpoint);
-        patient.timeout += RENAME_TIME_PER_BYTE.mul_f64(outline.bytes as f64);
+        patient.timeout += RENAME_TIME_PER_BYTE.mul_f64(self.bytes.max(outline.bytes) as f64);
         // If a retry finds the key renamed, it fails. The next attempt at the key then finds both sides equal.
         let is_renamed = parse(patient.call(command!(verb, &self.key, self.name))?)?;
         if is_renamed { Ok(()) } else { Err(Error::Changed) }

@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, HashMap};
 
 use redis::{Cmd, FromRedisValue, Value};
 
-use super::content::Part;
-use super::server::{Error, Server, command, parse};
+use super::content::{Part, PartLen};
+use super::error::{Error, parse};
+use super::server::{Server, command};
 use crate::commands::streams::{self, id_text};
 
 /// A group that exists only to create an empty stream.
@@ -46,20 +47,21 @@ pub(super) fn read_parts(
     name: &[u8],
     target: &Target<'_>,
     server: &mut Server<'_>,
-    count: usize,
+    mut part_len: PartLen,
     mut take: impl FnMut(Part) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let (stream, _) = Stream::parse(server.call(info_command(name, 1))?)?;
     take(stream.begin(target.key))?;
     let mut next = Some(0);
     while let Some(start) = next {
-        let mut records = stream.read_records(server, name, start, count)?;
+        let (mut records, count) = part_len.read(|count| stream.read_records(server, name, start, count))?;
         // Each list is complete up to its own last id, and so up to the last of the first `count` ids of all lists.
         next = records.by_id.keys().nth(count - 1).and_then(|last| last.checked_add(1));
         next = next.filter(|next| *next <= stream.last_id);
         records.by_id.retain(|id, _| next.is_none_or(|next| *id < next));
         let mut part = Part::default();
         stream.add(&mut part, target.key, records);
+        part_len.adapt(&part);
         take(part)?;
     }
     let mut part = Part::default();
@@ -182,7 +184,10 @@ impl Stream {
             part.hash([b"group", &name[..], last_delivered.as_bytes()]);
             part.writes.push(command!("XGROUP", "CREATE", key, name, last_delivered, "MKSTREAM"));
             for consumer in consumers {
-                part.hash([b"consumer", &name[..], consumer]);
+                // `XNACK` leaves an entry with an empty owner. `XCLAIM` can recreate that only as a consumer.
+                if !consumer.is_empty() {
+                    part.hash([b"consumer", &name[..], consumer]);
+                }
                 part.writes.push(command!("XGROUP", "CREATECONSUMER", key, name, consumer));
             }
         }
@@ -202,7 +207,9 @@ impl Stream {
             for (group, (_, consumer, time, deliveries)) in pending {
                 let group = &self.groups[group].name;
                 part.hash([b"pending", &group[..], id.as_bytes(), &consumer, &deliveries.to_be_bytes()]);
-                let options = (records.time_option, time, "RETRYCOUNT", deliveries, "FORCE", "JUSTID");
+                // A released entry has no idle time, and may be claimed at once.
+                let time = if time < 0 { ("TIME", 0) } else { (records.time_option, time) };
+                let options = (time, "RETRYCOUNT", deliveries, "FORCE", "JUSTID");
                 part.writes.push(command!("XCLAIM", key, group, consumer, 0, &id, options));
             }
             if fields.is_none() {

@@ -1,18 +1,19 @@
 //! Compares a batch of keys on both sides, and writes those that the target needs.
 //!
-//! Small keys are read with one command each, and written together in one transaction. If that fails or its outcome is
+//! Small keys are read with one command each, and written together in a transaction. If that fails or its outcome is
 //! unknown, the keys are compared again. So no write is ever repeated blindly.
 
 use std::slice;
 
-use redis::{Arg, Cmd};
+use redis::Cmd;
 
-use super::content::{Outline, PART_BYTES, PART_ELEMENTS, Part};
+use super::content::{Outline, PART_BYTES, PART_ELEMENTS, Part, TRANSACTION_BYTES_MAX, argument_bytes, cut};
+use super::error::{Error, check_interrupt, parse};
 use super::reader::Reader;
 use super::report::Verdict;
-use super::server::{Endpoint, Error, Server, check_interrupt, command, parse};
+use super::server::{Endpoint, Server, command};
 use super::staging::Staging;
-use super::{Name, Run};
+use super::{Name, Run, absence};
 use crate::layout::Kind;
 use crate::limits::STRING_BYTES_MAX;
 
@@ -45,16 +46,14 @@ impl<'a> Transfer<'a> {
 
     /// Reports or deletes those of the target's keys that the source lacks.
     pub(super) fn visit_extra(&mut self, names: &[Name]) -> Result<(), Error> {
-        let found =
-            self.source.pipeline(&Vec::from_iter(names.iter().map(|name| command!("EXISTS", name))))?;
-        let mut extra = Vec::new();
-        for (name, count) in names.iter().zip(found) {
-            match count.and_then(parse) {
-                Ok(0) => extra.push(name),
-                Ok(1_u64..) => {}
-                Err(error) => self.settle(name, Err(error))?,
-            }
+        let lookup = absence::look_up(&mut self.source, names)?;
+        if self.run.args.prune {
+            self.run.guard.check(self.run, &mut self.source, &lookup)?;
         }
+        for (name, error) in lookup.refused {
+            self.settle(name, Err(error))?;
+        }
+        let extra = lookup.absent;
         self.run.report.count_visited(names.len());
         let verb = if self.run.args.prune { "UNLINK" } else { "PTTL" };
         let replies = self.target.pipeline(&Vec::from_iter(extra.iter().map(|name| command!(verb, name))))?;
@@ -71,6 +70,10 @@ impl<'a> Transfer<'a> {
     }
 
     pub(super) fn copy(&mut self, names: &[Name]) -> Result<(), Error> {
+        // An outdated replica must not overwrite newer values.
+        if self.run.from.facts.is_replica {
+            self.source.verify()?;
+        }
         // One key may have failed the transaction of all, so each gets attempts of its own.
         for (name, error) in self.attempt(names.to_vec())? {
             let mut failure = Some(error);
@@ -87,7 +90,7 @@ impl<'a> Transfer<'a> {
     /// Records the last outcome of a key, unless it ends the run.
     fn settle(&self, name: &[u8], outcome: Result<Verdict, Error>) -> Result<(), Error> {
         let verdict = match outcome {
-            Err(Error::Refused(reason)) => Verdict::Failed(reason),
+            Err(Error::Refused(reason) | Error::Moved(reason)) => Verdict::Failed(reason),
             Err(Error::Changed) => Verdict::Failed("it keeps changing; stop its writers".to_owned()),
             outcome => outcome?,
         };
@@ -171,19 +174,21 @@ impl<'a> Transfer<'a> {
                         key.source.difference(&target).unwrap_or("the target has another value"),
                     ))
                 }
-                Ok((_, Some(part))) => {
+                Ok((_, Some(part))) if part.writes.len() == 1 || part.bytes() <= TRANSACTION_BYTES_MAX => {
                     writes.push((key, part));
                     continue;
                 }
-                Ok((_, None)) => self.write_large(key).map(|()| Verdict::Copied),
+                Ok(_) => self.write_large(key).map(|()| Verdict::Copied),
                 Err(error) => Err(error),
             };
             outcomes.push((key.name, unless_fatal(outcome)?));
         }
-        let names = Vec::from_iter(writes.iter().map(|(key, _)| key.name));
-        match unless_fatal(self.write_small(writes))? {
-            Ok(written) => outcomes.extend(written),
-            Err(error) => outcomes.extend(names.into_iter().map(|name| (name, Err(error.clone())))),
+        for batch in cut(writes, TRANSACTION_BYTES_MAX, |(_, part)| part.bytes()) {
+            let names = Vec::from_iter(batch.iter().map(|(key, _)| key.name));
+            match unless_fatal(self.write_small(batch))? {
+                Ok(written) => outcomes.extend(written),
+                Err(error) => outcomes.extend(names.into_iter().map(|name| (name, Err(error.clone())))),
+            }
         }
         Ok(outcomes)
     }
@@ -204,9 +209,6 @@ impl<'a> Transfer<'a> {
     }
 
     fn write_small<'n>(&mut self, parts: Vec<(&Key<'n>, Part)>) -> Result<Vec<Outcome<'n>>, Error> {
-        if parts.is_empty() {
-            return Ok(Vec::new());
-        }
         let names = Vec::from_iter(parts.iter().map(|(key, _)| &key.name[..]));
         let existing = parts.iter().filter(|(key, _)| key.target.is_some()).count();
         let mut commands = Vec::new();
@@ -288,7 +290,7 @@ fn read_small<'a>(
     let mut replies =
         server.pipeline(&Vec::from_iter(readers.iter().flatten().map(Reader::whole_command)))?.into_iter();
     let decode = |reader: Option<Reader<'_>>| match reader {
-        Some(reader) => reader.decode_whole(server, replies.next().expect("each command has a reply")?),
+        Some(reader) => reader.decode_whole(server, replies.next().expect("each command has a reply")),
         None => Ok(None),
     };
     Ok(readers.into_iter().map(decode).collect())
@@ -312,11 +314,7 @@ fn unless_fatal<T>(result: Result<T, Error>) -> Result<Result<T, Error>, Error> 
 }
 
 fn check_arguments(target: &Endpoint, commands: &[Cmd]) -> Result<(), Error> {
-    let sizes = commands
-        .iter()
-        .flat_map(Cmd::args_iter)
-        .map(|arg| if let Arg::Simple(bytes) = arg { bytes.len() } else { 0 });
-    check_size(target, sizes.max().unwrap_or(0))
+    check_size(target, commands.iter().flat_map(argument_bytes).max().unwrap_or(0))
 }
 
 /// A gateway would close the connection, which looks like an outage.
