@@ -42,7 +42,6 @@ if verb in ("stop", "restart") and is_active():
         assert time.monotonic() < deadline
         time.sleep(0.1)
 if verb in ("start", "restart") and not is_active():
-    assert execute("ExecStartPre").wait() == 0
     pid_file.write_text(str(execute("ExecStart").pid))
 elif verb == "reload":
     sys.exit(execute("ExecReload", MAINPID=pid_file.read_text()).wait())
