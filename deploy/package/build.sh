@@ -14,6 +14,7 @@ bash deploy/package/programs.sh "$version" "$programs" "$work/$name/bin"
 monitoring=(prometheus alertmanager grafana/dashboards)
 cp -RL --parents --no-preserve=mode LICENSE-* CHANGELOG.md deploy/{systemd,ansible/{site.yml,roles}} \
   "${monitoring[@]/#/deploy/}" "$work/$name"
+python3 deploy/package/notices.py >"$work/$name/THIRD-PARTY-NOTICES"
 { git describe --always --dirty --abbrev=12 --exclude '*' 2>/dev/null || echo unknown; } >"$work/$name/COMMIT"
 tar -C "$work" --sort=name --owner=0 --group=0 -czf "$work/out/$name.tar.gz" "$name"
 
@@ -24,7 +25,7 @@ install -D -m 644 -t "$root/lib/systemd/system" deploy/systemd/*.service
 needrestart=/etc/needrestart/conf.d/synod.conf
 install -D -m 644 deploy/systemd/needrestart.conf "$root$needrestart"
 echo "$needrestart" >"$root/DEBIAN/conffiles"
-install -D -m 644 -t "$root/usr/share/doc/synod" CHANGELOG.md "$work/$name/COMMIT"
+install -D -m 644 -t "$root/usr/share/doc/synod" CHANGELOG.md "$work/$name"/{COMMIT,THIRD-PARTY-NOTICES}
 cat LICENSE-* >"$root/usr/share/doc/synod/copyright"
 mkdir -p "$root"/{etc,usr/share}/synod
 (cd "$work/$name/deploy" && cp -R --parents "${monitoring[@]}" "$root/usr/share/synod")
@@ -50,7 +51,7 @@ dpkg-deb --root-owner-group -Zgzip -z6 --build "$root" "$work/out" >/dev/null
 cp -RL deploy/helm/synod "$work/chart"
 helm package "$work/chart" --version "$version" --app-version "$version" --destination "$work/out" >/dev/null
 
-# A machine without Python or PyPI still gets the other files.
+# A machine without Python's venv or PyPI still gets the other files.
 bash deploy/package/wheels.sh "$version" "$programs" "$work/out" >/dev/null || [ $? = 5 ]
 rm -f "$out/synod_programs-${version/-/}"-*.whl
 

@@ -21,6 +21,7 @@ data=$work/wheel/$name.data info=$work/wheel/$name.dist-info
 bash deploy/package/programs.sh "$version" "$programs" "$data/scripts"
 install -D -m 644 -t "$data/data/share/synod" crates/wire/proto/synod.proto
 install -D -m 644 -t "$info/licenses" LICENSE-*
+python3 deploy/package/notices.py >"$info/licenses/THIRD-PARTY-NOTICES"
 cat >"$info/METADATA" <<END
 Metadata-Version: 2.4
 Name: synod-programs
@@ -29,6 +30,7 @@ Summary: The programs of Synod, a replicated, sharded key-value store
 License-Expression: MIT OR Apache-2.0
 License-File: LICENSE-APACHE
 License-File: LICENSE-MIT
+License-File: THIRD-PARTY-NOTICES
 END
 printf 'Wheel-Version: 1.0\nGenerator: synod\nRoot-Is-Purelib: false\nTag: py3-none-linux_%s\n' "$(uname -m)" >"$info/WHEEL"
 wheel pack --dest-dir "$work/out" "$work/wheel" >/dev/null

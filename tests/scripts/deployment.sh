@@ -30,6 +30,8 @@ export PATH=$venv/bin:$tools/bin:$PATH PACKAGES=$work/packages PYTHONPYCACHEPREF
 unset PYTHONDONTWRITEBYTECODE
 BIN=$(realpath "${BIN:-target/debug}")
 export BIN
+# The tests get another HOME, and the image's notices need Cargo.
+export CARGO_HOME=${CARGO_HOME:-$HOME/.cargo} RUSTUP_HOME=${RUSTUP_HOME:-$HOME/.rustup}
 
 helm lint --strict --quiet deploy/helm/synod
 # Lints a copy, because ansible-lint writes a cache into the project.

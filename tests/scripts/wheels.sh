@@ -42,6 +42,7 @@ extract Install
 source block.1 >output
 [ "$(tail -n 1 output)" = 1 ] || fail "kvctl has counted $(tail -n 1 output) times"
 [ -s .venv/share/synod/synod.proto ]
+grep -q Roblox .venv/lib/*/site-packages/synod_programs-*.dist-info/licenses/THIRD-PARTY-NOTICES
 needed=$(readelf -V .venv/bin/kv* | grep -oP 'GLIBC_2\.\K\d+' | sort -n | tail -n 1)
 tagged=$(echo wheels/synod_programs-* | grep -oP 'manylinux_2_\K\d+')
 [ "$tagged" -ge "$needed" ] || fail "the programs need glibc 2.$needed, but the wheel claims 2.$tagged"

@@ -13,7 +13,7 @@ pub(crate) const HELP: &str = concat!(
     "  --programs DIR   takes the programs from DIR instead of building them; kvredis is optional\n",
     "  --only wheels    writes only the wheels, which need just binutils, and Python with venv\n",
     "  --out DIR        writes to DIR [default: target/package]\n\n",
-    "Needs Linux, Helm, and the Debian packages binutils and dpkg-dev. See docs/how-to/deploy.md."
+    "Needs Linux, Helm, and the Debian packages binutils, dpkg-dev and python3. See docs/how-to/deploy.md."
 );
 
 /// The tools that the script runs, each with the software that provides it.
@@ -25,6 +25,7 @@ const TOOLS: &[(&str, &str)] = &[
     ("dpkg-deb", "dpkg"),
     ("dpkg-shlibdeps", "dpkg-dev"),
     ("helm", "Helm"),
+    ("python3", "Python"),
 ];
 const WHEEL_TOOLS: &[(&str, &str)] = &[("strip", "binutils"), ("python3", "Python")];
 
