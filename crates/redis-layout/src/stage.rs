@@ -76,6 +76,24 @@ pub async fn abandon(client: &Client, marker: &[u8], version: u64) -> Result<boo
     Ok(client.transact(Transaction::new().when_version(marker, version).put(marker, [ABANDONED])).await?.held)
 }
 
+/// Adds a marker to a transaction that frees more pages than it can delete. `garbage` has the numbers of the others.
+/// `first_page` comes from [`segment_after`], and only names the marker.
+#[must_use]
+pub fn put_trash(
+    transaction: Transaction,
+    head: &[u8],
+    id: Id,
+    first_page: u64,
+    garbage: &[u64],
+) -> Transaction {
+    let marker = page_key(head, id, FIRST_MARKER + first_page);
+    transaction.when_absent(&marker).put(&marker, encode_trash(garbage))
+}
+
+fn encode_trash(garbage: &[u64]) -> Vec<u8> {
+    [TRASH].into_iter().chain(garbage.iter().flat_map(|number| number.to_be_bytes())).collect()
+}
+
 /// Splits pages into the batches for [`Stage::write`].
 pub fn batches<V: AsRef<[u8]>>(mut pages: &[(Vec<u8>, V)]) -> impl Iterator<Item = &[(Vec<u8>, V)]> {
     std::iter::from_fn(move || {
@@ -129,8 +147,7 @@ impl Stage {
         if garbage.is_empty() {
             return transaction.delete(&self.marker);
         }
-        let numbers = garbage.iter().flat_map(|number| number.to_be_bytes());
-        transaction.put(&self.marker, Vec::from_iter([TRASH].into_iter().chain(numbers)))
+        transaction.put(&self.marker, encode_trash(garbage))
     }
 
     /// Gives the stage up, unless it has committed. Sweepers then needn't wait.

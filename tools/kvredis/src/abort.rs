@@ -38,6 +38,17 @@ impl Abort {
         matches!(self, Abort::Refused(text) if text.starts_with("OOM") && text != BUFFERS_FULL)
     }
 
+    /// Adds a hint for a removal that has found no room for its stage.
+    pub(crate) fn advise_smaller_steps(self) -> Abort {
+        if !self.is_store_full() {
+            return self;
+        }
+        Abort::Refused(format!(
+            "{}; a command of this size needs room, so change fewer elements at a time",
+            self.text()
+        ))
+    }
+
     /// Whether a round couldn't hold all its pages in memory.
     pub(crate) fn exceeds_round(&self) -> bool {
         [Abort::too_many_pages(), Abort::too_many_page_bytes(), Abort::buffers_full()].contains(self)

@@ -23,6 +23,11 @@ enum Record {
 /// Stands for a count or a time that isn't known, as in Redis' replies.
 pub(crate) const UNKNOWN: i64 = -1;
 
+/// Size of the value of a group.
+const GROUP_BYTES: usize = 24;
+/// Maximum size of the stored records of a pending entry, without the names in them.
+const PENDING_BYTES: usize = 72;
+
 pub(crate) struct Group {
     pub(crate) name: Bytes,
     pub(crate) last_delivered: u128,
@@ -165,6 +170,11 @@ impl Group {
         true
     }
 
+    /// Maximum size of the two records of a pending entry.
+    pub(crate) fn pending_bytes(&self, owner: &[u8]) -> usize {
+        PENDING_BYTES + 2 * (self.name.len() + owner.len())
+    }
+
     fn section(&self, record: Record) -> Section {
         Section::of(record, &[&self.name])
     }
@@ -198,6 +208,13 @@ impl Pending {
     pub(crate) fn idle_ms(&self, now_ms: i64) -> i64 {
         now_ms.saturating_sub(self.delivered_ms).max(0)
     }
+}
+
+/// Takes the bytes after the value of a group. Any other record has none.
+pub(super) fn take_unused(record: &mut Item) -> Bytes {
+    let is_group = record.key.first() == Some(&(Record::Group as u8));
+    let used = if is_group { GROUP_BYTES.min(record.value.len()) } else { record.value.len() };
+    record.value.split_off(used)
 }
 
 /// The records whose keys have this prefix. It ends with a zero, so the same bytes with a one are above them all.

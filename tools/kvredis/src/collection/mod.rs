@@ -9,6 +9,7 @@ pub(crate) mod groups;
 mod node;
 mod pager;
 pub(crate) mod score;
+mod spare;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -27,6 +28,8 @@ use node::Node;
 pub(crate) use node::{Item, separator};
 pub(crate) use pager::{PageCache, Pager};
 use redis_layout::encoding::{put_number, take_number};
+pub(crate) use spare::CLAIM_BYTES;
+use spare::Spare;
 use tree::{Home, Tree};
 
 /// Minimum number of removed items for which copying the others can be cheaper.
@@ -72,6 +75,9 @@ pub(crate) struct Collection {
     pub(crate) origin: Option<(Vec<u8>, Id)>,
     /// It is above the numbers of all stored pages, and 0 if there are none.
     next_page: u64,
+    spare: Spare,
+    /// The pages of its earlier id, if a frugal round has moved it to a new one.
+    discarded: Option<(Id, Vec<u64>)>,
 }
 
 /// The history of a stream.
@@ -115,6 +121,8 @@ impl Collection {
             counters: None,
             origin: None,
             next_page: 0,
+            spare: Spare::default(),
+            discarded: None,
         }
     }
 
@@ -123,6 +131,7 @@ impl Collection {
         mut head: Bytes,
         pager: Arc<Mutex<Pager>>,
     ) -> Result<Collection, &'static str> {
+        let head_bytes = head.len();
         let has_groups = head.get(MARKER.len()) == Some(&STREAM_WITH_GROUPS);
         let Header { kind, id, len } = Header::take(&mut head)?.ok_or(layout::WRONG_TYPE)?;
         let next_page = take_number(&mut head).filter(|number| *number < u64::MAX / 4).ok_or(DAMAGED)?;
@@ -130,7 +139,7 @@ impl Collection {
         let counters = has_groups.then(|| Counters::take(&mut head)).transpose()?;
         let mut take_root = || Node::decode(&mut head).filter(|root| root.len() == len).ok_or(DAMAGED);
         let items = take_root()?;
-        let index = match kind {
+        let mut index = match kind {
             Kind::SortedSet => take_root()?,
             _ if has_groups => Node::decode(&mut head).ok_or(DAMAGED)?,
             _ => Node::default(),
@@ -138,12 +147,23 @@ impl Collection {
         if !head.is_empty() {
             return Err(DAMAGED);
         }
+        let spare = if has_groups { Spare::take(&mut index, head_bytes) } else { Spare::default() };
         // A head without pages may be an old copy, and a sweeper may be deleting the pages that its id had later.
         let has_pages = items.height() > 0 || index.height() > 0;
         let (id, next_page) = if has_pages { (id, next_page) } else { (Id::random(Format::Plain), 0) };
         let home = Arc::new(Home { key, id, pager });
         let (items, index) = (Tree::new(home.clone(), items), Tree::new(home, index));
-        Ok(Collection { kind, items, index, last_id, counters, origin: None, next_page })
+        Ok(Collection {
+            kind,
+            items,
+            index,
+            last_id,
+            counters,
+            origin: None,
+            next_page,
+            spare,
+            discarded: None,
+        })
     }
 
     /// The id of the pages that a stored value needs. `None` if it needs none.
@@ -178,8 +198,9 @@ impl Collection {
         let first_new = writer.next_page;
         let mut roots = Vec::new();
         writer.encode(&self.items.root, &mut roots);
+        let mut second_root = Vec::new();
         if self.kind == Kind::SortedSet || self.counters.is_some() {
-            writer.encode(&self.index.root, &mut roots);
+            writer.encode(&self.index.root, &mut second_root);
         }
         let PageWriter { id, next_page, pages, replaced, .. } = writer;
         let mut head =
@@ -197,7 +218,21 @@ impl Collection {
             head.put_u128(max_deleted_id);
         }
         head.extend(roots);
+        if self.counters.is_some() {
+            let freed = -self.growth_by(&pages) - head.len() as isize;
+            second_root = self.spare.pad(second_root.into(), freed, self.is_frugal());
+        }
+        head.extend(second_root);
         Encoded { head: head.into(), pages, new_pages: (next_page - first_new) as usize, replaced }
+    }
+
+    /// The number of bytes that writing these pages adds to the store. It is negative if they shrink.
+    pub(crate) fn growth_by(&self, pages: &[(Vec<u8>, Bytes)]) -> isize {
+        let pager = self.home().pager.lock();
+        pages
+            .iter()
+            .map(|(key, page)| (key.len() + page.len()) as isize - pager.stored_bytes(key) as isize)
+            .sum()
     }
 
     pub(crate) fn id(&self) -> Id {
@@ -236,7 +271,30 @@ impl Collection {
 
     /// Returns the numbers of the pages that are garbage after the next write of the head.
     pub(crate) fn take_freed(&mut self) -> Vec<u64> {
-        self.items.pages.freed.drain(..).chain(self.index.pages.freed.drain(..)).collect()
+        let freed = Vec::from_iter(self.items.pages.freed.drain(..).chain(self.index.pages.freed.drain(..)));
+        if self.counters.is_some() {
+            let Home { key, id, pager } = &*self.items.pages.home;
+            let pager = pager.lock();
+            let sizes = freed.iter().map(|number| pager.stored_bytes(&page_key(key, *id, *number)));
+            self.spare.replaced_bytes += sizes.sum::<usize>();
+        }
+        freed
+    }
+
+    /// The same for the pages of an earlier id that the commit must delete, because it needs their room.
+    pub(crate) fn take_discarded(&mut self) -> Option<(Id, Vec<u64>)> {
+        self.discarded.take()
+    }
+
+    /// Lets a consumer of a stream use the spare bytes above `floor`, if the round is frugal.
+    pub(crate) fn unlock_spare(&mut self, floor: usize) {
+        self.home().pager.lock().has_drained = true;
+        self.spare.unlock(floor);
+    }
+
+    /// Returns how many of the `wanted` records of this size a consumer may add. Only a frugal round allows fewer.
+    pub(crate) fn grant_records(&mut self, wanted: usize, record_bytes: usize) -> usize {
+        if self.is_frugal() { self.spare.grant(wanted, record_bytes) } else { wanted }
     }
 
     pub(crate) fn copy_to(&self, key: Vec<u8>) -> Collection {
@@ -301,10 +359,13 @@ impl Collection {
     }
 
     /// The ranges must ascend. If few items stay, they move to a new id, and the sweeper deletes the old pages.
+    ///
+    /// A frugal round moves only a sorted set, whose removed members may be in all its pages.
     pub(crate) fn remove_ranges<const N: usize>(&mut self, ranges: [Range<usize>; N]) {
         let removed: usize = ranges.iter().map(Range::len).sum();
         let of_groups = if self.kind == Kind::Stream { self.index.len() } else { 0 };
-        if removed >= REBUILD_ITEMS_MIN && removed >= (self.len() + of_groups) / 8 * 7 {
+        let may_move = self.kind == Kind::SortedSet || !self.is_frugal();
+        if may_move && removed >= REBUILD_ITEMS_MIN && removed >= (self.len() + of_groups) / 8 * 7 {
             return self.rebuild_without(&ranges);
         }
         for ranks in ranges.into_iter().rev() {
@@ -324,7 +385,13 @@ impl Collection {
     }
 
     fn rebuild_without(&mut self, ranges: &[Range<usize>]) {
+        self.home().pager.lock().has_drained = true;
         let mut rest = self.empty_at(self.key().to_vec());
+        if self.is_frugal() {
+            debug_assert!(self.discarded.is_none(), "a command saves its collection after a removal");
+            rest.discarded =
+                Some((self.id(), [self.items.page_numbers(), self.index.page_numbers()].concat()));
+        }
         if self.kind == Kind::Stream {
             rest.index = self.index.copy_to(rest.items.pages.home.clone());
         }
@@ -344,8 +411,13 @@ impl Collection {
         Collection {
             last_id: self.last_id,
             counters: self.counters,
+            spare: self.spare,
             ..Collection::new(key, self.kind, self.home().pager.clone())
         }
+    }
+
+    fn is_frugal(&self) -> bool {
+        self.items.pages.is_frugal()
     }
 
     fn home(&self) -> &Home {

@@ -36,6 +36,10 @@ pub(crate) struct Pager {
     pub(crate) bytes: usize,
     /// The memory of the decoded nodes besides `bytes`.
     pub(crate) overhead: usize,
+    /// Whether the round is *frugal*: the store is full, so collections must not need room where they can avoid it.
+    pub(crate) is_frugal: bool,
+    /// Whether a command has removed or delivered elements. Only then can a frugal round need less room.
+    pub(crate) has_drained: bool,
 }
 
 /// A parent's description of a missing page.
@@ -51,6 +55,8 @@ impl Pager {
             used: Vec::new(),
             bytes: 0,
             overhead: 0,
+            is_frugal: false,
+            has_drained: false,
         }
     }
 
@@ -66,6 +72,11 @@ impl Pager {
     /// The stored size of a page that was read.
     pub(crate) fn size_of(&self, key: &[u8]) -> usize {
         self.sizes.get(&xxh3_64(key)).copied().unwrap_or(0)
+    }
+
+    /// The size of a page with its key if it was read, and otherwise 0.
+    pub(crate) fn stored_bytes(&self, key: &[u8]) -> usize {
+        self.sizes.get(&xxh3_64(key)).map_or(0, |bytes| key.len() + bytes)
     }
 
     pub(crate) fn take_missing(&mut self) -> BTreeMap<Vec<u8>, Wanted> {

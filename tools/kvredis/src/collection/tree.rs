@@ -2,6 +2,8 @@
 //!
 //! No operation waits or fails. It skips a page that hasn't been read, and the pager records that page. The command then
 //! runs again when all recorded pages have arrived. So a command with many elements needs one round trip for each level.
+//!
+//! In a frugal round, a removal makes no node larger, and doesn't read the leaves that it frees. Nodes also split later.
 
 use std::mem;
 use std::ops::Range;
@@ -13,6 +15,9 @@ use redis_layout::keys::Id;
 
 use super::node::{Child, Item, NODE_BYTES_MAX, Node, separator};
 use super::pager::Pager;
+
+/// Maximum size of a node that a frugal round doesn't split. A tenant at its limit of keys has no room for a new page.
+const FRUGAL_NODE_BYTES_MAX: usize = 2 * NODE_BYTES_MAX;
 
 /// The place of a collection's pages.
 pub(super) struct Home {
@@ -89,9 +94,11 @@ impl Tree {
         if ranks.is_empty() {
             return;
         }
+        self.pages.home.pager.lock().has_drained = true;
         let root = Arc::make_mut(&mut self.root);
         self.pages.remove(root, &ranks);
-        while let Node::Branch(children) = root
+        while !self.pages.is_frugal()
+            && let Node::Branch(children) = root
             && let [only] = &mut children[..]
             && self.pages.large_key(only).is_none()
             && let Some(node) = self.pages.open(only).map(mem::take)
@@ -102,6 +109,13 @@ impl Tree {
         if root.len() == 0 {
             *root = Node::default();
         }
+    }
+
+    /// The numbers of all its pages. It reads no leaf for that.
+    pub(super) fn page_numbers(&self) -> Vec<u64> {
+        let mut numbers = Vec::new();
+        self.pages.list_below(&self.root, &mut numbers);
+        numbers
     }
 
     /// Returns the same items in new pages.
@@ -138,7 +152,7 @@ impl Tree {
         let root = Arc::make_mut(&mut self.root);
         let old = self.pages.add(root, target, item);
         loop {
-            let mut children = root.split();
+            let mut children = self.pages.split(root);
             if children.is_empty() && root.large_item().is_none() {
                 return old;
             }
@@ -159,6 +173,14 @@ pub(super) struct Pages {
 }
 
 impl Pages {
+    pub(super) fn is_frugal(&self) -> bool {
+        self.home.pager.lock().is_frugal
+    }
+
+    fn split(&self, node: &mut Node) -> Vec<Child> {
+        if self.is_frugal() && node.size() <= FRUGAL_NODE_BYTES_MAX { Vec::new() } else { node.split() }
+    }
+
     fn load(&self, child: &Child) -> Option<Arc<Node>> {
         let Home { key, id, pager } = &*self.home;
         child.changed.clone().or_else(|| pager.lock().load(key, *id, child))
@@ -226,7 +248,7 @@ impl Pages {
                 }
                 let node = self.open(&mut children[index])?;
                 let old = self.add(node, target, item);
-                let siblings = node.split();
+                let siblings = self.split(node);
                 children[index].len = node.len();
                 children.splice(index + 1..index + 1, siblings);
                 old
@@ -242,20 +264,51 @@ impl Pages {
             }
             Node::Branch(children) => {
                 let parts = parts(children, ranks);
+                let is_frugal = self.is_frugal();
                 for (index, part) in &parts {
-                    if let Some(node) = self.open(&mut children[*index]) {
+                    let child = &mut children[*index];
+                    if is_frugal && part.len() == child.len && child.changed.is_none() {
+                        self.free_descendants(child);
+                        child.len = 0;
+                    } else if let Some(node) = self.open(child) {
                         self.remove(node, part);
-                        children[*index].len = node.len();
+                        child.len = node.len();
                     }
                 }
                 self.freed
                     .extend(children.extract_if(.., |child| child.len == 0).filter_map(|child| child.page));
+                // A merge makes one page larger. The other one may be in another shard, where it makes no room for that.
+                if is_frugal {
+                    return;
+                }
                 // At most two of the changed children are left.
                 let first = parts.first().map_or(0, |(index, _)| *index);
                 for left in (first.saturating_sub(1)..first + 2).rev() {
                     self.merge(children, left);
                 }
             }
+        }
+    }
+
+    fn free_descendants(&mut self, child: &Child) {
+        let mut freed = mem::take(&mut self.freed);
+        self.list_descendants(child, &mut freed);
+        self.freed = freed;
+    }
+
+    fn list_descendants(&self, child: &Child, numbers: &mut Vec<u64>) {
+        if child.height > 0
+            && let Some(node) = self.load(child)
+        {
+            self.list_below(&node, numbers);
+        }
+    }
+
+    fn list_below(&self, node: &Node, numbers: &mut Vec<u64>) {
+        let Node::Branch(children) = node else { return };
+        for child in children {
+            numbers.extend(child.page);
+            self.list_descendants(child, numbers);
         }
     }
 

@@ -64,6 +64,8 @@ pub(crate) struct Progress {
     is_abandoned: bool,
     /// Whether a round has found that it can't hold the pages of the job.
     pub(super) has_many_pages: bool,
+    /// Whether a round has found no room for its removals or deliveries, so that the next ones are frugal.
+    pub(super) is_frugal: bool,
     /// That of the present round, and the most of any earlier one.
     overtime: Option<Overtime>,
     earlier_overtime: Duration,
@@ -119,6 +121,11 @@ impl Job {
     pub(super) fn copies_key(&self) -> bool {
         let copies = |command: &Command| matches!(command.spec.name, "rename" | "renamenx" | "copy");
         self.units.iter().any(|unit| matches!(unit, Unit::Single(command) if copies(command)))
+    }
+
+    /// Whether it trims a list or a stream outside of a script.
+    pub(super) fn trims(&self) -> bool {
+        self.commands().any(|command| matches!(command.spec.name, "ltrim" | "xtrim"))
     }
 
     pub(super) fn may_write(&self) -> bool {

@@ -186,11 +186,12 @@ impl Engine {
     }
 }
 
-/// A `WATCH` would take a wrong value for a change. After a conflict, another shortcut would probably fail, too.
+/// A `WATCH` would take a wrong value for a change. After a conflict, another shortcut would probably fail, too. A
+/// frugal round has no room in its transaction for predicted values.
 fn choose_shortcuts(jobs: &[&Job], conflicts: u64) -> Shortcuts {
     if !jobs.iter().any(|job| job.may_write()) {
         Shortcuts::Off
-    } else if conflicts > 0 || jobs.iter().any(|job| job.watched.is_some()) {
+    } else if conflicts > 0 || jobs.iter().any(|job| job.watched.is_some() || job.progress.lock().is_frugal) {
         Shortcuts::Learning
     } else {
         Shortcuts::On

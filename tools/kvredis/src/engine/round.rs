@@ -78,6 +78,9 @@ impl<'a> Round<'a> {
             self.view.lazy_copy_from =
                 Some(if jobs[0].progress.lock().has_many_pages { 0 } else { LAZY_COPY_LEN });
         }
+        if !is_merged && jobs[0].progress.lock().is_frugal {
+            self.view.make_frugal();
+        }
         let mut result = self.run(jobs, is_merged).await;
         if !is_merged && matches!(result, Err(Abort::Refused(_))) {
             jobs[0].undo_commit();
@@ -86,6 +89,11 @@ impl<'a> Round<'a> {
         match result {
             Err(abort) if self.view.lazy_copy_from == Some(LAZY_COPY_LEN) && abort.exceeds_round() => {
                 jobs[0].progress.lock().has_many_pages = true;
+                jobs[0].add_delay(self.view.overtime.get());
+                None
+            }
+            Err(abort) if !is_merged && self.may_succeed_frugally(jobs[0], &abort) => {
+                jobs[0].progress.lock().is_frugal = true;
                 jobs[0].add_delay(self.view.overtime.get());
                 None
             }
@@ -102,6 +110,13 @@ impl<'a> Round<'a> {
             Err(Abort::Refused(_)) if is_merged => Some(vec![Verdict::Split; jobs.len()]),
             Err(abort) => Some(vec![Verdict::Failed(abort); jobs.len()]),
         }
+    }
+
+    /// A frugal round needs less room, and its trims read fewer pages. A pop first does without its receipt.
+    fn may_succeed_frugally(&self, job: &Job, abort: &Abort) -> bool {
+        let lacks_room = abort.is_store_full() && job.attempt.receipt.is_none();
+        let may_help = lacks_room || (abort.exceeds_round() && job.trims());
+        may_help && self.view.has_drained() && !self.view.is_frugal()
     }
 
     async fn run(&mut self, jobs: &[&Job], is_merged: bool) -> Result<Vec<Verdict>, Abort> {

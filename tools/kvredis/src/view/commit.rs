@@ -43,7 +43,8 @@ impl Commit<'_> {
             result => result?,
         }
         view.teach_commit(&placed.heads);
-        if placed.stages.drain(..).any(|(_, garbage)| !garbage.is_empty()) {
+        let has_replaced_pages = placed.stages.drain(..).any(|(_, garbage)| !garbage.is_empty());
+        if has_replaced_pages || placed.leaves_garbage || !placed.trash.is_empty() {
             view.user.demand.wake();
         }
         if placed.new_pages > 0 {
@@ -160,6 +161,9 @@ impl Draft {
         draft.transaction = placed.freed.iter().fold(draft.transaction, Transaction::delete);
         for (stage, garbage) in &placed.stages {
             draft.transaction = stage.commit(draft.transaction, garbage);
+        }
+        for trash in &placed.trash {
+            draft.transaction = trash.add_to(draft.transaction);
         }
         if !view.changes.messages.is_empty() {
             draft.transaction =

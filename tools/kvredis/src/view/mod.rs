@@ -190,6 +190,20 @@ impl View {
         self.now_taken = Instant::now();
     }
 
+    /// Makes the commands and the commit avoid all growth that they can, because the store is full.
+    pub(crate) fn make_frugal(&self) {
+        self.pager.lock().is_frugal = true;
+    }
+
+    pub(crate) fn is_frugal(&self) -> bool {
+        self.pager.lock().is_frugal
+    }
+
+    /// Whether a command has removed or delivered elements. Only then can a frugal round need less room.
+    pub(crate) fn has_drained(&self) -> bool {
+        self.pager.lock().has_drained
+    }
+
     pub(crate) fn exists(&mut self, key: &[u8]) -> Result<bool, Stop> {
         match self.changes.by_key.get(key) {
             Some(change) => Ok(!matches!(change, Change::Delete)),
@@ -296,6 +310,9 @@ impl View {
         self.require_pages()?;
         let key = collection.key().to_vec();
         self.changes.free(&key, collection.id(), collection.take_freed());
+        if let Some((id, numbers)) = collection.take_discarded() {
+            self.changes.free(&key, id, numbers);
+        }
         if collection.len() == 0 && collection.kind != Kind::Stream {
             return Ok(self.delete(key)?);
         }

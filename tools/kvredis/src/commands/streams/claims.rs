@@ -63,6 +63,7 @@ fn summarize(stream: &Collection, group: &Group) -> Reply {
 /// `XCLAIM`
 pub(crate) fn claim(view: &mut View, args: &[Bytes]) -> Outcome {
     let mut visit = Visit::begin(view, &args[0], &args[1], &args[2])?;
+    visit.stream.unlock_spare(0);
     let mut claim = Claim { idle_ms_min: integer(&args[3])?, ..Claim::default() };
     let ids = Vec::from_iter(args[4..].iter().map_while(|id| parse_id(id, 0).ok()));
     let mut last_id = 0;
@@ -107,6 +108,8 @@ pub(crate) fn claim_idle(view: &mut View, args: &[Bytes]) -> Outcome {
     }
     let looks = wanted.checked_mul(LOOKS_PER_CLAIM).filter(|looks| *looks > 0).ok_or(INVALID_COUNT)?;
     let mut visit = Visit::begin(view, &args[0], &args[1], &args[2])?;
+    visit.stream.unlock_spare(0);
+    let wanted = visit.grant(wanted);
     let mut candidates = visit.group.pending_from(&visit.stream, None, start, looks + 1).into_iter();
     for pending in candidates.by_ref().take(looks) {
         claim.try_entry(&mut visit, pending.id);

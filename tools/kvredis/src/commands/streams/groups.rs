@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::{Read, format_entries, help, id_of, parse_id};
-use crate::collection::Collection;
 use crate::collection::groups::{Consumer, Group, Pending, UNKNOWN};
+use crate::collection::{CLAIM_BYTES, Collection};
 use crate::commands::args::{SYNTAX, integer, keyword, quote, unknown_subcommand};
 use crate::commands::pops::End;
 use crate::commands::{Outcome, members};
@@ -118,6 +118,7 @@ pub(crate) fn read(view: &mut View, args: &[Bytes]) -> Outcome {
     let mut bytes = 0;
     for (key, start) in read.names.iter().zip(starts) {
         let mut visit = Visit::begin(view, key, group, consumer)?;
+        visit.stream.unlock_spare(CLAIM_BYTES);
         let entries = match start {
             None => deliver_new(&mut visit, &read, view)?,
             Some(after) => deliver_again(&mut visit, after, read.count)?,
@@ -133,9 +134,10 @@ pub(crate) fn read(view: &mut View, args: &[Bytes]) -> Outcome {
 }
 
 fn deliver_new(visit: &mut Visit, read: &Read<'_>, view: &View) -> Result<Vec<Reply>, Stop> {
+    let count = if read.needs_ack { visit.grant(read.count) } else { read.count };
     let Visit { stream, group, .. } = visit;
     let first = stream.items.rank_after(&group.last_delivered.to_be_bytes());
-    let ranks = End::Front.select(first..stream.len(), 0, read.count);
+    let ranks = End::Front.select(first..stream.len(), 0, count);
     view.require_pages()?;
     members::check_count(ranks.len())?;
     let unread = stream.len() - ranks.end;
@@ -200,6 +202,11 @@ impl Visit {
         let has_changes = !is_recorded && !view.attempt.has_waited;
         let consumer = known.map_or_else(|| new_consumer(consumer, now_ms), Ok)?;
         Ok(Visit { stream, group, consumer, now_ms, has_changes })
+    }
+
+    /// Returns how many of the `wanted` entries the consumer may take. In a full store, that may be fewer.
+    pub(super) fn grant(&mut self, wanted: usize) -> usize {
+        self.stream.grant_records(wanted, self.group.pending_bytes(&self.consumer.name))
     }
 
     /// Makes an entry pending at this consumer.
