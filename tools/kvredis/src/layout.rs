@@ -119,6 +119,24 @@ pub(crate) fn decode_string(stored: Bytes) -> Result<Bytes, &'static str> {
     }
 }
 
+/// The offset in a stored string at which `part` overwrites the bytes from `offset` on. `None` if the string would gain or
+/// lose its [`ESCAPE`].
+pub(crate) fn locate_patch(
+    stored: &Bytes,
+    offset: usize,
+    part: &[u8],
+) -> Result<Option<usize>, &'static str> {
+    let string = decode_string(stored.clone())?;
+    let length = string.len().max(offset + part.len());
+    let byte_at = |index: usize| {
+        let patched = index.checked_sub(offset).and_then(|index| part.get(index));
+        patched.or(string.get(index)).copied().unwrap_or(0)
+    };
+    let needs_escape = (0..length.min(MARKER.len())).map(byte_at).eq(MARKER.iter().copied());
+    let escape_bytes = stored.len() - string.len();
+    Ok((needs_escape == (escape_bytes > 0)).then_some(escape_bytes + offset))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -127,3 +127,11 @@ def test_a_flush_stays_in_its_databases(client, shared, root):
     client.pipeline("SELECT 10", "SET a 1", "SELECT 1", "SET b 1", "FLUSHDB")
     assert client.pipeline("DBSIZE", "SELECT 10", "KEYS *", "FLUSHALL", "RANDOMKEY") == [0, "OK", [b"a"], "OK", None]
     assert shared.kvctl("get", f"{root}/other").strip() == "kept"
+
+
+def test_changes_of_parts_can_create_and_destroy_the_reserved_bytes(client):
+    reserved = b"\xffsynod\x00\xfe"
+    commands = [("SET", "k", reserved[:-2]), "SETRANGE k 8 x", ("SETRANGE", "k", 7, b"\xfe"), "APPEND k y", "GET k"]
+    assert client.multi(*commands)[-1] == reserved + b"xy"
+    commands = ["BITFIELD k SET u8 #9 122", "GET k", "SETBIT k 0 0", "GET k"]
+    assert client.multi(*commands)[1::2] == [reserved + b"xz", b"\x7f" + reserved[1:] + b"xz"]

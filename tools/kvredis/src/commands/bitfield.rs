@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::args::{SYNTAX, integer, keyword};
 use super::{Outcome, bits, strings};
 use crate::resp::{Reply, parse_integer};
-use crate::view::{Expiry, View};
+use crate::view::{Stop, View};
 
 /// `BITFIELD`
 pub(super) fn change(view: &mut View, args: &[Bytes]) -> Outcome {
@@ -15,13 +15,32 @@ pub(super) fn change(view: &mut View, args: &[Bytes]) -> Outcome {
     let Some(end) = steps.iter().filter(|step| step.writes()).map(|step| step.field.bits.end).max() else {
         return read(view, args);
     };
-    let old = strings::read(view, &args[0])?.unwrap_or_default();
-    let mut new = bits::padded(&old, end)?;
-    let replies = steps.iter().map(|step| step.run(&mut new).map_or(Reply::Null, Reply::Integer)).collect();
-    if new != old {
-        strings::write(view, &args[0], new.into(), Expiry::Keep)?;
+    let length = strings::length(view, &args[0])?;
+    bits::check_length(end)?;
+    if end.div_ceil(8) > length {
+        view.patch(view.key(&args[0]), end.div_ceil(8), &[])?;
+    }
+    let mut replies = Vec::new();
+    for step in steps {
+        replies.push(run_step(view, &args[0], step)?.map_or(Reply::Null, Reply::Integer));
     }
     Ok(Reply::Array(replies))
+}
+
+/// Runs a step on a copy of the bytes of its field. Only a field that is read may go beyond the string.
+fn run_step(view: &mut View, name: &[u8], mut step: Step) -> Result<Option<i64>, Stop> {
+    let Range { start, end } = step.field.bits;
+    let string = strings::read(view, name)?.unwrap_or_default();
+    debug_assert!(!step.writes() || end <= 8 * string.len(), "the string was extended for all writes");
+    let old = string[(start / 8).min(string.len())..end.div_ceil(8).min(string.len())].to_vec();
+    drop(string);
+    step.field.bits = start % 8..start % 8 + end - start;
+    let mut new = old.clone();
+    let result = step.run(&mut new);
+    if new != old {
+        view.patch(view.key(name), start / 8, &new)?;
+    }
+    Ok(result)
 }
 
 /// `BITFIELD_RO`

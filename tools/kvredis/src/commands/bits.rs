@@ -23,13 +23,15 @@ pub(super) fn get(view: &mut View, args: &[Bytes]) -> Outcome {
 pub(super) fn set(view: &mut View, args: &[Bytes]) -> Outcome {
     let offset = parse_offset(&args[1], 1)?;
     let is_set = parse_bit(&args[2]).ok_or("ERR bit is not an integer or out of range")?;
-    let old = strings::read(view, &args[0])?.unwrap_or_default();
-    if offset >= 8 * old.len() || bit(&old, offset) != is_set {
-        let mut new = padded(&old, offset + 1)?;
-        set_bit(&mut new, offset, is_set);
-        strings::write(view, &args[0], new.into(), Expiry::Keep)?;
+    let old = strings::read(view, &args[0])?.and_then(|string| string.get(offset / 8).copied());
+    check_length(offset + 1)?;
+    let mut new = [old.unwrap_or(0)];
+    let was_set = bit(&new, offset % 8);
+    set_bit(&mut new, offset % 8, is_set);
+    if old != Some(new[0]) {
+        view.patch(view.key(&args[0]), offset / 8, &new)?;
     }
-    Ok(Reply::count(bit(&old, offset)))
+    Ok(Reply::count(was_set))
 }
 
 /// `BITCOUNT`
@@ -155,12 +157,10 @@ pub(super) fn set_bit(string: &mut [u8], offset: usize, is_set: bool) {
     }
 }
 
-/// Returns a copy with at least this many bits.
-pub(super) fn padded(string: &[u8], bits: usize) -> Result<Vec<u8>, &'static str> {
+/// Fails if no string can have this many bits.
+pub(super) fn check_length(bits: usize) -> Result<(), &'static str> {
     if bits > 8 * STRING_BYTES_MAX {
         return Err("ERR bit offset is out of range: a string has at most 8 MiB, or 67108864 bits");
     }
-    let mut copy = vec![0; string.len().max(bits.div_ceil(8))];
-    copy[..string.len()].copy_from_slice(string);
-    Ok(copy)
+    Ok(())
 }

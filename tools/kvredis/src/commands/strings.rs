@@ -62,7 +62,7 @@ pub(super) fn mget(view: &mut View, names: &[Bytes]) -> Outcome {
 }
 
 pub(super) fn strlen(view: &mut View, args: &[Bytes]) -> Outcome {
-    Ok(Reply::count(read(view, &args[0])?.unwrap_or_default().len()))
+    length(view, &args[0]).map(Reply::count)
 }
 
 pub(super) fn getrange(view: &mut View, args: &[Bytes]) -> Outcome {
@@ -146,17 +146,17 @@ pub(super) fn getex(view: &mut View, args: &[Bytes]) -> Outcome {
 }
 
 pub(super) fn append(view: &mut View, args: &[Bytes]) -> Outcome {
-    let old = read(view, &args[0])?.unwrap_or_default();
-    overwrite(view, &args[0], &old, old.len(), &args[1])
+    let length = length(view, &args[0])?;
+    overwrite(view, &args[0], length, length, &args[1])
 }
 
 pub(super) fn setrange(view: &mut View, args: &[Bytes]) -> Outcome {
     let offset = usize::try_from(integer(&args[1])?).map_err(|_| "ERR offset is out of range")?;
-    let old = read(view, &args[0])?.unwrap_or_default();
+    let length = length(view, &args[0])?;
     if args[2].is_empty() {
-        Ok(Reply::count(old.len()))
+        Ok(Reply::count(length))
     } else {
-        overwrite(view, &args[0], &old, offset, &args[2])
+        overwrite(view, &args[0], length, offset, &args[2])
     }
 }
 
@@ -196,16 +196,17 @@ fn add(view: &mut View, name: &[u8], step: i64) -> Outcome {
     Ok(Reply::Integer(sum))
 }
 
-fn overwrite(view: &mut View, name: &[u8], old: &[u8], offset: usize, part: &[u8]) -> Outcome {
-    let length = offset.saturating_add(part.len()).max(old.len());
+fn overwrite(view: &mut View, name: &[u8], old_length: usize, offset: usize, part: &[u8]) -> Outcome {
+    let length = offset.saturating_add(part.len()).max(old_length);
     if length > STRING_BYTES_MAX {
         return Err("ERR string exceeds maximum allowed size (8 MiB)".into());
     }
-    let mut value = vec![0; length];
-    value[..old.len()].copy_from_slice(old);
-    value[offset..offset + part.len()].copy_from_slice(part);
-    write(view, name, value.into(), Expiry::Keep)?;
+    view.patch(view.key(name), offset, part)?;
     Ok(Reply::count(length))
+}
+
+pub(super) fn length(view: &mut View, name: &[u8]) -> Result<usize, Stop> {
+    Ok(read(view, name)?.map_or(0, |string| string.len()))
 }
 
 pub(super) fn read(view: &mut View, name: &[u8]) -> Result<Option<Bytes>, Stop> {

@@ -2,6 +2,7 @@
 //!
 //! A seed fixes the faults and the commands. It doesn't replay a run exactly, because scripts run on real threads.
 
+mod costs;
 mod faults;
 mod shortcuts;
 mod timing;

@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use redis_layout::keys::Id;
 
 use crate::collection::Collection;
 use crate::layout::{self, Kind};
-use crate::limits::TTL_MS_MAX;
+use crate::limits::{STRING_BYTES_MAX, TTL_MS_MAX};
+
+/// Maximum memory of the patches that savepoints can undo. Beyond it, keeping a whole string costs less.
+const PATCH_BYTES_MAX: usize = STRING_BYTES_MAX;
 
 /// The effect of a write on its key's time to live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,6 +102,27 @@ struct Undo {
     /// The lengths of the lists of freed pages, and of the messages.
     freed: BTreeMap<Vec<u8>, usize>,
     messages: usize,
+    /// In their order. Those of a key in `by_key` came before that change.
+    patches: Vec<Patch>,
+    patch_bytes: usize,
+}
+
+impl Undo {
+    /// A patch needs no record if the whole earlier value has one.
+    fn record(&mut self, patch: Patch) {
+        if !self.by_key.contains_key(&patch.key) {
+            self.patch_bytes += size_of::<Patch>() + patch.key.len() + patch.overwritten.len();
+            self.patches.push(patch);
+        }
+    }
+}
+
+/// The earlier state of a string that was changed in place.
+struct Patch {
+    key: Vec<u8>,
+    length: usize,
+    offset: usize,
+    overwritten: Vec<u8>,
 }
 
 impl Changes {
@@ -106,6 +130,29 @@ impl Changes {
         let old = self.replace(&key, Some(change));
         if let Some(undo) = self.undos.last_mut() {
             undo.by_key.entry(key).or_insert(old);
+        }
+    }
+
+    /// Whether [`Changes::patch`] may change this key: the round has written its string, and can undo one more patch.
+    pub(super) fn may_patch(&self, key: &[u8]) -> bool {
+        let has_whole_value = self.undos.iter().any(|undo| undo.by_key.contains_key(key));
+        let has_room = self.undos.iter().map(|undo| undo.patch_bytes).sum::<usize>() <= PATCH_BYTES_MAX;
+        matches!(self.by_key.get(key), Some(Change::Put(Value::Stored(_), _)))
+            && (has_whole_value || has_room)
+    }
+
+    /// Overwrites a part of a stored string, after zeros if it is too short. It is copied only if it is shared.
+    pub(super) fn patch(&mut self, key: &[u8], offset: usize, part: &[u8]) {
+        let end = offset + part.len();
+        let patch = self.edit(key, |string| {
+            let length = string.len();
+            let overwritten = string[offset.min(length)..end.min(length)].to_vec();
+            string.resize(length.max(end), 0);
+            string[offset..end].copy_from_slice(part);
+            Patch { key: key.to_vec(), length, offset: offset.min(length), overwritten }
+        });
+        if let Some(undo) = self.undos.last_mut() {
+            undo.record(patch);
         }
     }
 
@@ -130,6 +177,9 @@ impl Changes {
     pub(crate) fn keep(&mut self, _: Savepoint) {
         let inner = self.undos.pop().expect("each savepoint has an entry");
         let Some(outer) = self.undos.last_mut() else { return };
+        for patch in inner.patches {
+            outer.record(patch);
+        }
         for (key, old) in inner.by_key {
             outer.by_key.entry(key).or_insert(old);
         }
@@ -140,14 +190,33 @@ impl Changes {
 
     /// Returns to a savepoint, and ends it.
     pub(crate) fn undo(&mut self, _: Savepoint) {
-        let Undo { by_key, freed, messages } = self.undos.pop().expect("each savepoint has an entry");
+        let Undo { by_key, freed, messages, patches, .. } =
+            self.undos.pop().expect("each savepoint has an entry");
         for (key, old) in by_key {
             self.replace(&key, old);
+        }
+        for Patch { key, length, offset, overwritten } in patches.into_iter().rev() {
+            self.edit(&key, |string| {
+                string.truncate(length);
+                string[offset..][..overwritten.len()].copy_from_slice(&overwritten);
+            });
         }
         for (key, length) in freed {
             self.freed.entry(key).or_default().truncate(length);
         }
         self.messages.truncate(messages);
+    }
+
+    fn edit<T>(&mut self, key: &[u8], change: impl FnOnce(&mut BytesMut) -> T) -> T {
+        let Some(Change::Put(Value::Stored(stored), _)) = self.by_key.get_mut(key) else {
+            unreachable!("only a string that the round has written is patched");
+        };
+        let mut string = BytesMut::from(std::mem::take(stored));
+        self.bytes -= string.len();
+        let result = change(&mut string);
+        self.bytes += string.len();
+        *stored = string.freeze();
+        result
     }
 
     /// Returns the earlier change of the key.
@@ -220,5 +289,34 @@ mod tests {
         assert_eq!(summary(&changes), (2, 9, 3));
         changes.undo(outer);
         assert_eq!(summary(&changes), (1, 3, 1));
+    }
+
+    fn stored<'a>(changes: &'a Changes, key: &str) -> &'a [u8] {
+        let Some(Change::Put(Value::Stored(stored), _)) = changes.by_key.get(key.as_bytes()) else {
+            panic!()
+        };
+        stored
+    }
+
+    #[test]
+    fn patches_are_undone_before_and_after_a_replacement() {
+        let mut changes = Changes::default();
+        put(&mut changes, "a", "abc");
+        let outer = changes.savepoint();
+        let kept = changes.savepoint();
+        changes.patch(b"a", 2, b"XY");
+        changes.patch(b"a", 5, b"Z");
+        changes.keep(kept);
+        let undone = changes.savepoint();
+        changes.patch(b"a", 0, b"!");
+        put(&mut changes, "a", "new");
+        changes.patch(b"a", 1, b"long");
+        changes.undo(undone);
+        assert_eq!(stored(&changes, "a"), b"abXY\0Z");
+        put(&mut changes, "a", "");
+        changes.patch(b"a", 9, b"x");
+        changes.undo(outer);
+        assert_eq!(stored(&changes, "a"), b"abc");
+        assert_eq!(summary(&changes), (1, 5, 1));
     }
 }

@@ -272,6 +272,29 @@ impl View {
         self.put_value(key, Value::Stored(value), expiry)
     }
 
+    /// Overwrites a part of a string, after zeros if it is too short. A round copies the string only once for all its
+    /// patches, so the caller must not hold the old value.
+    pub(crate) fn patch(&mut self, key: Vec<u8>, offset: usize, part: &[u8]) -> Result<(), Stop> {
+        let stored = match self.get(&key)? {
+            None => Bytes::new(),
+            Some(Value::Stored(stored)) => stored,
+            Some(Value::Collection(_)) => return Err(layout::WRONG_TYPE.into()),
+        };
+        let Some(stored_offset) = layout::locate_patch(&stored, offset, part)? else {
+            let mut string = layout::decode_string(stored)?.to_vec();
+            string.resize(string.len().max(offset + part.len()), 0);
+            string[offset..][..part.len()].copy_from_slice(part);
+            return Ok(self.put(key, layout::encode_string(string.into()), Expiry::Keep)?);
+        };
+        if self.changes.may_patch(&key) {
+            drop(stored);
+        } else {
+            self.put(key.clone(), stored, Expiry::Keep)?;
+        }
+        self.changes.patch(&key, stored_offset, part);
+        Ok(self.check_size()?)
+    }
+
     pub(crate) fn kind(&mut self, name: &[u8]) -> Result<Option<Kind>, Stop> {
         Ok(self.get(&self.key(name))?.as_ref().map(Value::kind).transpose()?)
     }
