@@ -69,7 +69,8 @@ pub(crate) struct Progress {
     /// That of the present round, and the most of any earlier one.
     overtime: Option<Overtime>,
     earlier_overtime: Duration,
-    /// The time of the rounds that have only found out which keys the job needs, and that for an eviction.
+    /// The time of the rounds that have only found out what the job needs, of the first large ones that have lost a
+    /// conflict, and that for an eviction.
     delay: Duration,
 }
 

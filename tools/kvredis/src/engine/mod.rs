@@ -36,8 +36,11 @@ const PAUSE_MAX: Duration = Duration::from_millis(20);
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Further time for a write that waits for the evictor. With `--reply-timeout`, it stays below the 5 s of most clients.
 const EVICTION_WAIT: Duration = Duration::from_secs(3);
-/// Number of conflicts after which a round claims the turn.
+/// Number of conflicts after which a small round claims the turn. A large one claims it after the first.
 const CONFLICTS_BEFORE_CLAIM: u64 = 3;
+/// Maximum number of lost large rounds whose time a job gets back. Each other gateway may win once more before it sees the
+/// claim.
+const REFUNDED_ROUNDS_MAX: u64 = 4;
 /// Number of failed rounds with assumptions after which a batch fetches each key. It may follow a chain of keys.
 const EXPLORATIONS_MAX: u32 = 4;
 
@@ -141,9 +144,6 @@ impl Engine {
         let mut claim = None;
         let mut explorations = 0;
         for conflicts in 0.. {
-            if conflicts == CONFLICTS_BEFORE_CLAIM {
-                claim = Some(self.turn.claim(&batch.keys));
-            }
             if self.turn.delays(&batch.keys) {
                 self.turn.wait().await;
             }
@@ -172,10 +172,15 @@ impl Engine {
             }
             guesses = round.view.used_keys();
             explorations += u32::from(round.view.has_assumed());
-            if round.view.has_assumed() || round.view.relies_on_predictions() {
+            let is_large = !round.view.overtime.get().is_zero();
+            let has_guessed = round.view.has_assumed() || round.view.relies_on_predictions();
+            if has_guessed || (is_large && conflicts < REFUNDED_ROUNDS_MAX) {
                 for job in jobs_of(&batch) {
                     job.add_delay(began.elapsed());
                 }
+            }
+            if claim.is_none() && (is_large || conflicts + 1 >= CONFLICTS_BEFORE_CLAIM) {
+                claim = Some(self.turn.claim(&batch.keys, began.elapsed()));
             }
             // The pause doesn't grow, because the loser would then starve while the winner goes on at full speed. For
             // the same reason, half of the retries have none.

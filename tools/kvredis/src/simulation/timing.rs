@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{MS, TestGateway, cluster_builder, numbers, start_cluster};
+use super::{MS, ROOT, TestGateway, cluster_builder, numbers, start_cluster};
 use crate::abort::Abort;
-use crate::layout::Kind;
+use crate::cache::Cache;
+use crate::layout::{self, Kind};
 use crate::peer::Peer;
 use crate::resp::Reply;
 use crate::view::View;
@@ -43,6 +45,50 @@ async fn a_busy_gateway_starves_no_other() {
             () = rival => {}
         }
     }
+}
+
+/// Each pop needs round trips for its pages, and nothing is cached. So each attempt takes seconds.
+#[tokio::test]
+async fn a_long_round_wins_against_rare_writes_at_another_gateway() {
+    let cluster = cluster_builder(1).delay(20 * MS, 25 * MS).start().await.unwrap();
+    let [mut slow, mut other] = [(); 2].map(|()| TestGateway::start(&cluster, "--reply-timeout 1m"));
+    *slow.logins.gateway.pages.lock() = Cache::new(0, slow.logins.gateway.budget.reserve());
+    let mut connection = slow.connect();
+    let mut producer = other.connect();
+    let names = Vec::from_iter((0..30).map(|number| format!("list{number}")));
+    let elements = format!("{:0100} ", 0).repeat(40);
+    for name in &names {
+        producer.call(&format!("RPUSH {name} {elements}")).await;
+    }
+    let pops = String::from_iter(names.iter().map(|name| format!("LPOP {name}; ")));
+    let produce = async {
+        loop {
+            assert!(matches!(producer.call("RPUSH list0 x").await, Some(Reply::Integer(_))));
+            sleep(400 * MS).await;
+        }
+    };
+    // The next attempt would fetch the pages in advance, unless there are too many keys.
+    let many_keys = String::from_iter((0..1100).map(|number| format!("k{number} ")));
+    let transaction = format!("MULTI; EXISTS {many_keys}; {pops} EXEC");
+    tokio::select! {
+        () = produce => {}
+        reply = connection.call(&transaction) => assert!(matches!(reply, Some(Reply::Array(_))), "{reply:?}"),
+    }
+    assert!(slow.logins.gateway.stats.lock().conflicts > 0);
+}
+
+#[tokio::test]
+async fn a_claim_that_nobody_renews_or_removes_stops_delaying_writes() {
+    let cluster = start_cluster(1).await;
+    let mut gateway = TestGateway::start(&cluster, "--reply-timeout 5s");
+    let claim = [[0; 8], xxh3_64_with_seed(b"n", 0).to_be_bytes()].concat();
+    cluster.client().await.unwrap().put(&layout::turn_key(ROOT), &claim).await.unwrap();
+    let mut connection = gateway.connect();
+    let began = Instant::now();
+    for count in 1..50 {
+        assert_eq!(connection.call("INCR n").await, Some(Reply::Integer(count)));
+    }
+    assert!((3000 * MS..5000 * MS).contains(&began.elapsed()));
 }
 
 #[tokio::test]
