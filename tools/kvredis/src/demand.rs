@@ -10,7 +10,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::census::Census;
-use crate::pressure::Pressure;
+use crate::pressure::Pressures;
 
 /// Minimum number of new pages that wake the sweeper: a few megabytes.
 const NEW_PAGES_MIN: usize = if cfg!(test) { 50 } else { 500 };
@@ -28,7 +28,7 @@ pub(crate) struct Demand {
     /// Number of pages that commands have created since the present pass began.
     new_pages: Mutex<usize>,
     progress: watch::Sender<Progress>,
-    pub(crate) pressure: Pressure,
+    pub(crate) pressures: Pressures,
     pub(crate) census: Mutex<Option<Census>>,
 }
 

@@ -12,6 +12,7 @@ use crate::budget::Budget;
 use crate::collection::PageCache;
 use crate::demand::Demand;
 use crate::predictor::ValueCache;
+use crate::pressure::{Limit, Need};
 
 /// The release of Redis whose behavior the commands follow. Clients choose their commands by it.
 pub(crate) const REDIS_VERSION: &str = "7.2.4";
@@ -47,8 +48,8 @@ impl Gateway {
     }
 
     /// Asks the evictors of all roots for memory. Returns whether one of them may succeed.
-    pub(crate) fn ask_for_memory(&self, bytes: usize) -> bool {
-        self.demands.lock().values().filter(|of_root| of_root.pressure.ask(bytes)).count() > 0
+    pub(crate) fn ask_for_memory(&self, need: &Need) -> bool {
+        self.demands.lock().values().filter(|of_root| of_root.pressures.ask(&Limit::Memory, need)).count() > 0
     }
 
     /// The time since 1970, at least a microsecond after the last call. Scripts use it to name entries.
@@ -88,7 +89,7 @@ impl ClusterMemory {
 }
 
 /// An amount of data, in the two units of a tenant's limits.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Volume {
     pub(crate) keys: usize,
     pub(crate) bytes: usize,
@@ -98,6 +99,11 @@ impl Volume {
     pub(crate) fn add(&mut self, other: Volume) {
         self.keys += other.keys;
         self.bytes += other.bytes;
+    }
+
+    /// Each unit stops at zero.
+    pub(crate) fn minus(self, other: Volume) -> Volume {
+        Volume { keys: self.keys.saturating_sub(other.keys), bytes: self.bytes.saturating_sub(other.bytes) }
     }
 
     /// Whether it is as large as the goal in one of the units.

@@ -18,7 +18,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::cli::Cli;
 use crate::connection::{self, Socket};
-use crate::evictor::{Evictor, moves};
+use crate::evictor::{self, moves};
 use crate::faults::Faults;
 use crate::gateway::Gateway;
 use crate::limits::GUEST_TIMEOUT;
@@ -75,7 +75,7 @@ impl Server<'_> {
         let sweeper = |root| Sweeper::new(logins.clone(), root, self.cli.sweep_interval).run();
         let mut background: JoinSet<()> = logins.roots().into_iter().map(sweeper).collect();
         for root in logins.roots().into_iter().filter(|_| !self.gateway.evictable.is_empty()) {
-            background.spawn(Evictor::new(logins.clone(), root).run());
+            background.spawn(evictor::run(logins.clone(), root));
         }
         if !self.gateway.evictable.is_empty() {
             background.spawn(moves::make_room(logins.clone()));

@@ -18,7 +18,7 @@ use crate::gateway::Gateway;
 use crate::layout;
 use crate::peer::Peer;
 use crate::predictor::Predictor;
-use crate::pressure::Shortage;
+use crate::pressure::{Limit, Need};
 use crate::waiters::Waiters;
 
 /// Maximum sizes of a user's caches.
@@ -45,8 +45,6 @@ pub(crate) struct User {
     pub(crate) predictor: Predictor,
     /// The time until which reads use the query of release 0.4.0.
     pub(crate) has_old_nodes_until: Mutex<Instant>,
-    /// The reason of the last `OOM` from the cluster.
-    shortage: Mutex<Shortage>,
     is_retired: AtomicBool,
     is_diagnosing: AtomicBool,
 }
@@ -68,7 +66,6 @@ impl User {
             peers: Mutex::default(),
             predictor: Predictor::new(gateway.values.clone()),
             has_old_nodes_until: Mutex::new(Instant::now()),
-            shortage: Mutex::default(),
             is_retired: AtomicBool::new(false),
             is_diagnosing: AtomicBool::new(false),
             gateway,
@@ -141,23 +138,14 @@ impl User {
         if is_final && !self.is_retired.swap(true, Relaxed) {
             tracing::warn!(root = self.root, "closing the connections of a user: {error}");
         }
-        if error.is_quota_exceeded() {
-            *self.shortage.lock() = Shortage::Tenant;
-        } else if error.is_state_full() {
-            *self.shortage.lock() = Shortage::Memory;
-        } else if error.kind == ErrorKind::DiskFull {
-            *self.shortage.lock() = Shortage::Disk;
-        }
         error.into()
     }
 
     /// Asks the evictors that could make room for a refused write. Returns whether one of them may succeed.
-    pub(crate) fn ask_evictors(&self, bytes: usize) -> bool {
-        match *self.shortage.lock() {
-            _ if self.gateway.evictable.is_empty() => false,
-            Shortage::Memory => self.gateway.ask_for_memory(bytes),
-            Shortage::Tenant => self.demand.pressure.ask(bytes),
-            Shortage::Disk => false,
+    pub(crate) fn ask_evictors(&self, limit: &Limit, need: &Need) -> bool {
+        match limit {
+            Limit::Memory => self.gateway.ask_for_memory(need),
+            Limit::Tenant(_) => self.demand.pressures.ask(limit, need),
         }
     }
 

@@ -8,6 +8,7 @@ from resp import Error, Refusal
 from servers import start_gateway
 from support import TIMEOUT_S, until
 from synod import Client
+from test_eviction import limit_nodes
 
 MARKER = b"\xffsynod\x00\xfe"
 # So many pages exceed a usual transaction.
@@ -137,10 +138,7 @@ def test_neither_producers_nor_readers_use_up_the_room_for_claims(client, limit)
 @pytest.mark.slow
 def test_a_backlog_that_fills_the_cluster_can_be_read_and_trimmed(start_cluster, stack):
     cluster = start_cluster("--nodes", "1", "--shards", "8")
-    cluster.kill(1)
-    for path in cluster.directory.glob("n*/node.toml"):
-        path.write_text(f'{path.read_text()}\n[limits]\nstate = "4MiB"\n')
-    cluster.restart(1)
+    limit_nodes(cluster, "4MiB", 1)
     client = stack.enter_context(start_gateway(cluster.endpoints)).connect()
     assert client("XGROUP CREATE jobs workers 0 MKSTREAM") == "OK"
     for count in (200, 10, 1):

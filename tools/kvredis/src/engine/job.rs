@@ -14,8 +14,9 @@ use crate::gateway::Volume;
 use crate::layout;
 use crate::overtime::{self, Overtime};
 use crate::peer::Peer;
+use crate::pressure::{Limit, Need, Shortage};
 use crate::resp::Reply;
-use crate::view::{Attempt, Stamp};
+use crate::view::{Attempt, Growth, Stamp};
 
 /// A request with one reply.
 #[derive(Clone)]
@@ -66,6 +67,9 @@ pub(crate) struct Progress {
     pub(super) has_many_pages: bool,
     /// Whether a round has found no room for its removals or deliveries, so that the next ones are frugal.
     pub(super) is_frugal: bool,
+    /// The limit that has refused the last round, and the growth that the first refused one has measured.
+    pub(super) shortage: Option<Shortage>,
+    pub(super) growth: Option<Growth>,
     /// That of the present round, and the most of any earlier one.
     overtime: Option<Overtime>,
     earlier_overtime: Duration,
@@ -137,6 +141,15 @@ impl Job {
     pub(super) fn written(&self) -> Volume {
         let writes = || self.commands().filter(|command| command.spec.may_write());
         Volume { keys: writes().flat_map(Command::names).count(), bytes: writes().map(Command::bytes).sum() }
+    }
+
+    /// The request for room after a refusal. `None` unless eviction is on, and might help.
+    pub(super) fn take_need(&self) -> Option<(Limit, Need)> {
+        let mut progress = self.progress.lock();
+        let shortage = progress.shortage.take()?;
+        let Growth { volume, groups } = progress.growth.clone()?;
+        let need = Need { bytes: volume.bytes, least: shortage.counted(volume), groups };
+        Some((shortage.limit, need))
     }
 
     /// The hashes of the named and watched keys. A script without keys probably conflicts with itself, so it counts as one.

@@ -74,7 +74,8 @@ impl Engine {
             }
             job.undo_commit();
             if eviction_deadline.is_none_or(|end| Instant::now() < end)
-                && self.user.ask_evictors(job.written().bytes)
+                && let Some((limit, need)) = job.take_need()
+                && self.user.ask_evictors(&limit, &need)
             {
                 if eviction_deadline.is_none() {
                     eviction_deadline = Some(Instant::now() + EVICTION_WAIT + gateway.reply_timeout / 4);

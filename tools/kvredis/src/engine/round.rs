@@ -108,8 +108,23 @@ impl<'a> Round<'a> {
                 None
             }
             Err(Abort::Refused(_)) if is_merged => Some(vec![Verdict::Split; jobs.len()]),
-            Err(abort) => Some(vec![Verdict::Failed(abort); jobs.len()]),
+            Err(abort) => {
+                if abort.is_store_full() && !self.engine.user.gateway.evictable.is_empty() {
+                    Box::pin(self.record_need(jobs[0])).await;
+                }
+                Some(vec![Verdict::Failed(abort); jobs.len()])
+            }
         }
+    }
+
+    /// Tells a refused job how much room it needs. If that can't be measured, nothing is evicted for it.
+    async fn record_need(&self, job: &Job) {
+        let Some(shortage) = self.view.shortage() else { return };
+        if job.progress.lock().growth.is_none() {
+            let growth = self.view.measure_growth().await.ok();
+            job.progress.lock().growth = growth;
+        }
+        job.progress.lock().shortage = Some(shortage);
     }
 
     /// A frugal round needs less room, and its trims read fewer pages. A pop first does without its receipt.

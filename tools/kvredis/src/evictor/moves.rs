@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::health::{INTERVAL, REFUSED_PAUSE, memory_of, usage_of_nodes};
 use crate::logins::{Background, Logins, is_refusal};
+use crate::pressure::Need;
 use crate::user::User;
 
 /// Time between two checks while a move waits. It tries again only after seconds, and writes use up the room meanwhile.
@@ -48,7 +49,7 @@ pub(crate) async fn make_room(logins: Arc<Logins>) {
             Ok(Some(0)) => WAITING_INTERVAL,
             Ok(Some(bytes)) => {
                 // A step frees twice the request.
-                logins.gateway.ask_for_memory(bytes as usize / 2);
+                logins.gateway.ask_for_memory(&Need { bytes: bytes as usize / 2, ..Need::default() });
                 WAITING_INTERVAL
             }
             Err(error) if is_refusal(&error) => REFUSED_PAUSE,

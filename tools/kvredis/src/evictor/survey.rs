@@ -12,8 +12,8 @@ use redis_layout::head::Head;
 use redis_layout::keys::{Id, PageKey};
 use tokio::time::Instant;
 
+use super::scope::Scope;
 use crate::gateway::Volume;
-use crate::limits::DATABASES;
 use crate::user::User;
 use crate::{glob, layout};
 
@@ -34,7 +34,7 @@ pub(super) struct Victim {
     /// The id of a collection's pages.
     pub(super) pages: Option<Id>,
     /// Its size with those pages.
-    pub(super) bytes: usize,
+    pub(super) volume: Volume,
     shard: u16,
     rank: Rank,
 }
@@ -94,12 +94,16 @@ struct Shard {
 
 #[derive(Default)]
 pub(super) struct Survey {
+    pub(super) scope: Scope,
     /// The prefixes that remain to be scanned, the present one last, and the position in that one.
     prefixes: Vec<Vec<u8>>,
     after: Option<Vec<u8>>,
     victims: Vec<Victim>,
     memory: usize,
     seen: Volume,
+    /// The keys and pages that the present scan and the last complete one have seen, less those evicted since.
+    scanned: Volume,
+    scanned_before: Volume,
     shards: BTreeMap<u16, Shard>,
     /// The shards of earlier surveys, the oldest first.
     history: VecDeque<BTreeMap<u16, Shard>>,
@@ -110,18 +114,28 @@ impl Survey {
         !self.prefixes.is_empty()
     }
 
+    /// Forgets all keys, but not the earlier surveys that date them.
+    pub(super) fn restart_with(&mut self, scope: Scope) {
+        *self = Survey { scope, history: mem::take(&mut self.history), ..Survey::default() };
+    }
+
     /// Does nothing if it is running.
-    pub(super) fn begin(&mut self, user: &User) {
-        if self.is_running() {
-            return;
+    pub(super) fn begin(&mut self) {
+        if !self.is_running() {
+            self.prefixes.extend(self.scope.prefixes.iter().rev().cloned());
         }
-        for pattern in &user.gateway.evictable {
-            let prefix = glob::literal_prefix(pattern.as_bytes());
-            self.prefixes.extend((0..DATABASES).map(|database| user.key(database, prefix)));
-        }
-        self.prefixes.sort_unstable();
-        self.prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
-        self.prefixes.reverse();
+    }
+
+    /// The data that eviction is known to be able to free.
+    pub(super) fn evictable(&self) -> Volume {
+        let mut most = self.scanned;
+        most.add(self.scanned_before.minus(self.scanned));
+        most
+    }
+
+    pub(super) fn on_evicted(&mut self, volume: Volume) {
+        self.scanned = self.scanned.minus(volume);
+        self.scanned_before = self.scanned_before.minus(volume);
     }
 
     pub(super) async fn read_page(&mut self, user: &User) -> Result<(), Error> {
@@ -139,10 +153,16 @@ impl Survey {
         for pair in pairs {
             if let Some(page) = PageKey::of_collection(&pair.key) {
                 self.add_page(page, pair.key.len() + pair.value.len());
-            } else if is_evictable(user, &pair.key) {
+            } else if is_evictable(user, &pair.key)
+                && let Some(place) = routing.locate(&pair.key)
+                && self.scope.groups.as_ref().is_none_or(|groups| groups.contains(&place.group))
+            {
                 let deadline = scan.take_ttl(&pair.key).map(|ttl| now + ttl);
-                self.add(routing.locate(&pair.key).map_or(0, |place| place.shard.0), pair, deadline);
+                self.add(place.shard.0, pair, deadline);
             }
+        }
+        if !self.is_running() {
+            self.scanned_before = mem::take(&mut self.scanned);
         }
         if self.memory > MEMORY_MAX {
             self.keep_first(self.victims.len() / 2);
@@ -163,10 +183,11 @@ impl Survey {
                 place: 0,
             }
         });
-        let bytes = key.len() + value.len();
+        let volume = Volume { keys: 1, bytes: key.len() + value.len() };
         let victim =
-            Victim { pages: Head::parse(&value).map(|head| head.id), key, version, bytes, shard, rank };
-        self.seen.add(Volume { keys: 1, bytes });
+            Victim { pages: Head::parse(&value).map(|head| head.id), key, version, volume, shard, rank };
+        self.seen.add(volume);
+        self.scanned.add(volume);
         self.memory += victim.memory();
         self.victims.push(victim);
     }
@@ -176,7 +197,8 @@ impl Survey {
         if let Ok(index) = self.victims.binary_search_by(|victim| victim.key[..].cmp(page.head))
             && self.victims[index].pages == Some(page.id)
         {
-            self.victims[index].bytes += bytes;
+            self.victims[index].volume.add(Volume { keys: 1, bytes });
+            self.scanned.add(Volume { keys: 1, bytes });
             self.seen.bytes += bytes;
         }
     }

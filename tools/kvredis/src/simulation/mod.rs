@@ -22,7 +22,7 @@ use tokio::time::{advance, sleep};
 
 use crate::cli::Cli;
 use crate::connection;
-use crate::evictor::{Evictor, moves};
+use crate::evictor::{self, moves};
 use crate::logins::{Logins, Upstream};
 use crate::peer::Peer;
 use crate::resp::{Protocol, Reply};
@@ -68,7 +68,7 @@ impl TestGateway {
         let mut tasks = JoinSet::new();
         tasks.spawn(Sweeper::new(logins.clone(), ROOT.to_owned(), cli.sweep_interval).run());
         if !logins.gateway.evictable.is_empty() {
-            tasks.spawn(Evictor::new(logins.clone(), ROOT.to_owned()).run());
+            tasks.spawn(evictor::run(logins.clone(), ROOT.to_owned()));
             tasks.spawn(moves::make_room(logins.clone()));
         }
         TestGateway { logins, tasks, shutdown: watch::Sender::new(()) }

@@ -177,7 +177,7 @@ impl Draft {
             Ok(reply) if reply.held => Ok(()),
             Ok(_) => Err(Abort::Conflict),
             Err(error) if is_too_large(&error) => Err(Abort::commit_too_large()),
-            Err(error) => Err(view.user.on_error(error)),
+            Err(error) => Err(view.on_write_error(error)),
         }
     }
 

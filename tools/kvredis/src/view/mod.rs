@@ -5,6 +5,7 @@
 mod changes;
 mod commit;
 mod fetch;
+mod growth;
 mod pages;
 mod placement;
 mod shortcuts;
@@ -31,12 +32,14 @@ use crate::limits::{
 };
 use crate::overtime::{KEY_BYTES, Overtime, QUERY_BYTES};
 use crate::peer::Peer;
+use crate::pressure::Shortage;
 use crate::user::User;
 use changes::{Change, Changes};
 pub(crate) use changes::{Expiry, Value};
 pub(crate) use commit::Commit;
 use fetch::{Content, Fetched, GUESSED_BYTES_MAX, Observed};
 pub(crate) use fetch::{FEW_KEYS, Stamp};
+pub(crate) use growth::Growth;
 pub(crate) use shortcuts::Shortcuts;
 pub(crate) use trial::Trial;
 
@@ -129,6 +132,8 @@ pub(crate) struct View {
     is_atomic: bool,
     /// Whether a command arrived after the keys were fetched.
     is_outdated: bool,
+    /// The limit that has refused the last write.
+    shortage: Mutex<Option<Shortage>>,
     memory: Reservation,
 }
 
@@ -159,6 +164,7 @@ impl View {
             assumed: Vec::new(),
             is_atomic: true,
             is_outdated: false,
+            shortage: Mutex::default(),
             memory: user.gateway.budget.reserve(),
         }
     }

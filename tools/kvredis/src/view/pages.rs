@@ -1,13 +1,16 @@
 //! Fetches the pages that a command has skipped, or that a commit copies.
 
 use bytes::Bytes;
-use redis_layout::keys::{Id, PageKey, page_key};
+use client::ScanOptions;
+use redis_layout::keys::{Id, PageKey, page_key, pages_prefix};
 use redis_layout::page::{self, Link};
 
 use super::{Shortcuts, Stamp, View};
 use crate::abort::Abort;
 use crate::collection::DAMAGED;
+use crate::gateway::Volume;
 use crate::reader::Reader;
+use crate::user::User;
 
 /// Maximum number of pages in a query.
 const QUERY_PAGES_MAX: usize = 512;
@@ -51,6 +54,17 @@ pub(super) async fn read_linked(
         pages.push((link.number, value));
     }
     Ok(pages)
+}
+
+/// Adds up the stored pages of a collection, without holding them.
+pub(super) async fn measure(user: &User, head: &[u8], id: Id) -> Result<Volume, Abort> {
+    let mut scan = user.client.scan(&pages_prefix(head, id), ScanOptions::default());
+    let mut volume = Volume::default();
+    while let Some(pages) = user.read(scan.next_page()).await? {
+        let bytes = pages.iter().map(|page| page.key.len() + page.value.len()).sum();
+        volume.add(Volume { keys: pages.len(), bytes });
+    }
+    Ok(volume)
 }
 
 /// A wrong page under an unchanged head stays wrong, so the round must not try again. But a shortcut may have led to it.

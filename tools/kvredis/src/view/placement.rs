@@ -266,9 +266,9 @@ impl Placed {
         self.heads.push((key.to_vec(), head));
         self.stages.push((Stage::new(key, id, first_page), replaced));
         let (stage, _) = self.stages.last().expect("it was just added");
-        check_open(user, stage.open(&user.client, guard).await)?;
+        check_open(view, stage.open(&user.client, guard).await)?;
         for batch in stage::batches(&pages) {
-            check_open(user, stage.write(&user.client, batch).await)?;
+            check_open(view, stage.write(&user.client, batch).await)?;
         }
         self.new_pages += pages.len();
         Ok(())
@@ -287,7 +287,7 @@ impl Placed {
         self.heads.push((copy.key().to_vec(), head));
         self.stages.push((Stage::new(copy.key(), copy.id(), 0), Vec::new()));
         let (stage, _) = self.stages.last().expect("it was just added");
-        check_open(user, stage.open(&user.client, Transaction::new()).await)?;
+        check_open(view, stage.open(&user.client, Transaction::new()).await)?;
         let mut bytes = 0;
         while !links.is_empty() {
             let read = pages::read_linked(view, origin, &mut links).await?.into_iter();
@@ -297,7 +297,7 @@ impl Placed {
             bytes += 2 * pages.iter().map(|(key, page)| KEY_BYTES + key.len() + page.len()).sum::<usize>();
             view.overtime.cover(bytes);
             for batch in stage::batches(&pages) {
-                check_open(user, stage.write(&user.client, batch).await)?;
+                check_open(view, stage.write(&user.client, batch).await)?;
             }
             self.new_pages += pages.len();
         }
@@ -318,8 +318,8 @@ impl Placed {
 }
 
 /// Fails unless a step of a stage has found it open. No client sees that step, so its outcome doesn't matter.
-fn check_open(user: &User, is_open: Result<bool, client::Error>) -> Result<(), Abort> {
-    match is_open.map_err(|error| user.on_error(error)) {
+fn check_open(view: &View, is_open: Result<bool, client::Error>) -> Result<(), Abort> {
+    match is_open.map_err(|error| view.on_write_error(error)) {
         Ok(true) => Ok(()),
         Ok(false) => Err(Abort::Conflict),
         Err(Abort::Unknown(reason)) => Err(Abort::TryAgain(reason)),
