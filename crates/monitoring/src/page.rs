@@ -117,6 +117,19 @@ pub fn of_tool(
     name: &'static str,
     metrics: impl Fn(&HeaderMap) -> Response + Clone + Send + Sync + 'static,
 ) -> Router {
+    of_server(name, metrics, || Ok(()))
+}
+
+/// The pages of a program that serves clients. `check_ready` fails with the reason why it shouldn't get any yet.
+pub fn of_server(
+    name: &'static str,
+    metrics: impl Fn(&HeaderMap) -> Response + Clone + Send + Sync + 'static,
+    check_ready: impl Fn() -> Result<(), String> + Clone + Send + Sync + 'static,
+) -> Router {
+    let readiness = move || match check_ready() {
+        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+    };
     Router::new()
         .route(
             "/",
@@ -124,7 +137,7 @@ pub fn of_tool(
         )
         .route("/metrics", get(move |headers: HeaderMap| ready(metrics(&headers))))
         .route("/livez", get(async || "ok\n"))
-        .route("/readyz", get(async || "ok\n"))
+        .route("/readyz", get(move || ready(readiness())))
 }
 
 /// Answers a request with these headers.

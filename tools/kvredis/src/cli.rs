@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use client::{ClientOptions, Consistency};
@@ -47,7 +48,7 @@ pub(crate) struct Cli {
     /// Another root for clients that give this name in AUTH; may be repeated
     #[arg(long, value_name = "NAME=ROOT", value_parser = user_root)]
     user_root: Vec<(String, String)>,
-    /// Certificate for TLS with Redis clients (PEM); SIGHUP reloads it
+    /// Certificate for TLS with Redis clients (PEM); it is reloaded when it changes
     #[arg(long, env = "KVREDIS_TLS_CERT", value_name = "FILE", requires = "tls_key")]
     pub(crate) tls_cert: Option<PathBuf>,
     /// Private key of --tls-cert (PEM)
@@ -122,6 +123,7 @@ impl Cli {
             started: Instant::now(),
             stats: Mutex::new(Stats::new()),
             health: Mutex::default(),
+            has_reached_cluster: AtomicBool::new(false),
             demands: Mutex::default(),
             last_time: Mutex::default(),
         }

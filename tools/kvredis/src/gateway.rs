@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
@@ -36,6 +37,8 @@ pub(crate) struct Gateway {
     pub(crate) started: Instant,
     pub(crate) stats: Mutex<Stats>,
     pub(crate) health: Mutex<Health>,
+    /// Whether a node has ever answered. It makes the gateway ready.
+    pub(crate) has_reached_cluster: AtomicBool,
     /// By root.
     pub(crate) demands: Mutex<BTreeMap<String, Arc<Demand>>>,
     /// The last result of [`Gateway::unique_time`].

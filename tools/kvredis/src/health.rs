@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use client::{Error, ScanOptions, v1};
@@ -24,6 +25,10 @@ pub(crate) async fn watch(logins: Arc<Logins>) {
     let mut has_advised = false;
     loop {
         let connected = background.connect().await;
+        let has_reached_cluster = &logins.gateway.has_reached_cluster;
+        if !has_reached_cluster.load(Relaxed) && logins.finds_node_for_clients(INTERVAL).await {
+            has_reached_cluster.store(true, Relaxed);
+        }
         if !has_advised && let Some(engine) = background.engines().first() {
             advise_one_group(&engine.user).await;
             has_advised = true;
@@ -37,7 +42,12 @@ pub(crate) async fn watch(logins: Arc<Logins>) {
         };
         // A node that refuses a call has answered it.
         let error = checked.err().filter(|error| !is_refusal(error) && !error.is_throttled());
-        let problem = error.map(|error| format!("cannot connect: {error}"));
+        let mut problem = error.map(|error| format!("cannot connect: {error}"));
+        if !has_reached_cluster.load(Relaxed) {
+            problem.get_or_insert_with(|| {
+                "no node has accepted the TLS settings or the shared credentials".to_owned()
+            });
+        }
         match (&problem, logged.is_some()) {
             (Some(problem), false) => tracing::warn!("{problem}; check --endpoints and `kvctl status`"),
             (None, true) => tracing::info!("the cluster answers again"),

@@ -2,10 +2,13 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
+use std::error::Error as _;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use client::{Access, Client, ClientOptions, Consistency, ErrorKind, Tls, Token};
+use client::{Access, Client, ClientOptions, Consistency, ErrorKind, Tls, Token, v1};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use ring::digest;
 use tokio::sync::OnceCell;
@@ -108,6 +111,22 @@ impl Logins {
         self.access(None, true)
     }
 
+    /// Whether a node answers a client without a token, if only to ask for one. A failed handshake is no answer, although
+    /// its error has the same kind.
+    pub(crate) async fn finds_node_for_clients(&self, within: Duration) -> bool {
+        // Clients without a token depend on the refused credentials.
+        if self.upstream.shares_credentials {
+            return false;
+        }
+        let access = self.access(None, false);
+        let answers = async |endpoint: &String| {
+            let Ok(mut node) = client::admin(endpoint, within, &access).await else { return false };
+            let Err(status) = node.get_routing(v1::RoutingRequest {}).await else { return true };
+            status.source().is_none() && access.refusal(endpoint, &status).is_some()
+        };
+        join_all(self.upstream.options.endpoints.iter().map(answers)).await.contains(&true)
+    }
+
     /// The users who have logged in to a root.
     fn engines(&self, root: &str) -> Vec<Arc<Engine>> {
         let known = self.known.lock();
@@ -188,6 +207,7 @@ impl Logins {
     async fn start_engine(&self, root: &str, access: Access) -> Result<Arc<Engine>, client::Error> {
         let Upstream { options, consistency, .. } = &self.upstream;
         let client = Client::connect(ClientOptions { access, ..options.clone() }).await?;
+        self.gateway.has_reached_cluster.store(true, Relaxed);
         let user = User::new(self.gateway.clone(), client, *consistency, options.timeout, root.to_owned());
         Ok(Arc::new(Engine::new(user)))
     }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use monitoring::page::{self, Counter, Gauge, Page, label};
 use prometheus_client::collector::Collector;
@@ -12,10 +13,20 @@ use crate::gateway::Gateway;
 
 pub(crate) fn serve(listener: TcpListener, gateway: Arc<Gateway>) {
     let mut registry = monitoring::process::registry();
-    registry.register_collector(Box::new(Metrics(gateway)));
+    registry.register_collector(Box::new(Metrics(gateway.clone())));
     let registry = Arc::new(registry);
-    let pages = page::of_tool("kvredis", move |headers| page::respond(&registry, headers));
+    let metrics = move |headers: &_| page::respond(&registry, headers);
+    let pages = page::of_server("kvredis", metrics, move || check_ready(&gateway));
     tokio::spawn(axum::serve(listener, pages).into_future());
+}
+
+/// A gateway with wrong settings must not replace one that works. A later outage affects all gateways alike, and their
+/// clients should wait for its end on their connections.
+fn check_ready(gateway: &Gateway) -> Result<(), String> {
+    if gateway.has_reached_cluster.load(Relaxed) {
+        return Ok(());
+    }
+    Err(gateway.health.lock().problem.clone().unwrap_or_default())
 }
 
 struct Metrics(Arc<Gateway>);

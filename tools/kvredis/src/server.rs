@@ -25,7 +25,8 @@ use crate::limits::GUEST_TIMEOUT;
 use crate::logins::{LOGIN_IDLE_MAX, Logins, Upstream};
 use crate::peer::Peer;
 use crate::sweeper::Sweeper;
-use crate::{health, metrics, tls};
+use crate::tls::Certificate;
+use crate::{health, metrics};
 
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: u32 = 4096;
@@ -41,14 +42,15 @@ pub(crate) struct Server<'a> {
     cli: &'a Cli,
     gateway: Arc<Gateway>,
     listener: TcpListener,
-    tls: Option<TlsAcceptor>,
+    certificate: Option<Certificate>,
     hangup: Signal,
 }
 
 impl Server<'_> {
     pub(crate) fn bind(cli: &Cli) -> Result<Server<'_>, Failure> {
-        let tls = load_tls(cli)?;
-        if tls.is_none() && !cli.allow_plaintext && !cli.listen.ip().is_loopback() {
+        let paths = cli.tls_cert.clone().zip(cli.tls_key.clone());
+        let certificate = paths.map(|(cert, key)| Certificate::load(cert, key)).transpose()?;
+        if certificate.is_none() && !cli.allow_plaintext && !cli.listen.ip().is_loopback() {
             let failure = Failure::usage(format!("{} isn't a loopback address, so it needs TLS", cli.listen));
             return Err(
                 failure.hint("add --tls-cert and --tls-key, or --allow-plaintext in a trusted network")
@@ -65,19 +67,28 @@ impl Server<'_> {
             metrics::serve(listener, gateway.clone());
         }
         let hangup = signal(SignalKind::hangup())?;
-        Ok(Server { address: listener.local_addr()?, metrics_address, cli, gateway, listener, tls, hangup })
+        Ok(Server {
+            address: listener.local_addr()?,
+            metrics_address,
+            cli,
+            gateway,
+            listener,
+            certificate,
+            hangup,
+        })
     }
 
     /// Serves until `stop` ends. Running commands then still get their replies.
-    pub(crate) async fn run<T>(mut self, upstream: Upstream, stop: impl Future<Output = T>) -> T {
+    pub(crate) async fn run<T>(self, upstream: Upstream, stop: impl Future<Output = T>) -> T {
+        let Server { cli, gateway, listener, certificate, hangup, .. } = self;
         let faults = upstream.faults.clone();
-        let logins = Arc::new(Logins::new(self.gateway.clone(), upstream));
-        let sweeper = |root| Sweeper::new(logins.clone(), root, self.cli.sweep_interval).run();
+        let logins = Arc::new(Logins::new(gateway.clone(), upstream));
+        let sweeper = |root| Sweeper::new(logins.clone(), root, cli.sweep_interval).run();
         let mut background: JoinSet<()> = logins.roots().into_iter().map(sweeper).collect();
-        for root in logins.roots().into_iter().filter(|_| !self.gateway.evictable.is_empty()) {
+        for root in logins.roots().into_iter().filter(|_| !gateway.evictable.is_empty()) {
             background.spawn(evictor::run(logins.clone(), root));
         }
-        if !self.gateway.evictable.is_empty() {
+        if !gateway.evictable.is_empty() {
             background.spawn(moves::make_room(logins.clone()));
         }
         background.spawn(health::watch(logins.clone()));
@@ -85,60 +96,53 @@ impl Server<'_> {
         if let Some(faults) = &faults {
             background.spawn(faults.clone().poll());
         }
+        let tls = certificate.as_ref().map(Certificate::acceptor);
+        if let Some(certificate) = certificate {
+            background.spawn(certificate.renew(hangup));
+        }
         let shutdown = watch::Sender::new(());
         let mut connections = JoinSet::new();
         let mut stop = pin!(stop);
         let result = loop {
-            self.gateway.stats.lock().connections = connections.len();
-            tokio::select! {
-                           biased;
-                           result = &mut stop => break result,
-                           _ = self.hangup.recv() => self.reload(),
-                           Some(_) = connections.join_next() => {}
-                           accepted = self.listener.accept() => match accepted {
-                               Ok((stream, _)) if connections.len() >= self.gateway.connections_max => self.reject(stream),
-                               Ok((stream, address)) => {
-                                   let mut peer = self.admit(address);
-            peer.faults = faults.as_ref().map(Faults::connect);
-                                   connections.spawn(serve(stream, self.tls.clone(), peer, logins.clone(), shutdown.subscribe()));
-                               }
-                               Err(error) => {
-                                   tracing::warn!("cannot accept a connection: {error}");
-                                   tokio::time::sleep(ACCEPT_PAUSE).await;
-                               }
-                           },
-                       }
+            gateway.stats.lock().connections = connections.len();
+            let accepted = tokio::select! {
+                biased;
+                result = &mut stop => break result,
+                Some(_) = connections.join_next() => continue,
+                accepted = listener.accept() => accepted,
+            };
+            match accepted {
+                Ok((stream, _)) if connections.len() >= gateway.connections_max => reject(&gateway, stream),
+                Ok((stream, address)) => {
+                    let mut peer = admit(&gateway, address);
+                    peer.faults = faults.as_ref().map(Faults::connect);
+                    let tls = tls.as_ref().map(|newest| newest.borrow().clone());
+                    connections.spawn(serve(stream, tls, peer, logins.clone(), shutdown.subscribe()));
+                }
+                Err(error) => {
+                    tracing::warn!("cannot accept a connection: {error}");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
         };
-        drop(self.listener);
+        drop(listener);
         drop(shutdown);
         let finish = async { while connections.join_next().await.is_some() {} };
-        let _late = timeout(4 * self.gateway.reply_timeout, finish).await;
+        let _late = timeout(4 * gateway.reply_timeout, finish).await;
         result
-    }
-
-    fn admit(&self, address: SocketAddr) -> Peer {
-        let mut stats = self.gateway.stats.lock();
-        stats.accepted += 1;
-        Peer::new(stats.accepted, address)
-    }
-
-    fn reject(&self, stream: TcpStream) {
-        self.gateway.stats.lock().rejected += 1;
-        let _gone = stream
-            .into_std()
-            .and_then(|mut stream| stream.write_all(b"-ERR max number of clients reached\r\n"));
-    }
-
-    fn reload(&mut self) {
-        match load_tls(self.cli) {
-            Ok(tls) => self.tls = tls,
-            Err(failure) => tracing::warn!("keeping the old certificate: {}", failure.message()),
-        }
     }
 }
 
-fn load_tls(cli: &Cli) -> Result<Option<TlsAcceptor>, Failure> {
-    cli.tls_cert.as_deref().zip(cli.tls_key.as_deref()).map(|(cert, key)| tls::load(cert, key)).transpose()
+fn admit(gateway: &Gateway, address: SocketAddr) -> Peer {
+    let mut stats = gateway.stats.lock();
+    stats.accepted += 1;
+    Peer::new(stats.accepted, address)
+}
+
+fn reject(gateway: &Gateway, stream: TcpStream) {
+    gateway.stats.lock().rejected += 1;
+    let _gone =
+        stream.into_std().and_then(|mut stream| stream.write_all(b"-ERR max number of clients reached\r\n"));
 }
 
 fn listen(address: SocketAddr, flag: &str) -> Result<TcpListener, Failure> {

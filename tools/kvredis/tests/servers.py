@@ -32,12 +32,16 @@ class Gateway:
     def connect(self) -> Connection:
         return Connection(socket.create_connection((HOST, self.port)))
 
-    def page(self, path: str) -> str:
+    def get(self, path: str) -> tuple[int, str]:
         with closing(HTTPConnection(self.http_address, timeout=TIMEOUT_S)) as http:
             http.request("GET", path)
             response = http.getresponse()
-            assert response.status == 200
-            return response.read().decode()
+            return response.status, response.read().decode()
+
+    def page(self, path: str) -> str:
+        status, text = self.get(path)
+        assert status == 200
+        return text
 
     def metric(self, name: str) -> float:
         samples = dict(line.rsplit(" ", 1) for line in self.page("/metrics").splitlines())
