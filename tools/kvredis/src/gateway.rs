@@ -14,6 +14,7 @@ use crate::collection::PageCache;
 use crate::demand::Demand;
 use crate::predictor::ValueCache;
 use crate::pressure::{Limit, Need};
+use crate::volume::Volume;
 
 /// The release of Redis whose behavior the commands follow. Clients choose their commands by it.
 pub(crate) const REDIS_VERSION: &str = "7.2.4";
@@ -88,30 +89,6 @@ pub(crate) struct ClusterMemory {
 impl ClusterMemory {
     pub(crate) fn room(self) -> u64 {
         self.limit.saturating_sub(self.used)
-    }
-}
-
-/// An amount of data, in the two units of a tenant's limits.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Volume {
-    pub(crate) keys: usize,
-    pub(crate) bytes: usize,
-}
-
-impl Volume {
-    pub(crate) fn add(&mut self, other: Volume) {
-        self.keys += other.keys;
-        self.bytes += other.bytes;
-    }
-
-    /// Each unit stops at zero.
-    pub(crate) fn minus(self, other: Volume) -> Volume {
-        Volume { keys: self.keys.saturating_sub(other.keys), bytes: self.bytes.saturating_sub(other.bytes) }
-    }
-
-    /// Whether it is as large as the goal in one of the units.
-    pub(crate) fn reaches(self, goal: Volume) -> bool {
-        self.keys >= goal.keys || self.bytes >= goal.bytes
     }
 }
 

@@ -48,6 +48,7 @@ mod sweeper;
 mod tls;
 mod user;
 mod view;
+mod volume;
 mod waiters;
 
 use std::io;

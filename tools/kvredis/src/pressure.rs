@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::gateway::Volume;
+use crate::volume::Volume;
 
 /// Maximum number of different requests that wait for an evictor. A write whose request is dropped repeats it.
 const NEEDS_MAX: usize = 64;
@@ -58,7 +58,9 @@ pub(crate) struct Need {
     pub(crate) bytes: usize,
     /// The room without which eviction is in vain, in the unit of the limit.
     pub(crate) least: Volume,
-    /// The groups of the written keys. Empty if eviction helps in all groups.
+    /// The part of `least` that the write had staged when it was refused.
+    pub(crate) staged: Volume,
+    /// The groups that would get the data.
     pub(crate) groups: BTreeSet<GroupId>,
 }
 
@@ -109,7 +111,8 @@ pub(crate) struct Pressure {
 
 impl Pressure {
     fn ask(&self, need: &Need) -> bool {
-        if self.hopeless.lock().iter().any(|(refused, until)| refused == need && Instant::now() < *until) {
+        let is_like = |refused: &Need| refused.least == need.least && refused.groups == need.groups;
+        if self.hopeless.lock().iter().any(|(refused, until)| is_like(refused) && Instant::now() < *until) {
             return false;
         }
         let mut needs = self.needs.lock();

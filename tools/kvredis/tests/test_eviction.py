@@ -117,6 +117,20 @@ def test_nothing_is_evicted_for_a_value_that_cannot_fit(small, stack, full):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("full", ["cluster", "tenant"])
+def test_a_staged_write_evicts_only_if_it_can_fit(small, stack, full):
+    if full == "tenant":
+        limit_tenant(small, "redis", "--size", "12MiB")
+    else:
+        limit_nodes(small, "12MiB", 1)
+    client = stack.enter_context(start_gateway(small.endpoints, evict="cache:*")).connect()
+    client.pipeline(*(f"SETRANGE cache:{number} 100000 x" for number in range(50)))
+    assert client("RPUSH", "list", *[bytes(100_000)] * 160) == Refusal("OOM")
+    assert client("DBSIZE") == 50
+    assert client("RPUSH", "list", *[bytes(100_000)] * 100) == 100
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("full", ["cluster", "tenant"])
 def test_a_cache_writes_ten_times_the_store_beside_a_queue(start_cluster, stack, full):
     cluster = start_cluster("--shards", "16")
     if full == "tenant":

@@ -11,9 +11,9 @@ from synod import Client
 from test_eviction import limit_nodes
 
 MARKER = b"\xffsynod\x00\xfe"
-# So many pages exceed a usual transaction.
+# Removing most of them frees more than a usual transaction can delete.
 COUNT = 9000
-ELEMENTS = [b"%05d" % (number * 7919 % COUNT) + bytes(1000) for number in range(COUNT)]
+ELEMENTS = [b"%05d" % (number * 7919 % COUNT) + bytes(1200) for number in range(COUNT)]
 LIMITS = {"size": ("--size", "1KiB"), "keys": ("--keys", "0")}
 CALL = "return redis.call(unpack(ARGV))"
 
@@ -89,9 +89,9 @@ def test_a_full_tenant_accepts_trims_in_all_forms(client, remote, limit, form):
 
 def test_a_full_tenant_can_pop_a_set_whose_pages_are_in_other_shards(client, limit):
     members = [b"%04d" % number * 50 for number in range(200)]
-    fill(client, "set", "a}b", members)
+    fill(client, "set", "{}set", members)
     limit(*chain(*LIMITS.values()))
-    popped = [client("SPOP a}b 5") for _ in range(40)]
+    popped = [client("SPOP {}set 5") for _ in range(40)]
     assert [reply for reply in popped if isinstance(reply, Error)] == []
     assert sorted(chain(*popped)) == members
 

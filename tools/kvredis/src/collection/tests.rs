@@ -22,6 +22,7 @@ struct Store {
     pages_read: BTreeSet<Vec<u8>>,
     pages_written: usize,
     stages: bool,
+    is_frugal: bool,
 }
 
 fn pager() -> Arc<Mutex<Pager>> {
@@ -39,12 +40,14 @@ impl Store {
             pages_read: BTreeSet::new(),
             pages_written: 0,
             stages: false,
+            is_frugal: false,
         }
     }
 
     /// Runs a command as a round does. Returns `None` if the data is damaged.
     fn run<T>(&mut self, command: impl Fn(&mut Collection) -> T) -> Option<T> {
         let pager = pager();
+        pager.lock().is_frugal = self.is_frugal;
         let original = Collection::decode(KEY.to_vec(), self.head.clone(), pager.clone()).ok()?;
         self.round_trips = 0;
         loop {
@@ -148,7 +151,10 @@ impl Step {
             }
             Step::Add(_, item) => _ = collection.put(item.key.clone(), item.value.clone()),
             Step::Remove(key) => _ = collection.remove(key),
-            Step::RemoveRanges(ranges) => collection.remove_ranges(ranges.clone()),
+            Step::RemoveRanges(ranges) => {
+                collection.remove_ranges(ranges.clone());
+                collection.take_discarded();
+            }
             Step::Copy => {
                 let copy = collection.copy_to(KEY.to_vec());
                 if copy.is_complete() {
@@ -168,6 +174,7 @@ fn random_changes_match_a_vector_and_leak_no_page() {
         let mut reference = Vec::new();
         let mut height = 0;
         for round in 0..200 {
+            store.is_frugal = seed >= 3 && round % 20 >= 12;
             let count = rng.random_range(1..20);
             let steps: Vec<_> =
                 (0..count).map(|_| Step::draw(&mut rng, kind, round % 100 < 70, &mut reference)).collect();

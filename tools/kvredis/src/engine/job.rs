@@ -10,13 +10,13 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::abort::Abort;
 use crate::commands::{Command, Run};
-use crate::gateway::Volume;
 use crate::layout;
 use crate::overtime::{self, Overtime};
 use crate::peer::Peer;
 use crate::pressure::{Limit, Need, Shortage};
 use crate::resp::Reply;
 use crate::view::{Attempt, Growth, Stamp};
+use crate::volume::Volume;
 
 /// A request with one reply.
 #[derive(Clone)]
@@ -67,8 +67,9 @@ pub(crate) struct Progress {
     pub(super) has_many_pages: bool,
     /// Whether a round has found no room for its removals or deliveries, so that the next ones are frugal.
     pub(super) is_frugal: bool,
-    /// The limit that has refused the last round, and the growth that the first refused one has measured.
-    pub(super) shortage: Option<Shortage>,
+    /// The limit that has refused the last round, and the pages that this round had staged.
+    pub(super) shortage: Option<(Shortage, Volume)>,
+    /// That of the first refused round.
     pub(super) growth: Option<Growth>,
     /// That of the present round, and the most of any earlier one.
     overtime: Option<Overtime>,
@@ -146,9 +147,14 @@ impl Job {
     /// The request for room after a refusal. `None` unless eviction is on, and might help.
     pub(super) fn take_need(&self) -> Option<(Limit, Need)> {
         let mut progress = self.progress.lock();
-        let shortage = progress.shortage.take()?;
+        let (shortage, staged) = progress.shortage.take()?;
         let Growth { volume, groups } = progress.growth.clone()?;
-        let need = Need { bytes: volume.bytes, least: shortage.counted(volume), groups };
+        let need = Need {
+            bytes: volume.bytes,
+            least: shortage.counted(volume),
+            staged: shortage.counted(staged),
+            groups,
+        };
         Some((shortage.limit, need))
     }
 

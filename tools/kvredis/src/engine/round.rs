@@ -124,7 +124,7 @@ impl<'a> Round<'a> {
             let growth = self.view.measure_growth().await.ok();
             job.progress.lock().growth = growth;
         }
-        job.progress.lock().shortage = Some(shortage);
+        job.progress.lock().shortage = Some((shortage, self.view.staged()));
     }
 
     /// A frugal round needs less room, and its trims read fewer pages. A pop first does without its receipt.

@@ -1,8 +1,8 @@
 //! Deletes keys that match `--evict` when a write or a shard move finds no room.
 //!
-//! Each limit that refuses a write gets an evictor. It finds the `scope` of the keys that count toward that limit. A `survey`
-//! scans those that match, and ranks them. Each step then deletes the first few, unless they were written since. No step is
-//! made for a write that wouldn't fit even without all of them.
+//! Each limit that refuses a write gets an evictor. It finds the `scope` of the keys that count toward that limit. A
+//! `survey` scans those that match, and ranks them. Each step then deletes the first few, unless they were written since. No
+//! step is made for a write that wouldn't fit even without all of them.
 //!
 //! Nodes and tenants learn of the new room a little later. So another step follows only when the room has been used, or
 //! has had time to appear.
@@ -22,11 +22,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::abort::Abort;
 use crate::demand::RETRY_PAUSE;
-use crate::gateway::{Gateway, Volume};
+use crate::gateway::Gateway;
 use crate::logins::{Background, Logins};
 use crate::pressure::{Limit, Need, Pressure};
 use crate::reader::Reader;
 use crate::user::User;
+use crate::volume::Volume;
 use scope::{Fill, Tenants};
 use survey::{Ranking, Survey, Victim};
 
@@ -231,7 +232,7 @@ impl Evictor {
             if self.can_satisfy(need, fill) {
                 largest = largest.max(Some(need.bytes));
             } else if !self.survey.is_running() {
-                self.pressure.refuse(need.clone(), Instant::now() + REST);
+                self.pressure.refuse(need.clone(), Instant::now() + ROOM_DELAY);
             }
         }
         largest
@@ -240,9 +241,12 @@ impl Evictor {
     /// Whether a write would fit without the keys that the survey knows. Without a fill, the limit counts as just reached.
     fn can_satisfy(&self, need: &Need, fill: Option<Fill>) -> bool {
         let evictable = self.survey.evictable();
+        let covers_rest = need.least.minus(need.staged).minus(evictable) == Volume::default();
         match fill {
+            // The fill may or may not still contain the staged pages.
+            Some(fill) if need.staged != Volume::default() => covers_rest && fill.could_hold(need.least),
             Some(fill) => fill.admits(need.least, evictable),
-            None => need.least.minus(evictable) == Volume::default(),
+            None => covers_rest,
         }
     }
 

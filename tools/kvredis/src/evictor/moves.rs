@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Error, v1};
+use client::{Error, GroupId, v1};
 use tokio::time::{Instant, sleep};
 
 use crate::health::{INTERVAL, REFUSED_PAUSE, memory_of, usage_of_nodes};
@@ -33,7 +33,7 @@ pub(crate) async fn make_room(logins: Arc<Logins>) {
             _ => Ok(None),
         };
         best = match lacking {
-            Ok(Some(bytes @ 1..)) => {
+            Ok(Some((bytes @ 1.., _))) => {
                 best.filter(|(lowest, _)| *lowest <= bytes).or(Some((bytes, Instant::now())))
             }
             _ => None,
@@ -46,10 +46,12 @@ pub(crate) async fn make_room(logins: Arc<Logins>) {
                 best = None;
                 HOPELESS_PAUSE
             }
-            Ok(Some(0)) => WAITING_INTERVAL,
-            Ok(Some(bytes)) => {
+            Ok(Some((0, _))) => WAITING_INTERVAL,
+            Ok(Some((bytes, destination))) => {
                 // A step frees twice the request.
-                logins.gateway.ask_for_memory(&Need { bytes: bytes as usize / 2, ..Need::default() });
+                let need =
+                    Need { bytes: bytes as usize / 2, groups: [destination].into(), ..Need::default() };
+                logins.gateway.ask_for_memory(&need);
                 WAITING_INTERVAL
             }
             Err(error) if is_refusal(&error) => REFUSED_PAUSE,
@@ -59,8 +61,8 @@ pub(crate) async fn make_room(logins: Arc<Logins>) {
     }
 }
 
-/// Returns the most room that a node lacks for a shard. `None` if no move waits for memory.
-async fn lacking_bytes(logins: &Logins, user: &User) -> Result<Option<u64>, Error> {
+/// Returns the most room that a node lacks for a shard, and the group that gets it. `None` if no move waits for memory.
+async fn lacking_bytes(logins: &Logins, user: &User) -> Result<Option<(u64, GroupId)>, Error> {
     let v1::MigrationsResponse { mut migrations, copy_rates, .. } =
         user.client.shardmaster().migrations().await.inspect_err(|error| _ = user.on_error(error.clone()))?;
     let lacks_memory =
@@ -70,7 +72,7 @@ async fn lacking_bytes(logins: &Logins, user: &User) -> Result<Option<u64>, Erro
         return Ok(None);
     }
     let nodes = usage_of_nodes(logins, user).await;
-    Ok(migrations.iter().filter_map(|migration| lacking_for(migration, &nodes)).max())
+    Ok(migrations.iter().filter_map(|it| Some((lacking_for(it, &nodes)?, GroupId(it.to)))).max())
 }
 
 fn lacking_for(migration: &v1::Migration, nodes: &[v1::UsageResponse]) -> Option<u64> {

@@ -11,13 +11,14 @@ use redis_layout::keys::{Id, page_key};
 use tokio::time::{Instant, timeout};
 
 use crate::abort::Abort;
-use crate::gateway::{ClusterMemory, Volume};
+use crate::gateway::ClusterMemory;
 use crate::glob;
 use crate::health::{REFUSED_PAUSE, memory_of, usage_of_nodes};
 use crate::limits::DATABASES;
 use crate::logins::Logins;
 use crate::pressure::{Limit, Need, Shortage};
 use crate::user::User;
+use crate::volume::Volume;
 
 /// Time to live of a probe that a tenant has accepted.
 const PROBE_TTL: Duration = Duration::from_millis(1);
@@ -46,6 +47,11 @@ impl Fill {
     /// Whether a write with this growth fits after `freed` is deleted. A unit in which it doesn't grow doesn't matter.
     pub(super) fn admits(self, growth: Volume, freed: Volume) -> bool {
         growth.minus(self.max.minus(self.used.minus(freed))) == Volume::default()
+    }
+
+    /// Whether a write with this growth would fit if there were no other data.
+    pub(super) fn could_hold(self, growth: Volume) -> bool {
+        self.admits(growth, self.used)
     }
 
     /// Whether the data is below the limit in both units.
@@ -133,10 +139,8 @@ pub(super) async fn of_memory(logins: &Logins, user: &User, needs: &[Need]) -> S
     let routing = user.client.routing().await;
     let mut nodes = nodes_of(&routing, needs);
     let on_all_nodes = |group: &client::Group| nodes.iter().all(|node| has_member(group, *node));
-    let is_for_all =
-        needs.iter().any(|need| need.groups.is_empty()) || routing.groups.iter().all(on_all_nodes);
     let prefixes = evictable_prefixes(user);
-    if is_for_all {
+    if !nodes.is_empty() && routing.groups.iter().all(on_all_nodes) {
         return Scope { prefixes, groups: None };
     }
     if let Some((node, _)) = fullest(logins, user, &nodes).await {

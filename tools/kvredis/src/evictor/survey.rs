@@ -13,8 +13,8 @@ use redis_layout::keys::{Id, PageKey};
 use tokio::time::Instant;
 
 use super::scope::Scope;
-use crate::gateway::Volume;
 use crate::user::User;
+use crate::volume::Volume;
 use crate::{glob, layout};
 
 /// Maximum memory of the keys in a survey. It holds enough short keys for several of the largest steps.

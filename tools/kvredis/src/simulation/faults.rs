@@ -283,7 +283,7 @@ fn check_error(reply: &Reply) {
 }
 
 /// The first id of a stream's entry in a reply.
-fn entry_id(reply: &Reply) -> Option<&str> {
+pub(super) fn entry_id(reply: &Reply) -> Option<&str> {
     match reply {
         Reply::Array(items) => items.iter().find_map(entry_id),
         Reply::Bulk(text) => std::str::from_utf8(text).ok().filter(|text| text.contains('-')),

@@ -4,6 +4,7 @@
 
 mod costs;
 mod faults;
+mod full;
 mod shortcuts;
 mod timing;
 mod tokens;

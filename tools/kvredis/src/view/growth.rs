@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use client::GroupId;
 use redis_layout::keys::page_key;
 
@@ -9,9 +10,10 @@ use super::changes::{Change, Value};
 use super::{View, pages};
 use crate::abort::Abort;
 use crate::collection::Collection;
-use crate::gateway::Volume;
+use crate::layout;
 use crate::pressure::Shortage;
 use crate::reader::Reader;
+use crate::volume::Volume;
 
 /// The data that a commit adds to the store.
 #[derive(Clone)]
@@ -28,16 +30,35 @@ impl View {
         self.user.on_error(error)
     }
 
+    /// Records that a stage has written these pages. It begins with none.
+    pub(super) fn on_staged(&self, pages: &[(Vec<u8>, Bytes)]) {
+        let mut staged = self.staged.lock();
+        let staged = staged.get_or_insert_default();
+        for (key, page) in pages {
+            staged.add(pair(key, page));
+        }
+    }
+
+    /// The pages that the commit has written ahead. They take room until a sweeper deletes them.
+    pub(crate) fn staged(&self) -> Volume {
+        self.staged.lock().unwrap_or_default()
+    }
+
     /// The limit that has refused the commit, if eviction can make room under it.
     pub(crate) fn shortage(&self) -> Option<Shortage> {
         self.shortage.lock().clone()
     }
 
-    /// Reads the values that the commit would replace, and compares their sizes. A stage needs more room than this.
+    /// Reads the values that the commit would replace, and compares their sizes.
     pub(crate) async fn measure_growth(&self) -> Result<Growth, Abort> {
         let mut before = Volume::default();
-        let mut after = Volume { keys: 0, bytes: self.changes.messages.len() };
+        let mut after = Volume::default();
         let mut keys = Vec::new();
+        let messages_key = layout::messages_key(&self.user.root);
+        if !self.changes.messages.is_empty() {
+            after.add(pair(&messages_key, &self.changes.messages));
+            keys.push(&messages_key);
+        }
         for (key, change) in &self.changes.by_key {
             match change {
                 Change::Put(Value::Stored(stored), _) => after.add(pair(key, stored)),
@@ -74,6 +95,10 @@ impl View {
         }
         if let Some((origin, id)) = &collection.origin {
             after.add(pages::measure(&self.user, origin, *id).await?);
+        }
+        // A stage needs room for both versions of its pages.
+        if self.staged.lock().is_some() {
+            return Ok(());
         }
         let freed = self.changes.freed_pages(key, collection.id());
         let freed = freed.map(|number| page_key(key, collection.id(), number));

@@ -34,6 +34,7 @@ use crate::overtime::{KEY_BYTES, Overtime, QUERY_BYTES};
 use crate::peer::Peer;
 use crate::pressure::Shortage;
 use crate::user::User;
+use crate::volume::Volume;
 use changes::{Change, Changes};
 pub(crate) use changes::{Expiry, Value};
 pub(crate) use commit::Commit;
@@ -134,6 +135,8 @@ pub(crate) struct View {
     is_outdated: bool,
     /// The limit that has refused the last write.
     shortage: Mutex<Option<Shortage>>,
+    /// The pages that the commit has written ahead. `None` unless it has begun a stage.
+    staged: Mutex<Option<Volume>>,
     memory: Reservation,
 }
 
@@ -165,6 +168,7 @@ impl View {
             is_atomic: true,
             is_outdated: false,
             shortage: Mutex::default(),
+            staged: Mutex::default(),
             memory: user.gateway.budget.reserve(),
         }
     }

@@ -8,9 +8,9 @@ use redis_layout::page::{self, Link};
 use super::{Shortcuts, Stamp, View};
 use crate::abort::Abort;
 use crate::collection::DAMAGED;
-use crate::gateway::Volume;
 use crate::reader::Reader;
 use crate::user::User;
+use crate::volume::Volume;
 
 /// Maximum number of pages in a query.
 const QUERY_PAGES_MAX: usize = 512;

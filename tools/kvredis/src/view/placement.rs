@@ -266,9 +266,11 @@ impl Placed {
         self.heads.push((key.to_vec(), head));
         self.stages.push((Stage::new(key, id, first_page), replaced));
         let (stage, _) = self.stages.last().expect("it was just added");
+        view.on_staged(&[]);
         check_open(view, stage.open(&user.client, guard).await)?;
         for batch in stage::batches(&pages) {
             check_open(view, stage.write(&user.client, batch).await)?;
+            view.on_staged(batch);
         }
         self.new_pages += pages.len();
         Ok(())
@@ -287,6 +289,7 @@ impl Placed {
         self.heads.push((copy.key().to_vec(), head));
         self.stages.push((Stage::new(copy.key(), copy.id(), 0), Vec::new()));
         let (stage, _) = self.stages.last().expect("it was just added");
+        view.on_staged(&[]);
         check_open(view, stage.open(&user.client, Transaction::new()).await)?;
         let mut bytes = 0;
         while !links.is_empty() {
@@ -298,6 +301,7 @@ impl Placed {
             view.overtime.cover(bytes);
             for batch in stage::batches(&pages) {
                 check_open(view, stage.write(&user.client, batch).await)?;
+                view.on_staged(batch);
             }
             self.new_pages += pages.len();
         }
