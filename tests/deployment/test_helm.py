@@ -109,6 +109,19 @@ def test_gateways_need_tls_or_the_permission_to_do_without():
     assert pod["spec"]["containers"][0]["command"] == ["kvredis", "--allow-plaintext", "--redeliver"]
 
 
+def test_gateways_spread_and_stop_one_at_a_time():
+    values = "--set=gateway.replicas=4,gateway.flags={--allow-plaintext}"
+    objects = [it for it in yaml.safe_load_all(run("helm", "template", "a", CHART, values)) if it]
+    specs = {it["kind"]: it["spec"] for it in objects if it["metadata"]["name"] == "a-synod-redis"}
+    deployment = specs["Deployment"]
+    assert specs["PodDisruptionBudget"]["selector"] == deployment["selector"]
+    assert specs["PodDisruptionBudget"]["maxUnavailable"] == 1
+    assert deployment["strategy"]["rollingUpdate"]["maxUnavailable"] == 0
+    (spread,) = deployment["template"]["spec"]["topologySpreadConstraints"]
+    assert spread["labelSelector"] == deployment["selector"]
+    assert spread["topologyKey"] == "kubernetes.io/hostname"
+
+
 def test_the_chart_refuses_values_that_cant_work():
     assert "at most 40" in run("helm", "template", "r" * 41, CHART, fails=True)
     assert "founders must be" in run("helm", "template", CHART, "--set=replicas=2", fails=True)

@@ -36,7 +36,8 @@ updater:
   enabled: true
   # Default: the nodes' image. Set it if they run release 0.3.0, whose kvmon can't update pods.
   image: ""
-# No two nodes share a value of this label. If it is empty, they may share a machine.
+# No two nodes share a value of this label. If it is empty, they may share a machine. Gateways spread over
+# its values where they can.
 antiAffinityKey: kubernetes.io/hostname
 nodeSelector: {}
 tolerations: []

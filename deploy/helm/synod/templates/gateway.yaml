@@ -14,11 +14,22 @@ spec:
   selector: {{ $labels }}
   ports: [{ name: redis, port: 6379 }]
 ---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: { name: {{ $name }}, labels: {{ $labels }} }
+spec:
+  maxUnavailable: 1
+  # A gateway that isn't ready serves nobody, so it must not block the drain of a machine.
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector: { matchLabels: {{ $labels }} }
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata: { name: {{ $name }}, labels: {{ $labels }} }
 spec:
   replicas: {{ int $gateway.replicas }}
+  # An old pod goes only when a new one has reached the cluster.
+  strategy: { type: RollingUpdate, rollingUpdate: { maxUnavailable: 0 } }
   selector: { matchLabels: {{ $labels }} }
   template:
     metadata: { labels: {{ $labels }} }
@@ -27,6 +38,15 @@ spec:
       automountServiceAccountToken: false
       securityContext: {{ toJson .Values.podSecurityContext }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
+      {{- with .Values.antiAffinityKey }}
+      # Gateways may outnumber the machines, so this is only a preference.
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: {{ quote . }}
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: { matchLabels: {{ $labels }} }
+          matchLabelKeys: [pod-template-hash]
+      {{- end }}
       containers:
         - name: kvredis
           image: {{ include "synod.image" . | quote }}
