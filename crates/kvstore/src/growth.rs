@@ -18,8 +18,6 @@ use crate::store::Store;
 use crate::txn::{TxnReply, TxnResult};
 use crate::usage::Usage;
 
-/// Memory of a pair beside its key and value, with a deadline, in bytes. `apply` uses it, so it is the same in all releases.
-const PAIR_BYTES: u64 = 26;
 /// Maximum length of a decimal i64.
 const NUMBER_BYTES_MAX: usize = 20;
 /// Maximum growth by a write that may use the reserve, and size of the values in a stored reply that aren't charged, in
@@ -38,7 +36,7 @@ struct Change {
 
 impl Change {
     fn bytes(&self) -> u64 {
-        size(self.after).saturating_sub(size(self.before))
+        self.after.memory_bytes().saturating_sub(self.before.memory_bytes())
     }
 
     /// `new_keys` is the number by which the request raises the number of keys in the whole cluster.
@@ -54,11 +52,6 @@ impl Change {
     fn uses_reserve(&self, new_keys: u64) -> bool {
         self.is_small(new_keys) && self.room.free_bytes() <= self.room.reserve_bytes
     }
-}
-
-/// Memory of these pairs, in bytes.
-pub(crate) fn size(usage: Usage) -> u64 {
-    usage.bytes.saturating_add(usage.keys.saturating_mul(PAIR_BYTES))
 }
 
 impl Growth {
@@ -169,8 +162,8 @@ fn growth_max(op: &Op<&[u8]>) -> u64 {
         | Op::PutFor { key, value, .. }
         | Op::Append { key, value }
         | Op::Cas { key, value, .. }
-        | Op::Claim { key, value, .. } => size(Usage::of(key, Some(value.len()))),
-        Op::Incr { key, .. } => size(Usage::of(key, Some(NUMBER_BYTES_MAX))),
+        | Op::Claim { key, value, .. } => Usage::of(key, Some(value.len())).memory_bytes(),
+        Op::Incr { key, .. } => Usage::of(key, Some(NUMBER_BYTES_MAX)).memory_bytes(),
         Op::Delete { .. } | Op::Expire { .. } | Op::Ack | Op::Txn(_) | Op::TxnSince(..) => 0,
     }
 }

@@ -5,6 +5,9 @@ use std::ops::{Add, AddAssign, Sub};
 
 use bincode::{Decode, Encode};
 
+/// Memory of a pair beside its key and value, with a deadline, in bytes. `apply` uses it, so it is the same in all releases.
+const PAIR_BYTES: u64 = 26;
+
 /// A number of keys with their size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Usage {
@@ -21,6 +24,11 @@ impl Usage {
             keys: 1,
             bytes: key.len().saturating_add(bytes) as u64,
         })
+    }
+
+    /// Memory of these pairs, in bytes.
+    pub(crate) fn memory_bytes(self) -> u64 {
+        self.bytes.saturating_add(self.keys.saturating_mul(PAIR_BYTES))
     }
 
     /// The amounts in the order of a tenant's storage limits.

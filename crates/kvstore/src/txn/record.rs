@@ -16,7 +16,6 @@ use paxos::ids::LogTime;
 use paxos::rsm::room::Room;
 use shardmaster::ids::ShardId;
 
-use crate::growth;
 use crate::session::Head;
 use crate::txn::bundled::{Bundled, KeyUse, Wait, by_shard, keys_of, owned};
 use crate::txn::{Age, Attempt, Conflict, Decision, PreparedVote, TxnCommand, TxnDuty, seeded};
@@ -88,7 +87,7 @@ impl Record {
     pub(crate) fn committed_bytes(&self) -> u64 {
         let RecordState::Decided { pending } = &self.state else { return 0 };
         let writes = pending.values().flat_map(Decision::writes);
-        writes.map(|(key, value, _)| growth::size(Usage::of(key, value.map(|value| value.len())))).sum()
+        writes.map(|(key, value, _)| Usage::of(key, value.map(|value| value.len())).memory_bytes()).sum()
     }
 
     /// The participants that haven't voted, or don't know the decision.
