@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use paxos::rsm::work::LARGE_VALUE_BYTES;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tests::nodes::{TIMEOUT, until};
@@ -201,6 +202,12 @@ fn data_of_0_5_opens_whole_and_stays_unmarked_until_its_hold_ends() {
     assert_eq!(cluster.upgrade("status"), json!([true, 10, "0.4.0"]));
     assert_eq!(cluster.identity_versions(), [1; 3]);
 
+    // A large value would begin formats 12.
+    let records = stdout(cluster.command(&["export", "--format", "tsv"]));
+    let large = records.split(|byte| *byte == b'\n').filter(|line| line.len() as u64 >= LARGE_VALUE_BYTES);
+    for line in large {
+        cluster.json(&["del", String::from_utf8_lossy(line).split('\t').next().unwrap()]);
+    }
     cluster.upgrade("finish");
     until("all directories are marked", TIMEOUT, || {
         cluster.json(&["swap", "n", "m"]);
