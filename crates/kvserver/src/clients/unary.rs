@@ -121,17 +121,7 @@ impl Unary {
         let context = feeds.context.clone();
         let sessions = Arc::new(Sessions::new(SHARDS_MAX, context.env.rng()));
         let room = Arc::new(Semaphore::new(CALLS_MAX));
-        Unary {
-            context,
-            stats,
-            large,
-            forwarder,
-            sessions,
-            lender,
-            room,
-            batched: Arc::default(),
-            feeds,
-        }
+        Unary { context, stats, large, forwarder, sessions, lender, room, batched: Arc::default(), feeds }
     }
 
     fn rejected(&self, rejected: &Rejected) -> Status {
