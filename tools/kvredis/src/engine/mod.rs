@@ -28,7 +28,7 @@ use direct::Plan;
 pub(crate) use job::{Job, Unit, Verdict, Watched};
 use queue::{Batch, Queue};
 use round::Round;
-use turn::Turn;
+use turn::{Claim, Turn};
 
 /// Maximum pause after a conflict.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
@@ -38,6 +38,10 @@ const ROOM_WAIT_MAX: Duration = Duration::from_secs(30);
 const EVICTION_WAIT: Duration = Duration::from_secs(3);
 /// Number of conflicts after which a small round claims the turn. A large one claims it after the first.
 const CONFLICTS_BEFORE_CLAIM: u64 = 3;
+/// Number of rounds that a batch may lose with one claim. After that, a writer that ignores claims is the likely winner.
+const CONFLICTS_PER_CLAIM_MAX: u64 = 16;
+/// Time between two claims of such a batch. The other gateways need it to notice the end of the first, and to write.
+const CLAIM_PAUSE: Duration = Duration::from_millis(500);
 /// Maximum number of lost large rounds whose time a job gets back. Each other gateway may win once more before it sees the
 /// claim.
 const REFUNDED_ROUNDS_MAX: u64 = 4;
@@ -142,7 +146,8 @@ impl Engine {
 
     async fn run_rounds(&self, mut batch: Batch<Waiter>) {
         let mut guesses = Vec::new();
-        let mut claim = None;
+        let mut claim: Option<(Claim, u64)> = None;
+        let mut next_claim_at = Instant::now();
         let mut explorations = 0;
         for conflicts in 0.. {
             if self.turn.delays(&batch.keys) {
@@ -180,8 +185,13 @@ impl Engine {
                     job.add_delay(began.elapsed());
                 }
             }
-            if claim.is_none() && (is_large || conflicts + 1 >= CONFLICTS_BEFORE_CLAIM) {
-                claim = Some(self.turn.claim(&batch.keys, began.elapsed()));
+            // New jobs can keep a batch alive forever, and its claim would block the other gateways for as long.
+            if claim.take_if(|(_, since)| conflicts >= *since + CONFLICTS_PER_CLAIM_MAX).is_some() {
+                next_claim_at = Instant::now() + CLAIM_PAUSE;
+            }
+            let needs_turn = is_large || conflicts + 1 >= CONFLICTS_BEFORE_CLAIM;
+            if claim.is_none() && needs_turn && Instant::now() >= next_claim_at {
+                claim = Some((self.turn.claim(&batch.keys, began.elapsed()), conflicts));
             }
             // The pause doesn't grow, because the loser would then starve while the winner goes on at full speed. For
             // the same reason, half of the retries have none.

@@ -134,19 +134,24 @@ fn stays_full() -> Abort {
     Abort::TryAgain("a tenant gets no room while a group doesn't answer".to_owned())
 }
 
-/// The groups that share a full node with the refused writes. Without reports, any node of these writes may be full.
+/// The groups that share a full node with the refused writes. Without the reports of all their nodes, any of these may be
+/// full. Then only the written groups count, and those that run on all these nodes.
 pub(super) async fn of_memory(logins: &Logins, user: &User, needs: &[Need]) -> Scope {
     let routing = user.client.routing().await;
-    let mut nodes = nodes_of(&routing, needs);
+    let nodes = nodes_of(&routing, needs);
     let on_all_nodes = |group: &client::Group| nodes.iter().all(|node| has_member(group, *node));
     let prefixes = evictable_prefixes(user);
     if !nodes.is_empty() && routing.groups.iter().all(on_all_nodes) {
         return Scope { prefixes, groups: None };
     }
-    if let Some((node, _)) = fullest(logins, user, &nodes).await {
-        nodes = BTreeSet::from([node]);
-    }
-    let groups = routing.groups.iter().filter(|group| nodes.iter().any(|node| has_member(group, *node)));
+    let full_node = fullest(logins, user, &nodes).await;
+    let groups = routing.groups.iter().filter(|group| match full_node {
+        Some((node, _)) => has_member(group, node),
+        None => {
+            needs.iter().any(|need| need.groups.contains(&group.id))
+                || (!nodes.is_empty() && on_all_nodes(group))
+        }
+    });
     Scope { prefixes, groups: Some(groups.map(|group| group.id).collect()) }
 }
 
@@ -159,7 +164,10 @@ pub(super) async fn fill_of_memory(logins: &Logins, user: &User, needs: &[Need])
 async fn fullest(logins: &Logins, user: &User, nodes: &BTreeSet<NodeId>) -> Option<(NodeId, ClusterMemory)> {
     let reports = timeout(REPORTS_WAIT, usage_of_nodes(logins, user)).await.ok()?;
     let memories = reports.iter().filter_map(|report| Some((NodeId(report.node), memory_of(report)?)));
-    memories.filter(|(node, _)| nodes.contains(node)).min_by_key(|(_, memory)| memory.room())
+    let memories = Vec::from_iter(memories.filter(|(node, _)| nodes.contains(node)));
+    // The full node may be the one without a report. A node without a limit reports, but has no memory here.
+    let has_all = nodes.iter().all(|node| reports.iter().any(|report| report.node == node.0));
+    memories.into_iter().min_by_key(|(_, memory)| memory.room()).filter(|_| has_all)
 }
 
 fn nodes_of(routing: &Routing, needs: &[Need]) -> BTreeSet<NodeId> {

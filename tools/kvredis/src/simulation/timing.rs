@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::Consistency;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -75,6 +76,35 @@ async fn a_long_round_wins_against_rare_writes_at_another_gateway() {
         reply = connection.call(&transaction) => assert!(matches!(reply, Some(Reply::Array(_))), "{reply:?}"),
     }
     assert!(slow.logins.gateway.stats.lock().conflicts > 0);
+}
+
+#[tokio::test]
+async fn a_gateway_that_keeps_losing_to_a_direct_client_gives_the_turn_back() {
+    let cluster = start_cluster(1).await;
+    let mut gateway = TestGateway::start(&cluster, "--reply-timeout 1m");
+    let client = cluster.client().await.unwrap();
+    let mut connection = gateway.connect();
+    let key = format!("{ROOT}/0/n");
+    let write_directly = join_all((0..8).map(|_| async {
+        loop {
+            client.incr(key.as_bytes(), 1).await.unwrap();
+        }
+    }));
+    let await_turn = async |is_claimed: bool| {
+        let turn = layout::turn_key(ROOT);
+        while client.get(&turn, Consistency::Linearizable).await.unwrap().is_some() != is_claimed {
+            sleep(MS).await;
+        }
+    };
+    let claim_ends = async {
+        await_turn(true).await;
+        await_turn(false).await;
+    };
+    tokio::select! {
+        _ = write_directly => {}
+        reply = connection.call("INCRBYFLOAT n 1") => panic!("it has won: {reply:?}"),
+        ended = timeout(5000 * MS, claim_ends) => ended.unwrap(),
+    }
 }
 
 #[tokio::test]
