@@ -1,5 +1,6 @@
 //! Authentication and encryption: TLS and a token for every connection.
 
+pub mod probe;
 mod renewal;
 mod tls_text;
 
@@ -152,11 +153,34 @@ impl Access {
         let renewed = self.renewed();
         let access = renewed.as_ref().unwrap_or(self);
         let endpoint = tune(access.endpoint(address).map_err(NotConnected::NoAddress)?);
-        if let Some(Dialer(dialer)) = &access.dialer {
-            let timeouts = Timeouts { call: timeout, ..Timeouts::of(&endpoint) };
-            return dialer.dial(address, timeouts).await.map_err(NotConnected::Otherwise);
+        let channel = match access.transport() {
+            Some(Dialer(dialer)) => {
+                let timeouts = Timeouts { call: timeout, ..Timeouts::of(&endpoint) };
+                dialer.dial(address, timeouts).await.map_err(NotConnected::Otherwise)?
+            }
+            None => endpoint.connect().await.map_err(NotConnected::Tcp)?.into(),
+        };
+        Ok(match probe::attached(self) {
+            Some(probe) => probe.wrap(channel, timeout),
+            None => channel,
+        })
+    }
+
+    /// The dialer that makes the connections, without a probe. `None` stands for TCP.
+    fn transport(&self) -> Option<&Dialer> {
+        let dialer = self.dialer.as_ref()?;
+        dialer.probed().map_or(Some(dialer), |probed| probed.inner.as_ref())
+    }
+
+    /// Refuses the address of a simulated node, unless the connections are simulated, too.
+    pub(crate) fn check_reaches(&self, address: &str) -> Result<(), Error> {
+        if address.starts_with(probe::SIMULATED_NETWORK) && self.transport().is_none() {
+            let message = format!(
+                "{address} is a node of a simulated cluster; connect with TestCluster::client_options(), or use mode Live"
+            );
+            return Err(Error::not_executed(ErrorKind::Invalid, message));
         }
-        Ok(endpoint.connect().await.map_err(NotConnected::Tcp)?.into())
+        Ok(())
     }
 
     /// The endpoint of a node, not connected yet.

@@ -16,7 +16,7 @@ use crate::error::{Error, ErrorKind};
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-/// let mut node = client::admin("127.0.0.1:7001", std::time::Duration::from_secs(2), &client::Access::default()).await?;
+/// let mut node = client::admin("127.0.0.1:7101", std::time::Duration::from_secs(2), &client::Access::default()).await?;
 /// let status = node.status(wire::v1::StatusRequest {}).await?.into_inner();
 /// println!("node {} is {}", status.node, status.condition);
 /// # Ok(())
@@ -64,6 +64,7 @@ impl Access {
 }
 
 async fn channel(endpoint: &str, timeout: Duration, access: &Access) -> Result<Channel, Error> {
+    access.check_reaches(endpoint)?;
     let tuned = |target: Endpoint| target.connect_timeout(timeout).timeout(timeout).tcp_nodelay(true);
     let connected = access.connect(endpoint, Some(timeout), tuned).await;
     connected.map_err(|error| match (&error, error.refused()) {

@@ -34,8 +34,8 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Starts the tasks.
-    pub(crate) fn open(engine: Engine) -> Connection {
-        let shared = Arc::new(Shared::new(engine));
+    pub(crate) fn open(shared: Shared) -> Connection {
+        let shared = Arc::new(shared);
         let mut tasks = JoinSet::new();
         tasks.spawn(tick(shared.clone()));
         tasks.spawn(stay_connected(shared.clone()));

@@ -20,7 +20,7 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(300);
 /// ```no_run
 /// # async fn example() -> Result<(), client::Error> {
 /// use client::{BorrowedSession, Client, ClientOptions};
-/// let options = ClientOptions { endpoints: vec!["127.0.0.1:7001".to_string()], ..ClientOptions::default() };
+/// let options = ClientOptions { endpoints: vec!["127.0.0.1:7101".to_string()], ..ClientOptions::default() };
 /// let borrowed = BorrowedSession::borrow_from(&options).await;
 /// let session = borrowed.as_ref().map(BorrowedSession::session);
 /// let client = Client::connect(ClientOptions { session, ..options }).await?;

@@ -16,6 +16,7 @@ use paxos::ids::GroupId;
 use shardmaster::ids::Owner;
 use tokio::time::Instant;
 
+use crate::access::probe::Observer;
 use crate::engine::{Engine, Event, Key, Kind, LockCall, RequestStamp, Response, Signal, Target};
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::options::Consistency;
@@ -31,16 +32,30 @@ const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The engine with its lock. All clones of a client and its tasks share it.
 ///
 /// Code that holds the lock does no I/O and never awaits. Wakers are called after the lock is released.
-pub(crate) struct Shared(Mutex<Engine>);
+pub(crate) struct Shared {
+    engine: Mutex<Engine>,
+    observer: Option<Box<dyn Observer>>,
+}
 
 impl Shared {
-    pub(crate) fn new(engine: Engine) -> Shared {
-        Shared(Mutex::new(engine))
+    pub(crate) fn new(engine: Engine, observer: Option<Box<dyn Observer>>) -> Shared {
+        Shared { engine: Mutex::new(engine), observer }
+    }
+
+    /// The observer of the calls, in a test cluster.
+    pub(crate) fn observer(&self) -> Option<&dyn Observer> {
+        self.observer.as_deref()
+    }
+
+    /// Announces a read to the observer, and returns its start. A stale read may return any old value, so it is left out.
+    pub(crate) fn observe_read(&self, consistency: Consistency) -> Option<(&dyn Observer, u64)> {
+        let observer = self.observer().filter(|_| consistency != Consistency::Stale)?;
+        Some((observer, observer.on_read()))
     }
 
     /// Calls `update` under the lock, then wakes the tasks that can continue.
     pub(crate) fn with<T>(&self, update: impl FnOnce(&mut Engine) -> T) -> T {
-        let mut engine = self.0.lock();
+        let mut engine = self.engine.lock();
         let result = update(&mut engine);
         let wakers = engine.take_wakers();
         drop(engine);
@@ -164,7 +179,21 @@ pub(crate) async fn write_for(
         }
         None => Bytes::new(),
     };
-    match Calling::begin(shared, Target::Shard(shard), Kind::Write, cost, lock, encode)?.await? {
+    // The observer must know the write before another thread can send it.
+    let number = shared.observer().and_then(|observer| observer.on_write(op));
+    let response = match Calling::begin(shared, Target::Shard(shard), Kind::Write, cost, lock, encode) {
+        Ok(calling) => calling.await,
+        Err(error) => Err(error),
+    };
+    let result = response.and_then(reply_in);
+    if let Some((observer, number)) = shared.observer().zip(number) {
+        observer.on_write_end(number, &result);
+    }
+    result
+}
+
+fn reply_in(response: Response) -> Result<Reply, Error> {
+    match response {
         Response::Reply(reply) => Ok(reply),
         Response::Found(_) | Response::Refused(_) | Response::Elsewhere | Response::Malformed => {
             Err(Error { outcome: Outcome::Unknown, ..unexpected() })
@@ -216,10 +245,16 @@ pub(crate) async fn get(
     consistency: Consistency,
     lock: Option<Box<LockCall>>,
 ) -> Result<Option<(Vec<u8>, u64)>, Error> {
+    let observed = shared.observe_read(consistency);
     let asked =
         ask(shared, Target::Shard(shard), &Query::Get { shard, key: key.to_vec() }, consistency, lock)?;
     match asked.await? {
-        Response::Found(Answer::Value(found)) => Ok(found),
+        Response::Found(Answer::Value(found)) => {
+            if let Some((observer, began)) = observed {
+                observer.on_read_end(began, &[(key, found.as_ref().map(|(value, _)| &value[..]))]);
+            }
+            Ok(found)
+        }
         other => Err(misfit(&other)),
     }
 }

@@ -19,6 +19,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use crate::access::probe::{self, Probe};
 use crate::attempt::Attempt;
 use crate::background::Connection;
 use crate::backoff::Backoff;
@@ -59,7 +60,7 @@ impl Client {
     /// ```no_run
     /// # async fn example() -> Result<(), client::Error> {
     /// use client::{Client, ClientOptions};
-    /// let endpoints = vec!["127.0.0.1:7001".to_string(), "127.0.0.1:7002".to_string()];
+    /// let endpoints = vec!["127.0.0.1:7101".to_string(), "127.0.0.1:7102".to_string()];
     /// let client = Client::connect(ClientOptions { endpoints, ..ClientOptions::default() }).await?;
     /// # Ok(())
     /// # }
@@ -74,14 +75,23 @@ impl Client {
             return Err(Error::not_executed(ErrorKind::Invalid, "no endpoint was given"));
         }
         options.access.check()?;
+        for endpoint in &options.endpoints {
+            options.access.check_reaches(endpoint)?;
+        }
+        let probe = probe::attached(&options.access);
+        let observer = probe.as_ref().map(|probe| probe.observer());
         if let Some((_, next)) = options.session {
             check_sequence(next)?;
+            if let Some(observer) = &observer {
+                observer.on_session_chosen();
+            }
         }
-        let mut rng: StdRng = options.seed.map_or_else(rand::make_rng, StdRng::seed_from_u64);
+        let seed = options.seed.or_else(|| probe?.seed());
+        let mut rng: StdRng = seed.map_or_else(rand::make_rng, StdRng::seed_from_u64);
         let session = options.session.unwrap_or_else(|| (ClientId(rng.random()), Sequence(1)));
         let (timeout, endpoints) = (options.timeout, options.endpoints.clone());
         let engine = Engine::new(options, session, rng.random(), Instant::now());
-        let client = Client { connection: Arc::new(Connection::open(engine)) };
+        let client = Client { connection: Arc::new(Connection::open(Shared::new(engine, observer))) };
         match tokio::time::timeout(timeout, client.ready(endpoints.len())).await {
             Ok(Ok(())) => {
                 let _late = tokio::time::timeout(NEXT_ENDPOINT, client.find_primary()).await;
@@ -608,6 +618,7 @@ impl Client {
     ) -> Result<KeysRead, Error> {
         let mut reader = KeysReader::new(self.shared(), keys, consistency)?;
         reader.query = |keys| Query::KeysAndRevisions(keys, Values::Omitted);
+        reader.observed = None;
         reader.read_all().await
     }
 
@@ -703,6 +714,12 @@ impl Client {
         MirrorCalls::new(self.connection.shared.clone(), cluster)
     }
 
+    /// The probe of `testcluster`, if that has made this client's options.
+    #[doc(hidden)]
+    pub fn probe(&self) -> Option<Arc<dyn Probe>> {
+        probe::attached(&self.shared().with(|engine| engine.options.access.clone()))
+    }
+
     /// The cluster's id. It changes when the client follows the switchover of a mirror.
     pub fn cluster(&self) -> Option<u128> {
         self.shared().with(|engine| engine.cluster.id)
@@ -756,6 +773,9 @@ impl Client {
     /// writes are in flight.
     pub fn set_session(&self, id: ClientId, next: Sequence) -> Result<(), Error> {
         check_sequence(next)?;
+        if let Some(observer) = self.shared().observer() {
+            observer.on_session_chosen();
+        }
         if self.shared().with(|engine| engine.session.set_position(id, next)) {
             return Ok(());
         }

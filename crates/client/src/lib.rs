@@ -8,7 +8,7 @@
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<(), client::Error> {
-//!     let endpoints = vec!["127.0.0.1:7001".to_string()];
+//!     let endpoints = vec!["127.0.0.1:7101".to_string()];
 //!     let client = Client::connect(ClientOptions { endpoints, ..ClientOptions::default() }).await?;
 //!
 //!     client.put(b"fruit/apple", b"red").await?;
@@ -150,9 +150,9 @@ mod watch;
 mod watch_channels;
 
 pub use ::shardmaster::ids::{ConfigNum, Epoch, GroupRef};
-#[doc(hidden)]
-pub use access::take_over_client_faults;
 pub use access::{Access, Authorized, Bearer, Dialer, Identity, Tls, Token};
+#[doc(hidden)]
+pub use access::{probe, take_over_client_faults};
 pub use admin::{admin, shardmaster};
 pub use attempt::Attempt;
 #[doc(hidden)]

@@ -10,12 +10,13 @@ use crate::access::Access;
 ///
 /// ```
 /// use client::ClientOptions;
-/// let options = ClientOptions { endpoints: vec!["127.0.0.1:7001".into()], ..ClientOptions::default() };
+/// let options = ClientOptions { endpoints: vec!["127.0.0.1:7101".into()], ..ClientOptions::default() };
 /// ```
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
     /// Addresses (`host:port`) of some nodes. One reachable node is enough: it names the others, and relays the
-    /// calls for those that the client can't reach.
+    /// calls for those that the client can't reach. The default is this machine's port 7001, and then 7101, the first
+    /// port of the demo.
     pub endpoints: Vec<String>,
     /// Maximum duration of an operation, including retries.
     pub timeout: Duration,
@@ -56,7 +57,7 @@ pub struct ClientOptions {
 impl Default for ClientOptions {
     fn default() -> Self {
         ClientOptions {
-            endpoints: vec!["127.0.0.1:7001".to_string()],
+            endpoints: vec!["127.0.0.1:7001".to_string(), "127.0.0.1:7101".to_string()],
             timeout: Duration::from_secs(5),
             in_flight_max: 4096,
             in_flight_bytes_max: 64 << 20,

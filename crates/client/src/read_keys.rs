@@ -11,6 +11,7 @@ use kvstore::query::{self, Answer, KeysAnswer, Query};
 use paxos::ids::GroupId;
 use tokio::time::{Instant, sleep};
 
+use crate::access::probe::Observer;
 use crate::call::{self, Shared};
 use crate::engine::Response;
 use crate::error::{Error, ErrorKind};
@@ -54,6 +55,8 @@ pub(crate) struct KeysReader<'a> {
     consistency: Consistency,
     pub(crate) query: fn(QueriedKeys) -> Query,
     pub(crate) deadline: Instant,
+    /// The observer that gets the values, and the start of the read.
+    pub(crate) observed: Option<(&'a dyn Observer, u64)>,
     /// Indexes of the keys that still need a query.
     unread: Vec<usize>,
     /// Maximum number of keys in the next queries.
@@ -92,6 +95,7 @@ impl<'a> KeysReader<'a> {
             consistency,
             query: Query::Keys,
             deadline: Instant::now() + timeout,
+            observed: shared.observe_read(consistency),
             unread: (0..count).collect(),
             query_keys_max: count,
             value_bytes: 0,
@@ -105,6 +109,7 @@ impl<'a> KeysReader<'a> {
             let parts = self.take_parts();
             let has_advanced = self.ask(parts).await?;
             if self.unread.is_empty() {
+                self.report();
                 return Ok(self.read);
             }
             if !has_advanced {
@@ -130,7 +135,22 @@ impl<'a> KeysReader<'a> {
     pub(crate) async fn try_atomic(mut self) -> Result<Option<Vec<Option<KeyState>>>, Error> {
         let parts = self.take_parts();
         self.ask(parts).await?;
-        Ok((self.unread.is_empty() && self.read.is_atomic).then_some(self.read.states))
+        if !(self.unread.is_empty() && self.read.is_atomic) {
+            return Ok(None);
+        }
+        self.report();
+        Ok(Some(self.read.states))
+    }
+
+    /// Passes the values of a finished read to the observer.
+    fn report(&self) {
+        let Some((observer, began)) = self.observed else { return };
+        let values = self.read.states.iter().map(|state| state.as_ref().map(|state| &state.value[..]));
+        let found: Vec<_> = self.keys.iter().map(|(_, key)| *key).zip(values).collect();
+        let keys_per_moment = if self.read.is_atomic { found.len().max(1) } else { 1 };
+        for part in found.chunks(keys_per_moment) {
+            observer.on_read_end(began, part);
+        }
     }
 
     /// Divides the unread keys into queries. Those without a known group stay.

@@ -26,6 +26,7 @@ use wire::v1::client_client::ClientClient;
 use wire::v1::{self, ClientFrame, ServerFrame, answer};
 
 use crate::access::Access;
+use crate::access::probe::Observer;
 use crate::call::Shared;
 use crate::engine::{LinkId, NextFrame, Path, Refused, Response, Verdict, cluster_id};
 use crate::metadata;
@@ -214,7 +215,10 @@ async fn serve(shared: &Shared, link: LinkId, opened: Opened) -> Result<Infallib
             shared.with(|engine| engine.on_role(link, hello));
         }
         let table = frame.routing.or(frame.hello.and_then(|hello| hello.routing));
-        let answers: Vec<_> = frame.answers.into_iter().map(|a| (a.id, decode(a.result))).collect();
+        let mut answers: Vec<_> = frame.answers.into_iter().map(|a| (a.id, decode(a.result))).collect();
+        if shared.observer().is_some_and(Observer::drops_replies) {
+            answers.retain(|(_, response)| !matches!(response, Response::Reply(_)));
+        }
         received += answers.len();
         shared.with(|engine| {
             engine.contention.on_frame(frame.other_calls, &mut other_calls);

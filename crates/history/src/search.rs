@@ -19,7 +19,7 @@
 //!   late that read is.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use super::need::Need;
 use super::op::Op;
@@ -555,7 +555,7 @@ impl<'p, 'a> Search<'p, 'a> {
     /// Ranks operations by their distance from the due one. Each rank writes keys that the previous rank
     /// needs.
     fn rank(&self, due: usize, near: &mut [(usize, usize)]) {
-        let mut front = vec![due];
+        let mut front = BTreeSet::from([due]);
         let mut rank = 0;
         while !front.is_empty() {
             for (_, known) in near.iter_mut().filter(|(op, _)| front.contains(op)) {

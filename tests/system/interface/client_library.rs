@@ -63,7 +63,7 @@ fn structs_have_the_fields_they_had() {
         access: Access::default(),
         seed: Some(1),
     };
-    assert_eq!(options.endpoints, ClientOptions::default().endpoints);
+    assert_eq!(options.endpoints[0], ClientOptions::default().endpoints[0]);
     let scan = ScanOptions {
         limit: Some(1),
         keys_only: true,

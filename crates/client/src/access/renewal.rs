@@ -31,7 +31,7 @@ impl Access {
 
     /// The newest credentials, if they can be renewed.
     pub(super) fn renewed(&self) -> Option<Access> {
-        Some(self.dialer.as_ref()?.renewal()?.current())
+        Some(self.transport()?.renewal()?.current())
     }
 }
 
