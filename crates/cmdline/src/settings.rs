@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use client::Access;
 use serde::Deserialize;
+pub use textfile::host_and_port as address;
 use textfile::toml_file::{self, List};
 use textfile::units::{self, UnitError};
 
@@ -163,16 +164,6 @@ impl From<Addresses> for Vec<String> {
     fn from(Addresses::List(list): Addresses) -> Vec<String> {
         list.0.iter().flat_map(|text| listed(text)).collect()
     }
-}
-
-/// Converts an address or a URL to `host:port`.
-pub fn address(text: &str) -> Option<String> {
-    let text = text.trim();
-    let bare = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://")).unwrap_or(text);
-    let bare = bare.trim_end_matches('/');
-    let (host, port) = bare.rsplit_once(':')?;
-    (!host.is_empty() && port.parse::<u16>().is_ok() && !bare.contains(char::is_whitespace))
-        .then(|| bare.to_owned())
 }
 
 /// Parses the address of an HTTP port without TLS.

@@ -17,9 +17,11 @@ mod consul;
 pub mod exit;
 pub mod host;
 pub mod lifecycle;
+#[cfg(feature = "process")]
 mod log_output;
 pub mod metrics;
 pub mod ports;
+#[cfg(feature = "process")]
 pub mod process;
 pub mod readiness;
 pub mod refusal;

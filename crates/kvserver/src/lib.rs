@@ -32,8 +32,10 @@ mod node;
 mod ops;
 mod parts;
 mod peer_service;
+#[cfg(feature = "program")]
 pub mod process;
 mod rules;
+#[cfg(feature = "program")]
 mod salvage;
 mod stats;
 

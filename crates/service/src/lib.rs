@@ -42,6 +42,7 @@
 //! | `error`, `nesting`, `panics`, `status`, `strict` | failures, deeply nested values, reports, and the refusal of unknown fields |
 
 mod app;
+#[cfg(feature = "program")]
 mod cli;
 mod client;
 mod error;
@@ -57,6 +58,7 @@ pub use ::client::{Access, Identity, Tls, Token};
 pub use daemon::config::{Config, Listen, NodeEntry};
 
 pub use crate::app::App;
+#[cfg(feature = "program")]
 pub use crate::cli::main;
 pub use crate::client::{Client, ClientOptions};
 pub use crate::error::{Error, ErrorKind, Outcome};

@@ -1,10 +1,9 @@
 //! Names the command or query during which the user's code panics, also if panics abort the process.
 
 use std::cell::RefCell;
+use std::io::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
-
-use cmdline::output;
 
 use crate::error::printable;
 
@@ -54,11 +53,17 @@ fn describe(function: &str, input: &[u8], panic: Option<&str>) -> String {
 /// Stops a node that can't apply its log. It must neither vote nor save a state that lacks an entry (P5).
 pub(crate) fn fatal(message: &str, hint: &str) -> ! {
     assert!(OWNS_PROCESS.load(Ordering::Relaxed), "{message}; {hint}");
-    output::message(format!("error: {}\nhint: {hint}", printable(message)));
+    report(&format!("error: {}\nhint: {hint}", printable(message)));
     std::process::exit(1)
 }
 
+fn report(message: &str) {
+    // If this fails, there is nowhere to report it.
+    let _ = std::io::stderr().write_all(format!("{message}\n").as_bytes());
+}
+
 /// Makes [`fatal`] end the process, and keeps panics in [`guarded`] from the present hook, which aborts.
+#[cfg(feature = "program")]
 pub(crate) fn own_process() {
     OWNS_PROCESS.store(true, Ordering::Relaxed);
     let abort = std::panic::take_hook();
@@ -67,7 +72,7 @@ pub(crate) fn own_process() {
             ACTIVITY.with_borrow(|it| Some(describe(it.function?, &it.input, panic.payload_as_str())));
         let Some(message) = message else { return abort(panic) };
         if let Some(location) = panic.location() {
-            output::message(format!("panic at {location}"));
+            report(&format!("panic at {location}"));
         }
         if cfg!(panic = "abort") {
             fatal(&message, RECOVERY);

@@ -9,6 +9,7 @@
 //! [`Record`] is a key with its value, as it stands in files of JSON Lines. [`units`] parses durations and sizes,
 //! [`read_pem`] certificates and keys, and `toml_file` configuration files.
 
+mod address;
 mod encoding;
 mod pem;
 mod reader;
@@ -22,6 +23,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
+pub use address::host_and_port;
 pub use encoding::{Encoding, recognise};
 pub use pem::read_pem;
 pub use reader::TextReader;

@@ -1,6 +1,7 @@
 //! The configuration of a node: its settings, their sources, and their validation before the node starts.
 //! Flags override the environment, which overrides the file, which overrides the defaults.
 
+#[cfg(feature = "process")]
 pub(crate) mod addresses;
 pub(crate) mod hold;
 pub mod keys;

@@ -253,7 +253,7 @@ impl Open {
 
 /// Raises the limit of open files as far as the system allows. Each connection takes a file descriptor, and
 /// the usual soft limit of 1024 is too low for a node.
-pub(crate) fn raise_descriptors() {
+pub fn raise_descriptors() {
     let limit = getrlimit(Resource::Nofile);
     let set = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum: limit.maximum });
     if limit.current == limit.maximum {

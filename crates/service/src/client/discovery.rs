@@ -45,8 +45,11 @@ impl Discovery {
         retrier: Arc<Retrier>,
     ) -> Result<Discovery, Error> {
         let invalid = |message: &str| Error::new(ErrorKind::Invalid, message);
-        let endpoints =
-            cmdline::settings::addresses(endpoints).map_err(|failure| invalid(failure.message()))?;
+        let parse = |text: &String| {
+            textfile::host_and_port(text)
+                .ok_or_else(|| invalid(&format!("\"{}\" isn't host:port", text.trim())))
+        };
+        let endpoints = endpoints.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
         if endpoints.is_empty() {
             return Err(invalid("the list of endpoints is empty"));
         }

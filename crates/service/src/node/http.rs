@@ -10,7 +10,6 @@ use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use bytes::Bytes;
-use cmdline::output::versioned;
 use daemon::host::ClusterView as _;
 use daemon::metrics;
 use daemon::ports::access::{Audience, PageAccess, Rule, admit_page, caller_of};
@@ -162,4 +161,9 @@ async fn metrics_page(State(router): Node, headers: HeaderMap) -> Response {
         page.metric("service_mismatches", help, Counter(cluster.known.lock().mismatches))
     });
     monitoring::page::respond(&registry, &headers)
+}
+
+/// Returns the text of a JSON object that has fields, with `"v":1` as the first one, as on the command line.
+fn versioned(object: impl serde::Serialize) -> String {
+    json!(object).to_string().replacen('{', "{\"v\":1,", 1)
 }
