@@ -85,6 +85,8 @@ lint_packages() {
   cargo test --locked -p wire-codegen
   # The features that other packages enable could hide a missing one in the pure packages.
   cargo check --locked -p scripted
+  # A user's tests build the nodes without their command lines.
+  cargo clippy --locked -p testcluster -- -D warnings
 }
 
 # Checks the format and the lints of the workspace in the folder $1.

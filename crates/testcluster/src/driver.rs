@@ -14,12 +14,15 @@ use client_faults::ClientFaults;
 use kvserver::config::Config;
 use parking_lot::Mutex;
 use simulated::World;
+use tokio::runtime::{Handle, Id};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
+use crate::error::Error;
 use crate::fault_kind::{FaultKind, InForce};
 use crate::host::HostKind;
+use crate::mode::Mode;
 use crate::supervisor::{NodeState, POLL_INTERVAL, Supervisor};
 
 /// How long the nodes may take to follow a change.
@@ -202,8 +205,8 @@ pub(crate) struct Driver {
 
 enum RunsOn {
     Thread(Option<JoinHandle<()>>),
-    /// A task in the runtime of the test.
-    Task(World, AbortHandle),
+    /// A task in this runtime, which is that of the test.
+    Task(World, AbortHandle, Id),
 }
 
 impl Driver {
@@ -223,7 +226,11 @@ impl Driver {
         if let Some(world) = place.world().cloned() {
             let supervisor = Supervisor::start(place, configs, of_nodes, None);
             let task = tokio::spawn(driven.drive(supervisor)).abort_handle();
-            return Ok(Driver { desired, client_faults, runs_on: RunsOn::Task(world, task) });
+            return Ok(Driver {
+                desired,
+                client_faults,
+                runs_on: RunsOn::Task(world, task, Handle::current().id()),
+            });
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let drive = async move { driven.drive(Supervisor::start(place, configs, of_nodes, None)).await };
@@ -231,6 +238,18 @@ impl Driver {
             .name("supervisor".to_string())
             .spawn(move || runtime.block_on(drive))?;
         Ok(Driver { desired, client_faults, runs_on: RunsOn::Thread(Some(thread)) })
+    }
+
+    /// Checks that simulated nodes belong to the caller's runtime. Nothing runs them otherwise.
+    pub(crate) fn check_runtime(&self) -> Result<(), Error> {
+        match (&self.runs_on, Handle::try_current()) {
+            (RunsOn::Task(.., own), Ok(current)) if current.id() != *own => Err(Error::Unsupported {
+                mode: Mode::Sim,
+                what: "a cluster that several tests share",
+                why: "its nodes run in the runtime of the test that started it",
+            }),
+            _ => Ok(()),
+        }
     }
 
     /// Stops all nodes normally. Returns when they have ended.
@@ -248,7 +267,7 @@ impl Driver {
                 // A panic was already reported where it happened, and the nodes ended with the thread.
                 let _panicked = thread.take().map(JoinHandle::join);
             }
-            RunsOn::Task(world, task) => {
+            RunsOn::Task(world, task, _) => {
                 task.abort();
                 world.end();
                 self.desired.finish();

@@ -1,12 +1,13 @@
 //! The errors of this library, and the command that repeats a test.
 
 use std::fmt;
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use history::prng::Prng;
 
-use crate::mode::{BINARY_VARIABLE, Mode};
+use crate::mode::{BINARY_VARIABLE, MODE_VARIABLE, Mode};
 use crate::view::View;
 
 /// The environment variable with the seed.
@@ -81,6 +82,17 @@ impl Error {
     pub(crate) fn io(what: impl Into<String>, error: std::io::Error) -> Error {
         Error::Io { what: what.into(), error }
     }
+
+    pub(crate) fn no_tls_in_sim() -> Error {
+        Error::Unsupported { mode: Mode::Sim, what: "TLS", why: "the simulated network has no sockets" }
+    }
+}
+
+/// Prints a line to stderr, with the name of the test. The test harness would hide `eprintln!` if the test passes.
+pub(crate) fn notify(message: &str) {
+    let test = Replay::here(0).test.unwrap_or_else(|| "testcluster".to_string());
+    // If this fails, there is nowhere to report it.
+    let _ = std::io::stderr().write_all(format!("{test}: {message}\n").as_bytes());
 }
 
 /// The condition of a wait, and the state of each node when it timed out.
@@ -134,19 +146,46 @@ impl Replay {
 
 /// Returns the seed in the environment, or else the requested one, or else a random one.
 pub(crate) fn seed(requested: Option<u64>) -> Result<u64, Error> {
-    match std::env::var(SEED_VARIABLE) {
-        Ok(text) if !text.is_empty() => {
-            text.parse().map_err(|_| Error::Invalid(format!("{SEED_VARIABLE}={text}: that isn't a number")))
+    Ok(seed_from_environment()?.or(requested).unwrap_or_else(rand::random))
+}
+
+pub(crate) fn seed_from_environment() -> Result<Option<u64>, Error> {
+    let Some(text) = variable(SEED_VARIABLE) else { return Ok(None) };
+    text.parse().map(Some).map_err(|_| Error::Invalid(format!("{SEED_VARIABLE}={text}: that isn't a number")))
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+impl Replay {
+    /// The command, with the settings of this run that the test's code doesn't have.
+    fn command(&self, variable: impl Fn(&str) -> Option<String>, runs_ignored: bool) -> String {
+        let mut words = vec![format!("{SEED_VARIABLE}={}", self.seed)];
+        for name in [MODE_VARIABLE, BINARY_VARIABLE] {
+            words.extend(variable(name).map(|value| format!("{name}={}", quote(&value))));
         }
-        Ok(_) | Err(_) => Ok(requested.unwrap_or_else(rand::random)),
+        words.push("cargo test".to_string());
+        if let Some(test) = &self.test {
+            words.push(format!("{} -- --exact", quote(test)));
+            words.extend(runs_ignored.then(|| "--include-ignored".to_string()));
+        }
+        words.join(" ")
     }
+}
+
+/// Quotes a word for a POSIX shell, if it needs that.
+fn quote(word: &str) -> String {
+    if word.chars().all(|it| it.is_alphanumeric() || "_-./:".contains(it)) {
+        return word.to_string();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 impl fmt::Display for Replay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let seed = self.seed;
-        write!(f, "seed {seed}; replay with: {SEED_VARIABLE}={seed} cargo test")?;
-        self.test.as_ref().map_or(Ok(()), |test| write!(f, " {test} -- --exact"))
+        let runs_ignored = std::env::args_os().any(|arg| arg == "--ignored" || arg == "--include-ignored");
+        write!(f, "seed {}; replay with: {}", self.seed, self.command(variable, runs_ignored))
     }
 }
 
@@ -158,15 +197,23 @@ mod tests {
     fn a_replay_names_the_test_and_draws_the_same() {
         let replay = Replay::here(9);
         let name = "error::tests::a_replay_names_the_test_and_draws_the_same";
-        assert_eq!(
-            replay.to_string(),
-            format!("seed 9; replay with: SYNOD_SEED=9 cargo test {name} -- --exact")
-        );
+        assert_eq!(replay.command(|_| None, false), format!("SYNOD_SEED=9 cargo test {name} -- --exact"));
+        assert!(replay.to_string().starts_with("seed 9; replay with: SYNOD_SEED=9 "));
         assert_eq!(replay.rng("x").draw(), Replay { seed: 9, test: None }.rng("x").draw());
         assert_ne!(replay.rng("x").draw(), replay.rng("y").draw());
         assert_ne!(replay.rng("x").draw(), Replay { seed: 8, test: None }.rng("x").draw());
         let elsewhere = Replay { seed: 9, test: None };
-        assert_eq!(elsewhere.to_string(), "seed 9; replay with: SYNOD_SEED=9 cargo test");
+        assert_eq!(elsewhere.command(|_| None, false), "SYNOD_SEED=9 cargo test");
+    }
+
+    #[test]
+    fn a_replay_has_the_mode_the_server_and_the_selection_of_its_run() {
+        let variable =
+            |name: &str| Some(if name == MODE_VARIABLE { "process" } else { "/it's here" }.to_string());
+        assert_eq!(
+            Replay { seed: 9, test: Some("a::b".to_string()) }.command(variable, true),
+            r"SYNOD_SEED=9 SYNOD_MODE=process SYNOD_KVSERVER='/it'\''s here' cargo test a::b -- --exact --include-ignored"
+        );
     }
 
     #[test]

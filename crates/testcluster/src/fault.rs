@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::driver::DesiredState;
 use crate::error::{Error, Replay};
+use crate::link::Links;
 
 /// A fault in force. It heals shortly after this is dropped. [`Fault::heal`] waits until it is healed.
 ///
@@ -20,14 +21,19 @@ use crate::error::{Error, Replay};
 pub struct Fault {
     number: u64,
     what: String,
-    desired: Arc<DesiredState>,
-    replay: Replay,
+    owner: Owner,
     is_kept: bool,
 }
 
+/// The list that has the fault under its number.
+pub(crate) enum Owner {
+    Nodes(Arc<DesiredState>, Replay),
+    Links(Arc<Links>),
+}
+
 impl Fault {
-    pub(crate) fn new(number: u64, what: String, desired: Arc<DesiredState>, replay: Replay) -> Fault {
-        Fault { number, what, desired, replay, is_kept: false }
+    pub(crate) fn new(number: u64, what: String, owner: Owner) -> Fault {
+        Fault { number, what, owner, is_kept: false }
     }
 
     /// Heals the fault. Returns when crashed nodes serve again, paused nodes run, and links work.
@@ -36,9 +42,20 @@ impl Fault {
     /// [`Error::Node`] if a node doesn't come back.
     pub async fn heal(mut self) -> Result<(), Error> {
         self.is_kept = true;
-        let version = self.desired.end(|number, _| number == self.number);
-        let reached = self.desired.reached(version).await;
-        reached.map_err(|why| Error::Node(why, self.replay.clone()))
+        let version = self.end();
+        let Owner::Nodes(desired, replay) = &self.owner else { return Ok(()) };
+        desired.reached(version).await.map_err(|why| Error::Node(why, replay.clone()))
+    }
+
+    /// Ends the fault. Returns the version that the nodes must reach.
+    fn end(&self) -> u64 {
+        match &self.owner {
+            Owner::Nodes(desired, _) => desired.end(|number, _| number == self.number),
+            Owner::Links(links) => {
+                links.end(|number| number == self.number);
+                0
+            }
+        }
     }
 
     /// Drops the handle without healing the fault. It lasts until [`crate::TestCluster::heal`], or until the
@@ -63,7 +80,7 @@ impl fmt::Debug for Fault {
 impl Drop for Fault {
     fn drop(&mut self) {
         if !self.is_kept {
-            self.desired.end(|number, _| number == self.number);
+            self.end();
         }
     }
 }

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::probe::SIMULATED_NETWORK;
 use history::prng::Prng;
 use paxos::ids::{GroupId, NodeId};
 use paxos::limits::Limits;
@@ -28,6 +29,7 @@ use tokio::time::Instant;
 use crate::cluster::{mode, small_disks, temporary, world};
 use crate::error::{Error, Replay, seed};
 use crate::host::addresses::free_ports;
+use crate::host::files;
 use crate::host::thread::Thread;
 use crate::host::{Dir, HostKind, PORT_PAUSE, PORT_TRIES};
 use crate::mode::Mode;
@@ -159,12 +161,13 @@ impl<S: StateMachine> TestGroup<S> {
         let replay = Replay::here(seed(None)?);
         let (place, dir, ports) = match mode {
             Mode::Live => {
+                files::make_room(replicas.clamp(1, 15))?;
                 let ports = free_ports(count).map_err(|error| Error::io("ports on loopback", error))?;
                 (HostKind::Threads, Dir::Real(temporary()?), ports)
             }
             Mode::Sim => {
                 let place = HostKind::World(world(WorldOptions::new(replay.seed)).await?);
-                let ports = (1..=count).map(|id| format!("10.0.0.{id}:7002")).collect();
+                let ports = (1..=count).map(|id| format!("{SIMULATED_NETWORK}{id}:7002")).collect();
                 (place, Dir::simulated(), ports)
             }
             Mode::Process => {

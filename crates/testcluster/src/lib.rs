@@ -6,7 +6,7 @@
 //! #[tokio::test]
 //! async fn a_write_survives_its_leader() -> Result<(), Box<dyn std::error::Error>> {
 //!     let cluster = TestCluster::builder().groups(2).replicas(3).seed(42).start().await?;
-//!     let client = cluster.recorded().await?;
+//!     let client = cluster.client().await?;
 //!     client.put(b"k", b"v").await?;
 //!     let leader = cluster.wait().leader(1).await?;
 //!     let down = cluster.crash(leader).await?;
@@ -35,7 +35,8 @@
 //! [`isolate`](TestCluster::isolate), [`one_way`](TestCluster::one_way), [`slow`](TestCluster::slow),
 //! [`lossy`](TestCluster::lossy), [`doubled`](TestCluster::doubled) and [`shuffled`](TestCluster::shuffled)
 //! return a [`Fault`] once it is in effect. Dropping it heals the fault. The faults in force add up. In mode
-//! Sim, disks, clocks and connections can fail, too.
+//! Sim, disks, clocks and connections can fail, too. [`TestCluster::cut_off`],
+//! [`delay_requests`](TestCluster::delay_requests) and [`drop_replies`](TestCluster::drop_replies) hit one client.
 //!
 //! # Time
 //!
@@ -43,7 +44,7 @@
 //! milliseconds. This one shows that a program that was paused can't write any more when another one has its lock:
 //!
 //! ```
-//! use client::{ClaimOptions, Transaction};
+//! use testcluster::client::{ClaimOptions, Transaction};
 //! use testcluster::{Mode, TestCluster};
 //!
 //! # #[tokio::main(flavor = "current_thread")]
@@ -68,13 +69,13 @@
 //! [`TestCluster::any_fault`], and the numbers that you draw from [`TestCluster::rng`]. In mode Sim it
 //! decides the whole run, to the last byte. In the other modes threads and messages interleave differently
 //! each time. A cluster prints its seed at the start, and each failed wait or check prints it again, with the
-//! command that repeats the test.
+//! command that repeats the test. [`Builder::seeds`] runs a test with many seeds.
 //!
 //! # Checks
 //!
-//! [`TestCluster::recorded`] returns a client that records its operations. [`Check::all`] checks that some
-//! order of the operations explains every answer (P7, P9), that idle replicas hold the same data (P5), that
-//! no transaction left a lock, and that every shard has one owner (P8).
+//! The cluster records the calls of all clients from [`TestCluster::client`] and [`TestCluster::client_options`].
+//! [`Check::all`] checks that some order of these calls explains every answer, that idle replicas hold the same data,
+//! that no transaction left a lock, and that every shard has one owner.
 //!
 //! # Your own state machine
 //!
@@ -87,6 +88,7 @@ mod fault;
 mod fault_kind;
 mod group;
 mod host;
+mod link;
 mod mode;
 mod recorder;
 mod services;
@@ -94,8 +96,16 @@ mod supervisor;
 mod view;
 mod workers;
 
+/// The client library, so that a test needs no other dependency.
+pub use client;
+/// The types of [`Recorder::record`] and of the checker's results.
+pub use history;
+/// The library for a replicated service of your own, which [`TestService`] tests.
+pub use service;
+
 pub use cluster::{
-    Builder, Check, CheckError, ClientLinks, Report, Summary, TestCluster, Wait, Workload, simulated_configs,
+    Builder, Check, CheckError, ClientLinks, Report, SeedError, Seeds, Summary, TestCluster, TestResult,
+    Wait, Workload, simulated_configs,
 };
 pub use error::{Error, Replay, SEED_VARIABLE, TimedOut};
 pub use fault::Fault;
@@ -103,6 +113,8 @@ pub use fault_kind::{FaultKind, InForce, TXN_STEPS};
 pub use group::{GroupError, TestGroup};
 pub use history::prng::Prng;
 pub use host::process::spawn_node;
+pub use kvserver::config::Config;
+pub use link::ClientHandle;
 pub use mode::{BINARY_VARIABLE, MODE_VARIABLE, Mode};
 pub use recorder::{Recorded, Recorder, outcome_of};
 pub use services::{ServiceCheck, ServiceReport, TestService, Violation};

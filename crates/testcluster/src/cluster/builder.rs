@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::FirstLayout;
+use client::probe::SIMULATED_NETWORK;
 use kvserver::config::{Config, Listen, NodeEntry};
 use paxos::quorum::VOTERS_MAX;
 use runtime::observe::Observer;
@@ -12,11 +13,11 @@ use runtime::options::Bounds;
 use simulated::{World, WorldOptions};
 use tokio::time::Instant;
 
-use super::TestCluster;
+use super::{Seeds, TestCluster};
 use crate::driver::Driver;
 use crate::error::{Error, Replay, seed};
 use crate::host::addresses::free_ports;
-use crate::host::{Dir, HostKind};
+use crate::host::{Dir, HostKind, files};
 use crate::mode::{BINARY_VARIABLE, MODE_VARIABLE, Mode};
 
 /// Maximum number of attempts to start the cluster. Another program may take one of the chosen ports.
@@ -30,7 +31,7 @@ pub struct Builder {
     replicas: u32,
     nodes: Option<u32>,
     spares: u32,
-    configure: fn(&mut Config),
+    configure: Arc<dyn Fn(&mut Config) + Send + Sync>,
     shards: u16,
     seed: Option<u64>,
     timeout: Duration,
@@ -48,7 +49,7 @@ impl Default for Builder {
             replicas: 3,
             nodes: None,
             spares: 0,
-            configure: |_| (),
+            configure: Arc::new(|_| ()),
             shards: 16,
             seed: None,
             timeout,
@@ -131,9 +132,25 @@ impl Builder {
     }
 
     /// Changes the configuration of each node before it starts.
-    pub fn configure(mut self, configure: fn(&mut Config)) -> Builder {
-        self.configure = configure;
+    pub fn configure(mut self, configure: impl Fn(&mut Config) + Send + Sync + 'static) -> Builder {
+        self.configure = Arc::new(configure);
         self
+    }
+
+    /// Prepares to run one test on many simulated clusters with these options, one for each seed.
+    ///
+    /// ```
+    /// # use testcluster::TestCluster;
+    /// TestCluster::builder().seeds(0..2).run(async |cluster| {
+    ///     let client = cluster.client().await?;
+    ///     let _fault = cluster.any_fault(&mut cluster.rng("faults")).await?;
+    ///     assert_eq!(client.incr(b"visits", 1).await?.value, 1);
+    ///     Ok(())
+    /// })?;
+    /// # Ok::<(), testcluster::SeedError>(())
+    /// ```
+    pub fn seeds(self, seeds: impl IntoIterator<Item = u64, IntoIter: 'static>) -> Seeds {
+        Seeds::new(self, seeds.into_iter())
     }
 
     /// Starts the cluster. Returns when all groups have leaders.
@@ -145,6 +162,22 @@ impl Builder {
         let replay = Replay::here(seed(self.seed)?);
         replay.print();
         let mode = mode(self.mode)?;
+        self.start_in(mode, replay).await
+    }
+
+    /// Starts one of many simulated clusters. `SYNOD_MODE` doesn't count, and nothing is printed.
+    pub(super) async fn start_simulated(self, seed: u64) -> Result<TestCluster, Error> {
+        match self.mode {
+            None | Some(Mode::Sim) => self.start_in(Mode::Sim, Replay::here(seed)).await,
+            Some(mode) => Err(Error::Unsupported {
+                mode,
+                what: "a test with many seeds",
+                why: "only mode Sim repeats a run",
+            }),
+        }
+    }
+
+    async fn start_in(self, mode: Mode, replay: Replay) -> Result<TestCluster, Error> {
         if self.observer.is_some() && mode != Mode::Sim {
             let (what, why) = ("an observer", "nodes elsewhere have their own times");
             return Err(Error::Unsupported { mode, what, why });
@@ -178,6 +211,9 @@ impl Builder {
         if self.spares > 15 - layout.nodes {
             return Err(Error::Invalid(format!("{} spares: a cluster has at most 15 nodes", self.spares)));
         }
+        if mode == Mode::Live {
+            files::make_room(layout.nodes + self.spares)?;
+        }
         let mut tries = 0;
         loop {
             tries += 1;
@@ -188,7 +224,7 @@ impl Builder {
                     self.await_registered(&cluster).await?;
                     if is_spread {
                         let master = cluster.client().await?.shardmaster();
-                        layout.establish(&master, &cluster.endpoints(), self.timeout).await?;
+                        layout.establish(&master, &cluster.addresses(), self.timeout).await?;
                         cluster.wait().leaders().await?;
                         cluster.layout = Some(layout);
                     }
@@ -241,12 +277,15 @@ impl Builder {
                 let nodes = nodes.map_err(|error| Error::io("ports on loopback", error))?;
                 configs(nodes, dir, self.groups, self.shards)
             }
-            Mode::Sim => simulated_configs(count, self.groups, self.shards),
+            Mode::Sim => configs_in(SIMULATED_NETWORK, count, self.groups, self.shards),
         };
         for config in &mut configs {
             config.joins = config.node > self.replicas;
             config.nodes.retain(|entry| entry.id <= self.replicas || entry.id == config.node);
             (self.configure)(config);
+            if mode == Mode::Sim && config.tls != Config::default().tls {
+                return Err(Error::no_tls_in_sim());
+            }
         }
         let wrong = |(key, reason): (String, String)| Error::Invalid(format!("{key}: {reason}"));
         configs.iter().try_for_each(|config| config.validate().map_err(wrong))?;
@@ -274,8 +313,13 @@ fn configs(nodes: Vec<NodeEntry>, dir: &Path, groups: u16, shards: u16) -> Vec<C
 
 /// The configurations of the nodes of a simulated cluster.
 pub fn simulated_configs(nodes: u32, groups: u16, shards: u16) -> Vec<Config> {
+    configs_in("10.0.0.", nodes, groups, shards)
+}
+
+/// The same with addresses that begin with `network`.
+fn configs_in(network: &str, nodes: u32, groups: u16, shards: u16) -> Vec<Config> {
     let entry = |id| {
-        let port = |port: u16| format!("10.0.0.{id}:{port}");
+        let port = |port: u16| format!("{network}{id}:{port}");
         NodeEntry { id, client: port(7001), peer: port(7002), http: port(7003) }
     };
     let mut configs = configs((1..=nodes).map(entry).collect(), Dir::simulated().path(), groups, shards);

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use ::history::{Figures, Verdict, Window};
 use client::Access;
-use history::{Figures, Verdict, Window};
 use shardmaster::ids::SHARDMASTER;
 use tokio::time::Instant;
 use wire::v1::groups_client::GroupsClient;
 use wire::v1::peer_client::PeerClient;
 use wire::v1::{CopyLoad, IdentifyRequest, LoadRequest, LoadResponse};
 
-use super::TestCluster;
 use super::wait::POLL;
-use crate::error::{Error, Replay, TimedOut};
+use super::{TestCluster, history};
+use crate::error::{Error, Replay, TimedOut, notify};
 use crate::mode::Mode;
 use crate::view::View;
 
@@ -40,7 +40,9 @@ pub struct Report {
 pub enum CheckError {
     /// No order of the operations explains the results.
     #[error(
-        "P7: the history isn't linearizable; the smallest part of it that can't be ordered:\n{window}\n{replay}"
+        "P7: the history isn't linearizable; the smallest part of it that can't be ordered:\n{window}\n\
+         A writer that isn't recorded can cause this. Connect every client through the cluster, for example with \
+         `client_options()`.\n{replay}"
     )]
     NotLinearizable {
         /// The operations that can't be ordered.
@@ -122,12 +124,12 @@ impl<'a> Check<'a> {
         self
     }
 
-    /// Runs all checks. There must be no fault in force.
+    /// Runs all checks. There must be no fault of a node in force.
     ///
     /// # Errors
     /// The first [`CheckError`].
     pub async fn all(self) -> Result<Report, CheckError> {
-        let faults = self.cluster.faults();
+        let faults = self.cluster.node_faults();
         if !faults.is_empty() {
             return Err(CheckError::Faulty { faults });
         }
@@ -137,24 +139,37 @@ impl<'a> Check<'a> {
         Ok(Report { history, replicas, shards })
     }
 
-    /// Checks that the history of all recorded clients is linearizable, and strictly serializable for
-    /// transactions.
+    /// Checks that the history of all clients from this cluster is linearizable, and strictly serializable for
+    /// transactions. It has their writes, locks and reads of keys, but no stale reads, scans or watches.
+    ///
+    /// Prints the number of operations. Warns if there are none, or if those of ordinary clients had to be left out.
     ///
     /// # Errors
     /// [`CheckError::NotLinearizable`] with the smallest window, [`CheckError::Undecided`].
     pub async fn history(self) -> Result<Figures, CheckError> {
-        let (history, replay) = (self.cluster.recorder().history(), self.replay());
-        let verdict = match self.cluster.mode() {
+        let histories = self.cluster.recorder().histories();
+        let replay = self.replay();
+        let (verdict, left_out) = match self.cluster.mode() {
             // Simulated time stands still during the check.
-            Mode::Sim => history::check(&history),
+            Mode::Sim => history::decide(histories),
             // The check may take seconds, so it mustn't block the test's runtime.
             Mode::Live | Mode::Process => {
-                let verdict = tokio::task::spawn_blocking(move || history::check(&history)).await;
+                let verdict = tokio::task::spawn_blocking(move || history::decide(histories)).await;
                 verdict.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
             }
         };
         match verdict {
-            Verdict::Ordered(figures) => Ok(figures),
+            Verdict::Ordered(figures) => {
+                println!("the history of {} operations is linearizable", figures.operations);
+                if let Some(reason) = left_out {
+                    notify(&format!("warning: the check left out the calls of ordinary clients: {reason}"));
+                } else if figures.operations == 0 {
+                    notify(
+                        "warning: the check saw no operation; it sees only clients from `client()` or `client_options()`",
+                    );
+                }
+                Ok(figures)
+            }
             Verdict::Violation(window) => {
                 Err(CheckError::NotLinearizable { window: Box::new(window), replay })
             }
@@ -222,9 +237,9 @@ impl<'a> Check<'a> {
 
     async fn loads(self) -> Result<Loads, CheckError> {
         let mut loads = Loads::new();
-        for config in self.cluster.configs() {
+        for config in &self.cluster.configs {
             let silent = |why| CheckError::Silent { node: config.node, why, replay: self.replay() };
-            let load = load_of(&config.listen.peer, self.cluster.access()).await.map_err(silent)?;
+            let load = load_of(&config.listen.peer, &self.cluster.access).await.map_err(silent)?;
             loads.insert(config.node, load);
         }
         Ok(loads)

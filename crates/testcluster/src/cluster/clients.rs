@@ -6,7 +6,7 @@ use client_faults::ClientFaults;
 use wire::v2::DisconnectRequest;
 use wire::v2::admin_client::AdminClient;
 
-use super::{DELAY_MAX, TestCluster};
+use super::{TestCluster, check_delay};
 use crate::error::Error;
 use crate::supervisor::NodeState;
 
@@ -55,9 +55,7 @@ impl ClientLinks<'_> {
     /// # Errors
     /// The same as for [`ClientLinks::drop_replies`]; [`Error::Invalid`] for a longer delay.
     pub fn delay_requests(&self, delay: Duration) -> Result<(), Error> {
-        if delay > DELAY_MAX {
-            return Err(Error::Invalid(format!("a delay of {delay:?}: at most {DELAY_MAX:?} are possible")));
-        }
+        check_delay(delay)?;
         self.faults.delay_requests(delay).map_err(unusable)
     }
 
@@ -69,7 +67,7 @@ impl ClientLinks<'_> {
         let TestCluster { driver, configs, access, timeout, replay, .. } = self.cluster;
         let states = driver.desired.states().await;
         for config in configs.iter().filter(|config| states.get(&config.node) == Some(&NodeState::Up)) {
-            if let Some(world) = self.cluster.world() {
+            if let Some(world) = self.cluster.place.world() {
                 world.cut(CLIENTS, config.node, true);
                 world.cut(CLIENTS, config.node, false);
                 continue;

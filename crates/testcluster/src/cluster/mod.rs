@@ -3,24 +3,27 @@
 mod builder;
 mod check;
 mod clients;
+mod history;
+mod seeds;
 mod wait;
 mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Access, Client, ClientOptions, FirstLayout};
-use history::prng::Prng;
+use client::{Access, Client, ClientOptions, FirstLayout, probe};
 use kvserver::config::Config;
 use simulated::World;
 
+use crate::Prng;
 use crate::driver::Driver;
 use crate::error::{Error, Replay};
-use crate::fault::Fault;
+use crate::fault::{Fault, Owner};
 use crate::fault_kind::{FaultKind, TXN_STEPS};
 use crate::host::{Dir, HostKind};
+use crate::link::{ClientHandle, LinkFault, Links};
 use crate::mode::Mode;
 use crate::recorder::{Recorded, Recorder};
 use crate::view::View;
@@ -28,6 +31,7 @@ pub use builder::{Builder, simulated_configs};
 pub(crate) use builder::{mode, small_disks, temporary, world};
 pub use check::{Check, CheckError, Report};
 pub use clients::ClientLinks;
+pub use seeds::{SeedError, Seeds, TestResult};
 pub use wait::Wait;
 pub use workload::{Summary, Workload};
 
@@ -37,6 +41,10 @@ const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
 const DELAY_MAX: Duration = Duration::from_secs(60);
 /// Maximum deviation of a clock, in parts per million.
 const SKEW_PPM_MAX: i32 = 900_000;
+/// Reasons why a correct cluster may give answers that the recorded calls don't explain.
+const UNRECORDED_CLIENTS: &str =
+    "the test knows the addresses of the nodes, and may have clients that aren't recorded";
+const WRONG_CLOCKS: &str = "the test may have changed the clocks of the nodes";
 
 /// A cluster. Dropping it ends all nodes and removes their files, even if the test panics.
 pub struct TestCluster {
@@ -45,7 +53,7 @@ pub struct TestCluster {
     dir: Dir,
     place: HostKind,
     access: Access,
-    clients: AtomicU64,
+    links: Arc<Links>,
     mode: Mode,
     timeout: Duration,
     configs: Vec<Config>,
@@ -78,14 +86,18 @@ impl TestCluster {
         place: HostKind,
         replay: Replay,
     ) -> TestCluster {
-        let (access, clients) = (place.access(), AtomicU64::new(0));
+        let access = place.access();
         let recorder = Recorder::default();
+        if configs.iter().any(|config| config.awaits_backup) {
+            recorder.note_gap("the cluster starts from a backup");
+        }
+        let links = Links::new(recorder.clone(), (mode == Mode::Sim).then(|| replay.clone()));
         TestCluster {
             driver,
             dir,
             place,
             access,
-            clients,
+            links,
             mode,
             timeout,
             configs,
@@ -107,14 +119,21 @@ impl TestCluster {
         self.configs.iter().map(|config| config.node).collect()
     }
 
-    /// Client addresses of all nodes, `host:port`.
+    /// Client addresses of all nodes, `host:port`. Clients that know only these aren't recorded, and can't connect in mode
+    /// Sim. So prefer [`TestCluster::client_options`].
     pub fn endpoints(&self) -> Vec<String> {
+        self.recorder.note_gap(UNRECORDED_CLIENTS);
+        self.addresses()
+    }
+
+    fn addresses(&self) -> Vec<String> {
         self.configs.iter().map(|config| config.listen.client.clone()).collect()
     }
 
     /// The directory with the data of all nodes, and in mode Process with their logs. In mode Sim it is on
     /// the simulated disks.
     pub fn dir(&self) -> &Path {
+        self.recorder.note_gap("the test may have changed the files of the nodes");
         self.dir.path()
     }
 
@@ -142,40 +161,58 @@ impl TestCluster {
 
     /// The configurations of the nodes.
     pub fn configs(&self) -> &[Config] {
+        self.recorder.note_gap(UNRECORDED_CLIENTS);
         &self.configs
     }
 
     /// The simulated world, in mode Sim.
     pub fn world(&self) -> Option<&World> {
+        self.recorder.note_gap(WRONG_CLOCKS);
         self.place.world()
     }
 
     // ------------------------------------------------------------------------------------------ clients
 
-    /// Connects a client with its own session. It must be used in the runtime in which it was created.
+    /// Connects a client with its own session. It must be used in the runtime in which it was created. [`Check::history`]
+    /// sees its calls.
     ///
     /// # Errors
     /// [`Error::Client`] if no node answers.
     pub async fn client(&self) -> Result<Client, Error> {
-        let options = ClientOptions { timeout: OPERATION_TIMEOUT, ..ClientOptions::default() };
-        self.client_with(options).await
+        self.client_with(self.client_options()).await
+    }
+
+    /// Returns the options for a program that connects by itself. They work in all modes. [`Check::history`] sees the calls
+    /// of all clients that connect with them, and a fault such as [`TestCluster::cut_off`] hits these clients together.
+    pub fn client_options(&self) -> ClientOptions {
+        self.complete(ClientOptions { timeout: OPERATION_TIMEOUT, ..ClientOptions::default() })
+    }
+
+    /// Sets the endpoints and the transport. The options keep their link if they have one.
+    fn complete(&self, mut options: ClientOptions) -> ClientOptions {
+        options.endpoints = self.addresses();
+        if self.links.number_of(&options).is_none() {
+            if self.mode == Mode::Sim {
+                options.access.dialer = self.access.dialer.clone();
+            }
+            probe::attach(&mut options.access, self.links.add());
+        }
+        options
     }
 
     /// Connects a client with these options. The endpoints are replaced.
     ///
     /// # Errors
-    /// [`Error::Client`] if no node answers.
+    /// [`Error::Client`] if no node answers; [`Error::Unsupported`] for TLS in mode Sim.
     pub async fn client_with(&self, options: ClientOptions) -> Result<Client, Error> {
-        let mut options = ClientOptions { endpoints: self.endpoints(), ..options };
-        if self.mode == Mode::Sim {
-            let number = self.clients.fetch_add(1, Ordering::Relaxed);
-            options.access.dialer = self.access.dialer.clone();
-            options.seed = options.seed.or_else(|| Some(self.rng(&format!("session {number}")).draw()));
+        self.driver.check_runtime()?;
+        if self.mode == Mode::Sim && options.access.tls.is_some() {
+            return Err(Error::no_tls_in_sim());
         }
-        Ok(Client::connect(options).await?)
+        Ok(Client::connect(self.complete(options)).await?)
     }
 
-    /// Connects a client that records its operations, for [`Check::history`].
+    /// Connects a client whose operations are also in [`Recorder::history`].
     ///
     /// # Errors
     /// [`Error::Client`] if no node answers.
@@ -286,9 +323,7 @@ impl TestCluster {
     /// # Errors
     /// [`Error::NoSuchNode`]; [`Error::Invalid`] for a longer delay.
     pub async fn slow(&self, a: u32, b: u32, delay: Duration) -> Result<Fault, Error> {
-        if delay > DELAY_MAX {
-            return Err(Error::Invalid(format!("a delay of {delay:?}: at most {DELAY_MAX:?} are possible")));
-        }
+        check_delay(delay)?;
         self.begin(FaultKind::Slow { a, b, delay }).await
     }
 
@@ -361,6 +396,7 @@ impl TestCluster {
         if ppm.abs() > SKEW_PPM_MAX {
             return Err(Error::Invalid(format!("a clock that is off by {ppm} ppm")));
         }
+        self.recorder.note_gap(WRONG_CLOCKS);
         self.begin(FaultKind::SkewClock(node, ppm)).await
     }
 
@@ -404,7 +440,43 @@ impl TestCluster {
         }
     }
 
-    /// Injects faults between the cluster and its clients: lost replies, delayed requests and broken connections.
+    /// Cuts one client off from all nodes, as a network partition does. Its requests and their replies are held back, and
+    /// those of connections that are still open arrive after the heal. Its locks expire, and other clients can take them.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the client or its options aren't from this cluster.
+    pub async fn cut_off(&self, client: &impl ClientHandle) -> Result<Fault, Error> {
+        self.begin_on_link(client, LinkFault::Cut)
+    }
+
+    /// Delays each request of one client, by at most a minute. A write may be executed after its caller has given up.
+    ///
+    /// # Errors
+    /// The same as for [`TestCluster::cut_off`]; [`Error::Invalid`] for a longer delay.
+    pub async fn delay_requests(&self, client: &impl ClientHandle, delay: Duration) -> Result<Fault, Error> {
+        check_delay(delay)?;
+        self.begin_on_link(client, LinkFault::Delay(delay))
+    }
+
+    /// Executes the writes of one client, but drops their replies. The client retries, and at its timeout reports an unknown
+    /// outcome. Its reads still work.
+    ///
+    /// # Errors
+    /// The same as for [`TestCluster::cut_off`].
+    pub async fn drop_replies(&self, client: &impl ClientHandle) -> Result<Fault, Error> {
+        self.begin_on_link(client, LinkFault::LostReplies)
+    }
+
+    fn begin_on_link(&self, client: &impl ClientHandle, fault: LinkFault) -> Result<Fault, Error> {
+        let Some(link) = self.links.number_of(client) else {
+            let message =
+                "this client isn't from this cluster; connect it with `client()` or `client_options()`";
+            return Err(Error::Invalid(message.to_string()));
+        };
+        Ok(Fault::new(self.links.begin(link, fault), fault.to_string(), Owner::Links(self.links.clone())))
+    }
+
+    /// Injects faults between the cluster and all its clients: lost replies, delayed requests and broken connections.
     pub fn client_links(&self) -> ClientLinks<'_> {
         ClientLinks::new(self)
     }
@@ -438,6 +510,7 @@ impl TestCluster {
     /// [`Error::Node`] if a node doesn't come back.
     pub async fn heal(&self) -> Result<(), Error> {
         self.client_links().heal()?;
+        self.links.end(|_| true);
         self.reached(self.driver.desired.end(|_, _| true)).await
     }
 
@@ -453,6 +526,12 @@ impl TestCluster {
 
     /// Descriptions of the faults in force.
     pub fn faults(&self) -> Vec<String> {
+        let mut faults = self.node_faults();
+        faults.extend(self.links.in_force().iter().map(LinkFault::to_string));
+        faults
+    }
+
+    fn node_faults(&self) -> Vec<String> {
         self.driver.desired.in_force().values().map(FaultKind::to_string).collect()
     }
 
@@ -461,12 +540,13 @@ impl TestCluster {
         let what = kind.to_string();
         let (number, version) = self.driver.desired.begin(kind);
         // From now on the fault heals even if this call is cancelled.
-        let fault = Fault::new(number, what, self.driver.desired.clone(), self.replay.clone());
+        let fault = Fault::new(number, what, Owner::Nodes(self.driver.desired.clone(), self.replay.clone()));
         self.reached(version).await?;
         Ok(fault)
     }
 
     pub(crate) fn check_known(&self, named: &[u32]) -> Result<(), Error> {
+        self.driver.check_runtime()?;
         let nodes = self.nodes();
         match named.iter().find(|node| !nodes.contains(node)) {
             Some(node) => Err(Error::NoSuchNode { node: *node, nodes }),
@@ -516,4 +596,11 @@ impl TestCluster {
     pub async fn stop(mut self) {
         self.driver.stop().await;
     }
+}
+
+fn check_delay(delay: Duration) -> Result<(), Error> {
+    if delay > DELAY_MAX {
+        return Err(Error::Invalid(format!("a delay of {delay:?}: at most {DELAY_MAX:?} are possible")));
+    }
+    Ok(())
 }

@@ -102,6 +102,7 @@ impl<'a> Wait<'a> {
         what: &str,
         mut condition: impl FnMut(&View) -> Result<T, String>,
     ) -> Result<T, Error> {
+        self.cluster.driver.check_runtime()?;
         let began = Instant::now();
         loop {
             let view = self.cluster.view().await;

@@ -4,11 +4,19 @@ use std::time::Duration;
 
 use client::Transaction;
 use history::prng::Prng;
+use tokio::time::Instant;
 
 use super::TestCluster;
 use crate::error::Error;
 use crate::recorder::Recorded;
 use crate::workers::{Worker, Workers};
+
+/// Default number of operations per client in [`Workload::run`].
+const OPERATIONS: u64 = 100;
+/// A workload without a number of operations pauses for this share of its age, up to the maximum. So every fault meets
+/// operations, and the history of a long test stays small enough for the checker.
+const PAUSES_PER_AGE: u32 = 200;
+const GROWN_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Options of a workload, see [`TestCluster::workload`].
 #[must_use = "a workload does nothing until it is run"]
@@ -21,7 +29,8 @@ pub struct Workload<'a> {
 #[derive(Clone, Copy)]
 struct Work {
     keys: u64,
-    operations: u64,
+    /// `None` runs until the workload is stopped.
+    operations: Option<u64>,
     transactions_percent: u64,
     pause: Duration,
 }
@@ -38,7 +47,7 @@ pub struct Summary {
 impl<'a> Workload<'a> {
     pub(crate) fn new(cluster: &'a TestCluster) -> Workload<'a> {
         let pause = Duration::from_millis(1);
-        let work = Work { keys: 4, operations: 100, transactions_percent: 10, pause };
+        let work = Work { keys: 4, operations: None, transactions_percent: 10, pause };
         Workload { cluster, clients: 4, work }
     }
 
@@ -54,9 +63,9 @@ impl<'a> Workload<'a> {
         self
     }
 
-    /// Maximum number of operations per client, 100 by default.
+    /// Maximum number of operations per client. By default, [`Workload::run`] has 100, and [`Workload::during`] no limit.
     pub fn operations(mut self, operations: u64) -> Workload<'a> {
-        self.work.operations = operations;
+        self.work.operations = Some(operations);
         self
     }
 
@@ -66,7 +75,7 @@ impl<'a> Workload<'a> {
         self
     }
 
-    /// Time between two operations of a client, 1 ms by default.
+    /// Time between two operations of a client, 1 ms by default. Without a limit of operations, it slowly grows to 100 ms.
     pub fn pause(mut self, pause: Duration) -> Workload<'a> {
         self.work.pause = pause;
         self
@@ -76,7 +85,8 @@ impl<'a> Workload<'a> {
     ///
     /// # Errors
     /// [`Error::Client`] if a client can't connect.
-    pub async fn run(self) -> Result<Summary, Error> {
+    pub async fn run(mut self) -> Result<Summary, Error> {
+        self.work.operations.get_or_insert(OPERATIONS);
         Ok(finish(self.start().await?).await)
     }
 
@@ -118,7 +128,8 @@ async fn finish(workers: Workers<Summary>) -> Summary {
 impl Work {
     async fn run(self, mut worker: Worker) -> Summary {
         let mut summary = Summary::default();
-        for number in 0..self.operations {
+        let began = Instant::now();
+        for number in 0..self.operations.unwrap_or(u64::MAX) {
             if worker.is_stopped() {
                 break;
             }
@@ -129,9 +140,16 @@ impl Work {
                 Err(error) if error.failed_step().is_some() => summary.done += 1,
                 Err(error) => summary.failed.push(format!("{error} ({})", error.outcome)),
             }
-            tokio::time::sleep(self.pause).await;
+            tokio::time::sleep(self.pause_at(began.elapsed())).await;
         }
         summary
+    }
+
+    fn pause_at(&self, age: Duration) -> Duration {
+        match self.operations {
+            Some(_) => self.pause,
+            None => self.pause.max(GROWN_PAUSE_MAX.min(age / PAUSES_PER_AGE)),
+        }
     }
 
     async fn step(&self, client: &Recorded, rng: &mut Prng, value: &[u8]) -> Result<(), client::Error> {

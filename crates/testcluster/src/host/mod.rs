@@ -1,6 +1,7 @@
 //! Runs a node on a thread of this process, as a process of its own, or on a simulated machine.
 
 pub(crate) mod addresses;
+pub(crate) mod files;
 pub(crate) mod process;
 pub(crate) mod sim;
 pub(crate) mod thread;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::Dialer;
+use client::probe::SIMULATED_NETWORK;
 use history::prng::Prng;
 use parking_lot::Mutex;
 use service::{App, Client, ClientOptions, Config, Listen, NodeEntry, Status};
@@ -175,7 +176,7 @@ impl<A> Drop for TestService<A> {
 /// The limits are small, so that a short test has checkpoints and snapshots.
 fn config(node: u32, nodes: u32) -> Config {
     let entry = |id| {
-        let [client, peer, http] = [7001, 7002, 7003].map(|port| format!("10.0.0.{id}:{port}"));
+        let [client, peer, http] = [7001, 7002, 7003].map(|port| format!("{SIMULATED_NETWORK}{id}:{port}"));
         NodeEntry { id, client, peer, http }
     };
     let NodeEntry { client, peer, http, .. } = entry(node);

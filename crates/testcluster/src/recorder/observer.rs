@@ -1,0 +1,67 @@
+//! Records the calls of one ordinary client.
+
+use std::sync::OnceLock;
+
+use client::{Error, TxnOp, TxnReply, TxnResult};
+use history::Outcome;
+use kvstore::command::{Op, Reply};
+use kvstore::txn::Txn;
+
+use super::calls::{Call, txn_of};
+use super::{Recorder, Seen};
+
+/// The part of a recorder that belongs to one client.
+pub(crate) struct CallRecorder {
+    recorder: Recorder,
+    /// The client's number in the history. It gets one with its first call.
+    who: OnceLock<u64>,
+}
+
+impl CallRecorder {
+    pub(crate) fn new(recorder: Recorder) -> CallRecorder {
+        CallRecorder { recorder, who: OnceLock::new() }
+    }
+
+    /// Records the start of a write, and returns its number.
+    pub(crate) fn on_write(&self, op: &Op<&[u8]>) -> Option<usize> {
+        let mut seen = self.recorder.shared.seen.lock();
+        if seen.calls.has_overflowed() {
+            return None;
+        }
+        let txn = txn_of(op)?;
+        // Under the lock, so that writes are in the order of their calls.
+        let invoked = self.recorder.now();
+        self.push(&mut seen, Call { client: 0, invoked, returned: u64::MAX, txn, outcome: Outcome::Unknown })
+    }
+
+    pub(crate) fn on_write_end(&self, number: usize, result: &Result<Reply, Error>) {
+        let returned = self.recorder.now();
+        self.recorder.shared.seen.lock().calls.end(number, returned, result);
+    }
+
+    /// Records a read that has just ended.
+    pub(crate) fn on_read_end(&self, invoked: u64, found: &[(&[u8], Option<&[u8]>)]) {
+        let returned = self.recorder.now();
+        let mut seen = self.recorder.shared.seen.lock();
+        if seen.calls.has_overflowed() {
+            return;
+        }
+        let then = found.iter().map(|(key, _)| TxnOp::Get { key: key.to_vec() }).collect();
+        let results = found.iter().map(|(_, value)| TxnResult::Value(value.map(|value| (value.to_vec(), 0))));
+        let outcome = Outcome::Replied(TxnReply { held: true, results: results.collect() });
+        self.push(
+            &mut seen,
+            Call { client: 0, invoked, returned, txn: Txn { then, ..Txn::default() }, outcome },
+        );
+    }
+
+    /// Adds a call of this client, unless the history already has it as an operation of [`Recorder::record`].
+    fn push(&self, seen: &mut Seen, call: Call) -> Option<usize> {
+        let running = self.recorder.running().and_then(|index| seen.history.operations.get(index));
+        if running.is_some_and(|operation| Txn::from(operation.txn.clone()) == call.txn) {
+            return None;
+        }
+        let client = *self.who.get_or_init(|| seen.new_client());
+        Some(seen.calls.push(Call { client, ..call }))
+    }
+}
