@@ -1,20 +1,20 @@
 //! Uses Synod from outside of this workspace. Installs the programs with the commands in
 //! `docs/how-to/install.md`, and runs a demo with them. Builds a crate from the examples in `docs/how-to/embed.md`: its
-//! tests must pass, and a deliberate bug must be found, with a seed that reproduces it.
+//! tests must pass, and deliberate bugs must be found, with seeds that reproduce them. The crate is built as a user's is: by
+//! git URL, with the newest dependencies, and with Cargo's default profile.
 
-use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
 /// A cache with a bug: it never refreshes a value that it has read.
 const PLANTED: &str = r#"
 use std::collections::HashMap;
 
-use client::{Client, Consistency, TxnOp, TxnReply, TxnResult};
 use testcluster::TestCluster;
-use scripted::history::{Outcome, alone};
+use testcluster::client::{Client, Consistency, TxnOp, TxnReply, TxnResult};
+use testcluster::history::{Outcome, alone};
 
 struct Cache {
     client: Client,
@@ -34,7 +34,7 @@ impl Cache {
 #[tokio::test]
 async fn a_cache_in_front_of_the_store() {
     let cluster = TestCluster::builder().groups(1).replicas(1).start().await.unwrap();
-    let (writer, recorder) = (cluster.recorded().await.unwrap(), cluster.recorder());
+    let (writer, recorder) = (cluster.client().await.unwrap(), cluster.recorder());
     let mut cache = Cache { client: cluster.client().await.unwrap(), known: HashMap::new() };
     let (reader, mut rng) = (recorder.new_client(), cluster.rng("keys"));
     for round in 0..20 {
@@ -53,15 +53,40 @@ async fn a_cache_in_front_of_the_store() {
 }
 "#;
 
-/// Features that these packages have in a build of the workspace. With others, the crate could reuse neither them
-/// nor what depends on them.
-const FEATURES: &str = r#"
-[dependencies]
-libc = { version = "0.2", features = ["extra_traits"] }
-rustix = { version = "1", features = ["stdio", "termios"] }
-serde = { version = "1", features = ["rc"] }
-tokio = { version = "1", features = ["fs", "io-std", "process", "rt-multi-thread", "test-util"] }
+/// Prints what a run of one seed did. Sixteen further tests start live clusters at once.
+const RUNS: &str = r#"
+use testcluster::{Mode, TestCluster, TestResult};
+
+#[tokio::test]
+async fn one_seed() -> TestResult {
+    let cluster = TestCluster::builder().mode(Mode::Sim).seed(5).start().await?;
+    let _fault = cluster.any_fault(&mut cluster.rng("faults")).await?;
+    cluster.workload().operations(10).run().await?;
+    let world = cluster.world().unwrap();
+    println!("RUN {:?} {} {:?}", world.elapsed(), world.bytes_sent(), cluster.recorder().history());
+    Ok(())
+}
+
+static ALL_STARTED: std::sync::Barrier = std::sync::Barrier::new(16);
+
+macro_rules! live_tests {
+    ($($name:ident)*) => { $(
+        #[tokio::test]
+        async fn $name() -> TestResult {
+            let cluster = TestCluster::builder().timeout(std::time::Duration::from_secs(300)).start().await;
+            ALL_STARTED.wait();
+            cluster?.client().await?.put(b"k", b"v").await?;
+            Ok(())
+        }
+    )* };
+}
+live_tests!(live_0 live_1 live_2 live_3 live_4 live_5 live_6 live_7);
+live_tests!(live_8 live_9 live_a live_b live_c live_d live_e live_f);
 "#;
+
+/// Packages for terminals and for whole processes, which a test of a user mustn't compile.
+const UNWANTED: [&str; 7] =
+    ["clap", "cmdline", "comfy-table", "crossterm", "indicatif", "mimalloc", "tracing-subscriber"];
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_path_buf()
@@ -71,17 +96,10 @@ fn page(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap()
 }
 
-/// Returns the first code block in this language.
-fn block<'a>(text: &'a str, language: &str) -> &'a str {
-    let (_, rest) = text.split_once(&format!("```{language}\n")).expect("the page has such a block");
-    rest.split_once("```").expect("it ends").0
-}
-
-/// Returns the build profiles of a manifest, including their subtables.
-fn profiles(manifest: &str) -> String {
-    let (_, rest) = manifest.split_once("[profile.dev]").expect("the workspace says how to build");
-    let (dev, _) = rest.split_once("[profile.release]").expect("for both");
-    format!("\n[profile.dev]{dev}")
+/// Returns the code blocks in this language.
+fn blocks<'a>(text: &'a str, language: &str) -> Vec<&'a str> {
+    let start = format!("```{language}\n");
+    text.split(&start).skip(1).map(|rest| rest.split_once("```").expect("it ends").0).collect()
 }
 
 /// Returns the target directory of this build.
@@ -89,8 +107,8 @@ fn target() -> PathBuf {
     std::env::current_exe().unwrap().ancestors().nth(3).unwrap().to_path_buf()
 }
 
-/// Returns the directory for what the tests of this file build, except the crate, which uses build results of
-/// the workspace. It stays the same, so that a second run has less to build.
+/// Returns the directory for what the tests of this file build. It stays the same, so that a second run has less to
+/// build.
 fn place() -> PathBuf {
     target().join("outside")
 }
@@ -131,30 +149,6 @@ fn publish() -> String {
     format!("file://{path}")
 }
 
-/// Writes a crate without code.
-fn write_empty(dir: &Path, manifest: &str) {
-    fs::create_dir(dir.join("src")).unwrap();
-    fs::write(dir.join("src/lib.rs"), "").unwrap();
-    fs::write(dir.join("Cargo.toml"), manifest).unwrap();
-}
-
-/// Returns the URL of a repository with this tree that cargo can use offline.
-fn url() -> &'static str {
-    static URL: OnceLock<String> = OnceLock::new();
-    URL.get_or_init(|| {
-        let url = publish();
-        // Offline, cargo fetches no repository, not even from a file. `textfile` depends on no other crate, so
-        // this needs only the repository.
-        let manifest = format!(
-            "[package]\nname = \"fetch\"\nedition = \"2024\"\n\n[dependencies]\ntextfile = {{ git = \"{url}\" }}\n"
-        );
-        let dir = tempfile::tempdir().unwrap();
-        write_empty(dir.path(), &manifest);
-        run(tests::cargo().arg("fetch").current_dir(dir.path()));
-        url
-    })
-}
-
 /// Returns the directory of the installed programs.
 fn installed() -> &'static Path {
     static BIN: OnceLock<PathBuf> = OnceLock::new();
@@ -176,42 +170,66 @@ fn installed() -> &'static Path {
     })
 }
 
-/// Writes the crate of the page, and the test with the bug.
+/// Writes the crate of the page, and the further tests.
 fn write_crate(dir: &Path) {
     let page = page("docs/how-to/embed.md");
-    let mut manifest = block(&page, "toml").to_string();
-    // The page offers a git URL instead of its paths. That also works without a clone beside the crate.
-    for name in ["testcluster", "client"] {
-        let path = format!("path = \"../synod/crates/{name}\"");
-        manifest = manifest.replace(&path, &format!("git = \"{}\"", url()));
-    }
-    assert!(manifest.contains(url()), "the page says where the crates are");
-    let _ = writeln!(manifest, "scripted = {{ git = \"{}\" }}", url());
-    manifest.push_str(FEATURES);
-    manifest.push_str(&profiles(&fs::read_to_string(root().join("Cargo.toml")).unwrap()));
-    write_empty(dir, &manifest);
+    // The page offers a git URL instead of its path. That also works without a clone beside the crate.
+    let url = publish();
+    let manifest = blocks(&page, "toml")[0]
+        .replace(r#"path = "../synod/crates/testcluster""#, &format!(r#"git = "{url}""#));
+    assert!(manifest.contains(&url), "the page says where the crate is");
+    fs::create_dir(dir.join("src")).unwrap();
     fs::create_dir(dir.join("tests")).unwrap();
-    fs::write(dir.join("tests/shop.rs"), block(&page, "rust")).unwrap();
-    fs::write(dir.join("tests/planted.rs"), PLANTED).unwrap();
-    // Uses the same versions of dependencies, because no others may be available offline.
-    fs::copy(root().join("Cargo.lock"), dir.join("Cargo.lock")).unwrap();
+    let examples = blocks(&page, "rust");
+    for (path, text) in [
+        ("Cargo.toml", manifest.as_str()),
+        ("src/lib.rs", ""),
+        ("tests/shop.rs", examples[0]),
+        ("tests/tickets.rs", examples[1]),
+        ("tests/planted.rs", PLANTED),
+        ("tests/runs.rs", RUNS),
+    ] {
+        fs::write(dir.join(path), text).unwrap();
+    }
+    fs::copy(root().join("rust-toolchain.toml"), dir.join("rust-toolchain.toml")).unwrap();
 }
 
-fn cargo_test(dir: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> (Output, String) {
-    let mut command = tests::cargo();
-    command.args(["test", "--offline", "--target-dir"]).arg(target()).args(arguments).current_dir(dir);
-    command.env("RUST_BACKTRACE", "0").env_remove("SYNOD_SEED").envs(environment.iter().copied());
+/// Runs a command line in the crate, and returns whether it succeeded, and its output.
+fn shell(dir: &Path, line: &str) -> (bool, String) {
+    let mut command = Command::new("sh");
+    command.args(["-c", line]).current_dir(dir).stdin(Stdio::null());
+    // Nothing of this test's own build may reach the user's.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_PROFILE_", "SYNOD_"]
+            .iter()
+            .any(|prefix| text.starts_with(prefix))
+        {
+            command.env_remove(name);
+        }
+    }
+    command.env("CARGO_TARGET_DIR", place().join("crate")).env("RUST_BACKTRACE", "0");
     let output = command.output().unwrap();
-    let words = [&output.stdout[..], &output.stderr].map(String::from_utf8_lossy).concat();
-    (output, words)
+    (output.status.success(), [&output.stdout[..], &output.stderr].map(String::from_utf8_lossy).concat())
 }
 
-/// Returns the seed in a failure message, which must also contain the command that repeats the test.
-fn seed_in(words: &str) -> u64 {
-    let (_, rest) = words.split_once("replay with: SYNOD_SEED=").expect(words);
-    let (seed, command) = rest.split_once(' ').expect(words);
-    assert!(command.starts_with("cargo test a_cache_in_front_of_the_store -- --exact"), "{words}");
-    seed.parse().expect(words)
+fn passes(dir: &Path, line: &str) -> String {
+    let (has_passed, words) = shell(dir, line);
+    assert!(has_passed, "{line}: {words}");
+    words
+}
+
+/// Runs a test that must fail with this message. The command that it prints must fail in the same way.
+fn fails_and_replays(dir: &Path, line: &str, message: &str) {
+    let replay_after = |line: &str| {
+        let (has_passed, words) = shell(dir, line);
+        assert!(!has_passed, "{line}: {words}");
+        assert!(words.contains(message), "{line}: {words}");
+        let (_, rest) = words.rsplit_once("replay with: ").expect(&words);
+        rest.lines().next().unwrap().to_string()
+    };
+    let replay = replay_after(line);
+    assert_eq!(replay_after(&replay), replay);
 }
 
 #[test]
@@ -225,33 +243,47 @@ fn installed_programs_run_a_demo_from_any_directory() {
 
 #[test]
 #[ignore = "outside: builds a crate of its own"]
-fn a_crate_of_ones_own_tests_with_it_and_finds_a_planted_bug() {
+fn a_crate_of_ones_own_tests_with_it_and_finds_planted_bugs() {
     let dir = tempfile::tempdir().unwrap();
-    write_crate(dir.path());
+    let dir = dir.path();
+    write_crate(dir);
+    let packages = passes(dir, "cargo tree --prefix none");
+    for name in UNWANTED {
+        assert!(!packages.lines().any(|line| line.split(' ').next() == Some(name)), "the crate needs {name}");
+    }
+
+    assert!(passes(dir, "cargo test --test shop").contains("2 passed"));
     // The crate has no `kvserver`. In mode Process it uses the installed one.
     let server = installed().join("kvserver").display().to_string();
-    let (output, words) = cargo_test(dir.path(), &["--test", "shop"], &[]);
-    assert!(output.status.success() && words.contains("2 passed"), "{words}");
-    let process = [("SYNOD_MODE", "process"), ("SYNOD_KVSERVER", server.as_str())];
-    let (output, words) = cargo_test(dir.path(), &["--test", "shop", "an_order_survives"], &process);
-    assert!(output.status.success() && words.contains("1 passed"), "{words}");
-
-    let planted = ["--test", "planted"];
-    let (output, words) = cargo_test(dir.path(), &planted, &[]);
-    assert!(!output.status.success() && words.contains("P7"), "{words}");
-    let seed = seed_in(&words);
-    let (output, words) = cargo_test(
-        dir.path(),
-        &[&planted[..], &["a_cache_in_front_of_the_store", "--", "--exact"]].concat(),
-        &[("SYNOD_SEED", &seed.to_string())],
+    let in_processes =
+        format!("SYNOD_MODE=process SYNOD_KVSERVER='{server}' cargo test --test shop an_order_survives");
+    assert!(passes(dir, &in_processes).contains("1 passed"));
+    assert!(
+        passes(dir, "ulimit -Sn 1024; cargo test --test runs live_ -- --test-threads 16")
+            .contains("16 passed")
     );
-    assert!(!output.status.success(), "{words}");
-    assert_eq!(seed_in(&words), seed);
+
+    let run = || {
+        let words = passes(dir, "cargo test --test runs one_seed -- --nocapture");
+        words.split_once("RUN ").expect(&words).1.lines().next().unwrap().to_string()
+    };
+    let first = run();
+    for _ in 1..50 {
+        assert_eq!(run(), first);
+    }
+
+    fails_and_replays(dir, "SYNOD_MODE=sim cargo test --test planted", "isn't linearizable");
+    fails_and_replays(dir, "cargo test --test tickets", "both clients issued this number");
+    let tickets = dir.join("tests/tickets.rs");
+    let repaired =
+        fs::read_to_string(&tickets).unwrap().replace("transact(write)", "transact(claim.guard(write))");
+    fs::write(tickets, repaired).unwrap();
+    assert!(passes(dir, "cargo test --test tickets -- --nocapture").contains("100 seeds passed"));
 }
 
 #[test]
 fn blocks_are_taken_verbatim() {
-    let page = "a\n```toml\nx = 1\n```\n```rust\nfn f() {}\n```\n";
-    assert_eq!((block(page, "toml"), block(page, "rust")), ("x = 1\n", "fn f() {}\n"));
-    assert_eq!(profiles("a\n[profile.dev]\nx = 1\n\n[profile.release]\ny"), "\n[profile.dev]\nx = 1\n\n");
+    let page = "a\n```toml\nx = 1\n```\n```rust\nfn f() {}\n```\n```toml\ny = 2\n```\n";
+    assert_eq!(blocks(page, "toml"), ["x = 1\n", "y = 2\n"]);
+    assert_eq!(blocks(page, "rust"), ["fn f() {}\n"]);
 }
