@@ -7,19 +7,24 @@ import pytest
 
 from .testing import Cluster
 
+_KEYWORDS = ("nodes", "groups", "replicas", "shards", "restore", "redis", "tls")
+
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "synod(*arguments): arguments of `kvctl demo` for the fixture synod_cluster")
+    config.addinivalue_line("markers", "synod(*flags, **keywords): flags of `kvctl demo` for the fixture synod_cluster")
 
 
 @pytest.fixture
 def synod_cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """An empty Synod cluster of three nodes, for one test. `@pytest.mark.synod("--redis")` adds a gateway.
+    """An empty Synod cluster of three nodes, for one test. `@pytest.mark.synod(redis=True)` adds a gateway.
 
-    `@pytest.mark.synod("--nodes", 9, "--groups", 3, "--replicas", 3)` gives each group three nodes of its own.
+    `@pytest.mark.synod(nodes=9, groups=3, replicas=3)` gives each group three nodes of its own.
+    The markers of the module, the class and the test combine. For each flag, the one closest to the test wins.
     """
-    marker = request.node.get_closest_marker("synod")
-    with Cluster(None, *map(str, marker.args if marker else ())) as cluster:
+    # If a project overrides this fixture, the parameter is meant for that one.
+    if hasattr(request, "param") and len(request.node._fixtureinfo.name2fixturedefs["synod_cluster"]) == 1:
+        raise TypeError("synod_cluster takes no parameter: use pytest.param(…, marks=pytest.mark.synod(…))")
+    with Cluster(None, *_demo_arguments(request.node)) as cluster:
         yield cluster
         # pytest keeps its temporary directories. The logs are worth that, but the data takes about 100 MB.
         kept = tmp_path_factory.mktemp("synod")
@@ -27,3 +32,34 @@ def synod_cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempP
             copy = kept / log.relative_to(cluster.directory)
             copy.parent.mkdir(exist_ok=True)
             shutil.copyfile(log, copy)
+
+
+def _demo_arguments(test: pytest.Item) -> list[str]:
+    flags: dict[str, list[str]] = {}
+    # iter_markers would prefer a base class to its subclass, and a function to its pytest.param.
+    for node in test.listchain():
+        for marker in node.own_markers:
+            if marker.name == "synod":
+                flags |= _parse_marker(marker)
+    return [word for words in flags.values() for word in words]
+
+
+def _parse_marker(marker: pytest.Mark) -> dict[str, list[str]]:
+    """Maps each flag to its words on the command line. A flag that the marker turns off has none."""
+    flags: list[tuple[str, list[str]]] = []
+    for word in map(str, marker.args):
+        if word.startswith("-") or not flags:
+            flags.append((word.partition("=")[0], [word]))
+        else:
+            flags[-1][1].append(word)
+    for keyword, value in marker.kwargs.items():
+        if keyword not in _KEYWORDS:
+            raise TypeError(f"the marker synod has no keyword {keyword}: it has {', '.join(_KEYWORDS)}")
+        flag = f"--{keyword}"
+        if value is None or value is False:
+            flags.append((flag, []))
+        else:
+            flags.append((flag, [flag if value is True else f"{flag}={value}"]))
+    if len(dict(flags)) < len(flags):
+        raise ValueError(f"the marker synod has a flag twice: {' '.join(flag for flag, _ in flags)}")
+    return dict(flags)
