@@ -120,6 +120,11 @@ impl Context {
         Ok(client)
     }
 
+    /// Returns the client that has connected last, for this command or an earlier one.
+    pub fn connected_client(&self) -> Option<Client> {
+        self.connected.borrow().0.as_ref().map(|(.., client)| client.clone())
+    }
+
     /// Whether [`Context::client`] has connected to the present endpoints.
     pub fn has_connected(&self) -> bool {
         let Connected(Some((to, ..))) = &*self.connected.borrow() else { return false };

@@ -2,6 +2,7 @@
 //!
 //! An error ends a command, but never the shell. Connections are reused by later commands.
 
+mod attempts;
 mod complete;
 mod history;
 mod operators;
@@ -206,7 +207,8 @@ impl Shell {
         }
         let connected = std::mem::take(&mut self.connected);
         let context = Context::new(settings, connected, self.parent_pipe.clone(), self.stdin_is_free);
-        let done = commands::run_traced(&cli.command, &context, cli.trace).await;
+        let work = commands::run_traced(&cli.command, &context, cli.trace);
+        let done = attempts::report(&cli.command, &context, work).await;
         self.connected = context.into_connected();
         done
     }

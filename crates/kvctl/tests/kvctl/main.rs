@@ -3,6 +3,7 @@
 // Everything here is a test.
 #![allow(clippy::unwrap_used)]
 
+mod attempts;
 mod console;
 mod everyday;
 mod files;
