@@ -30,6 +30,7 @@ use crate::load::{LoadReporter, is_serving, phase_of};
 use crate::node::context::{NodeContext, cluster_bytes};
 use crate::ops::activity::activity;
 use crate::ops::last_write;
+use crate::ops::retries;
 use crate::ops::security_status;
 use crate::ops::span_stream::{self, SpanStream};
 use crate::ops::trace::{Tracing, Wanted};
@@ -286,12 +287,15 @@ impl Admin for Administration {
         };
         let view = self.view(group, from, to, true).await?;
         let with_hash = |slot| v1::SlotView { hash: entry_hash(slot), ..slot_view(group, slot) };
-        Ok(Response::new(v1::LogResponse {
+        let mut response = Response::new(v1::LogResponse {
             chosen_end: view.chosen_end.0,
             applied_end: view.applied_end.0,
             compacted_end: view.compacted_end.0,
             slots: view.slots.iter().map(with_hash).collect(),
-        }))
+        });
+        let retried = retries::find(&self.context, group, &view).await;
+        retries::mark_slots(&retried, response.metadata_mut());
+        Ok(response)
     }
 
     async fn explain(
@@ -301,9 +305,10 @@ impl Admin for Administration {
         let v1::ExplainRequest { group, slot } = request.into_inner();
         let group = self.group(group)?;
         let view = self.view(group, slot, slot.saturating_add(1), true).await?;
+        let retried = retries::find(&self.context, group, &view).await;
         let found = view.slots.into_iter().find(|view| view.slot == Slot(slot));
         let found = found.ok_or_else(|| Status::not_found(format!("there is no slot {slot} in {group}")))?;
-        Ok(Response::new(v1::ExplainResponse {
+        let mut response = Response::new(v1::ExplainResponse {
             view: Some(slot_view(group, &found)),
             commands: found
                 .batch
@@ -311,7 +316,12 @@ impl Admin for Administration {
                 .map(|batch| first_lines(explain::lines(group, batch)))
                 .unwrap_or_default(),
             events: view.events,
-        }))
+        });
+        retries::mark_slots(&retried, response.metadata_mut());
+        if let Some(in_slot) = retried.first() {
+            retries::mark_commands(in_slot, response.metadata_mut());
+        }
+        Ok(response)
     }
 
     async fn last_write(
@@ -322,12 +332,7 @@ impl Admin for Administration {
         let group = self.group(group)?;
         let _turn = self.search.acquire().await;
         let found = last_write::find(&self.context, group, &key).await;
-        let (slot, compacted_end) =
-            found.ok_or_else(|| Status::unavailable(format!("no replica of {group} is here now")))?;
-        Ok(Response::new(v1::LastWriteResponse {
-            slot: slot.map(|slot| slot.0),
-            compacted_end: compacted_end.0,
-        }))
+        found.ok_or_else(|| Status::unavailable(format!("no replica of {group} is here now")))
     }
 
     type TraceStream = ReceiverStream<Result<v1::TraceLine, Status>>;

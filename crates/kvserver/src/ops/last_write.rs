@@ -1,6 +1,7 @@
 //! Finds the last write of a key in the part of the log that a replica keeps in memory.
 
 use bytes::Bytes;
+use daemon::refusal::insert_text;
 use kvstore::explain::Written;
 use kvstore::key::shard_of;
 use kvstore::machine;
@@ -8,8 +9,12 @@ use kvstore::query::{Answer, Query};
 use paxos::ids::{GroupId, Slot};
 use paxos::rsm::assembled::BatchedStateMachine;
 use paxos::rsm::batch::BatchView;
+use tonic::Response;
+use wire::v1::LastWriteResponse;
 
 use crate::node::context::NodeContext;
+use crate::ops::logged;
+use crate::ops::write_attempts::{Write, WriteAttempts};
 
 /// Number of slots that are searched at once. The node does other work in between.
 const SLOTS: u64 = 100;
@@ -19,9 +24,20 @@ const OVERLAP: u64 = 50;
 /// Maximum number of reads while the value of the key keeps changing.
 const READS_MAX: usize = 10;
 
+/// Metadata key of the slots with an attempt of the write, such as `4|5|6`. `connections::retries` reads it.
+const ATTEMPTS_KEY: &str = "synod-attempts";
+/// Maximum number of these slots, so that the metadata stays small.
+const ATTEMPTS_MAX: usize = 100;
+/// Metadata key of the first slot that was searched for attempts. It is sent only if one may lie before that slot.
+const SEARCHED_FROM_KEY: &str = "synod-searched-from";
+
 /// Returns the slot of the last applied command that wrote `key`, and the start of the log; `None` if there
 /// is no replica.
-pub(crate) async fn find(context: &NodeContext, group: GroupId, key: &[u8]) -> Option<(Option<Slot>, Slot)> {
+pub(crate) async fn find(
+    context: &NodeContext,
+    group: GroupId,
+    key: &[u8],
+) -> Option<Response<LastWriteResponse>> {
     let node = &*context.node;
     let mut ends = node.log(group, Slot(0), Slot(0), false).await?;
     let mut value = None;
@@ -42,11 +58,50 @@ pub(crate) async fn find(context: &NodeContext, group: GroupId, key: &[u8]) -> O
         let view = node.log(group, Slot(from.saturating_sub(OVERLAP).max(begin)), Slot(end), true).await?;
         let batches = view.slots.iter().filter_map(|slot| Some((slot.slot, slot.batch.as_ref()?)));
         if let Some(slot) = last(batches, written) {
-            return Some((Some(slot), ends.compacted_end));
+            let (write, searched_from) = search_around(context, group, slot, written).await?;
+            return Some(respond(&write, searched_from, ends.compacted_end));
         }
         end = from;
     }
-    Some((None, ends.compacted_end))
+    Some(Response::new(LastWriteResponse { slot: None, compacted_end: begin }))
+}
+
+/// Searches the slots around the last attempt to write a key, which may be a retry. Also returns the first of them.
+async fn search_around(
+    context: &NodeContext,
+    group: GroupId,
+    last: Slot,
+    written: Written<'_>,
+) -> Option<(Write, Slot)> {
+    let from = Slot(last.0.saturating_sub(OVERLAP));
+    // The following slots show whether an attempt has waited too long for a lock.
+    let view = context.node.log(group, from, Slot(last.0 + SLOTS), true).await?;
+    let mut slots = logged::preceding(context, group, from).await;
+    let applied = view.compacted_end..view.applied_end;
+    slots.extend(view.slots.into_iter().filter(|slot| applied.contains(&slot.slot)));
+    let mut attempts = WriteAttempts::new(written, shard_of(written.key, context.directory.shards()));
+    for slot in &slots {
+        if let Some(batch) = &slot.batch {
+            attempts.read(slot.slot, batch);
+        }
+        tokio::task::consume_budget().await;
+    }
+    // The write itself is out of reach if it came before a move, or has just been compacted.
+    let unknown = Write { slot: last, attempts: vec![last], may_be_older: true };
+    Some((attempts.last_write().unwrap_or(unknown), slots.first().map_or(last, |first| first.slot)))
+}
+
+fn respond(write: &Write, searched_from: Slot, compacted_end: Slot) -> Response<LastWriteResponse> {
+    let mut response =
+        Response::new(LastWriteResponse { slot: Some(write.slot.0), compacted_end: compacted_end.0 });
+    let attempts: Vec<String> =
+        write.attempts.iter().take(ATTEMPTS_MAX).map(|slot| slot.0.to_string()).collect();
+    insert_text(response.metadata_mut(), ATTEMPTS_KEY, &attempts.join("|"));
+    // The first entry of a log is in slot 1.
+    if write.may_be_older && searched_from > Slot(1) {
+        insert_text(response.metadata_mut(), SEARCHED_FROM_KEY, &searched_from.0.to_string());
+    }
+    response
 }
 
 /// Returns the value of a key on this node; `None` if it is unknown or large.
