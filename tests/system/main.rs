@@ -37,6 +37,7 @@ mod ports;
 mod read_keys;
 mod relay;
 mod replacements;
+mod retries;
 mod roles;
 mod rotation;
 mod salvage;

@@ -5,6 +5,7 @@ pub mod admin_v2;
 pub mod context;
 pub mod nodes;
 pub mod ports;
+pub mod retries;
 mod route;
 pub mod states;
 pub mod tally;

@@ -4,9 +4,12 @@ use std::ops::Range;
 
 use connections::context::Context;
 use connections::nodes::{self, Node, call_node, leader_of};
+use connections::retries::{WithRetries, with_retries};
 use connections::states::{SlotState, slot_state};
 use serde_json::{Value as Json, json};
-use wire::v1::{ExplainRequest, ExplainResponse, LastWriteRequest, LogRequest, LogResponse, SlotView};
+use wire::v1::{
+    ExplainRequest, ExplainResponse, LastWriteRequest, LastWriteResponse, LogRequest, LogResponse, SlotView,
+};
 
 use crate::admin::names::{self, NodeName, group_name};
 use crate::commands::trace::time_of_day;
@@ -18,6 +21,13 @@ use crate::output::{self, human_bytes};
 const LAST_SLOTS: u64 = 20;
 /// Maximum number of slots in a requested range.
 const SLOTS_MAX: u64 = 10_000;
+/// Explains the marks of retries.
+const RETRY_LEGEND: &str = "A retry has no effect, unless the group refused all earlier attempts.";
+
+/// What a node knows about a slot.
+type Explanation = Result<WithRetries<ExplainResponse>, Failure>;
+/// What a node knows about the last write of a key.
+type LastWrite = WithRetries<LastWriteResponse>;
 
 /// The commands of `log`.
 #[derive(clap::Subcommand, Debug)]
@@ -82,22 +92,25 @@ pub(crate) async fn log(command: &LogCommand, context: &Context) -> Result<(), F
         let limit = u32::try_from(range.end - range.start).unwrap_or(u32::MAX);
         let (from, to) = (range.start, range.end);
         let request = LogRequest { group: args.group, from, to, limit, ..LogRequest::default() };
-        call_node(node.clone(), reach.clone(), move |mut admin| async move { admin.log(request).await })
+        call_node(node.clone(), reach.clone(), move |mut admin| async move {
+            admin.log(request).await.map(with_retries)
+        })
     };
     let range = match &args.slot {
         Some(range) => range.clone(),
         None => {
             // A request for one slot also returns the ends of the log. Slots after chosen_end may be
             // accepted, so some of them are included.
-            let end = ask(0..1).await?.chosen_end + LAST_SLOTS / 2;
+            let end = ask(0..1).await?.message.chosen_end + LAST_SLOTS / 2;
             end.saturating_sub(LAST_SLOTS + LAST_SLOTS / 2)..end
         }
     };
     let mut log = ask(range).await?;
     if args.slot.is_none() {
-        drop_empty_tail(&mut log.slots);
-        let surplus = log.slots.len().saturating_sub(LAST_SLOTS as usize);
-        log.slots.drain(..surplus);
+        let slots = &mut log.message.slots;
+        drop_empty_tail(slots);
+        let surplus = slots.len().saturating_sub(LAST_SLOTS as usize);
+        slots.drain(..surplus);
     }
     show_log(args.group, &node, &log, context)
 }
@@ -130,7 +143,13 @@ fn drop_empty_tail(slots: &mut Vec<SlotView>) {
     while slots.pop_if(|slot| slot_state(slot) == SlotState::Empty).is_some() {}
 }
 
-fn show_log(group: u32, node: &Node, log: &LogResponse, context: &Context) -> Result<(), Failure> {
+fn show_log(
+    group: u32,
+    node: &Node,
+    answer: &WithRetries<LogResponse>,
+    context: &Context,
+) -> Result<(), Failure> {
+    let log = &answer.message;
     if context.is_json() {
         return output::object(json!({
             "group": group,
@@ -138,7 +157,7 @@ fn show_log(group: u32, node: &Node, log: &LogResponse, context: &Context) -> Re
             "chosen_end": log.chosen_end,
             "applied_end": log.applied_end,
             "compacted_end": log.compacted_end,
-            "slots": log.slots.iter().map(slot_json).collect::<Vec<_>>(),
+            "slots": log.slots.iter().map(|slot| slot_json(slot, answer)).collect::<Vec<_>>(),
         }));
     }
     let mut table = output::table(["slot", "state", "ballot", "size", "entry"]);
@@ -148,7 +167,7 @@ fn show_log(group: u32, node: &Node, log: &LogResponse, context: &Context) -> Re
             slot.state.clone(),
             ballot(slot),
             human_bytes(slot.bytes),
-            slot.entry.clone(),
+            answer.mark_entry(slot.slot, &slot.entry),
         ]);
     }
     output::line(format!(
@@ -158,19 +177,23 @@ fn show_log(group: u32, node: &Node, log: &LogResponse, context: &Context) -> Re
         log.chosen_end,
         log.applied_end,
         log.compacted_end
-    ))
+    ))?;
+    if log.slots.iter().any(|slot| answer.slot_marks.contains_key(&slot.slot)) {
+        output::message(RETRY_LEGEND);
+    }
+    Ok(())
 }
 
 pub(crate) async fn explain(args: &ExplainArgs, context: &Context) -> Result<(), Failure> {
     let all = nodes::discover(context).await?;
-    let place = match (args.group, args.slot, &args.key) {
-        (Some(group), Some(slot), _) => LogPosition { group, slot },
+    let (place, write) = match (args.group, args.slot, &args.key) {
+        (Some(group), Some(slot), _) => (LogPosition { group, slot }, LastWrite::default()),
         (.., Some(key)) => last_write(&key.0, context).await?,
         _ => return Err(Failure::usage("name a key, or give --group and --slot")),
     };
     let request = ExplainRequest { group: place.group, slot: place.slot };
     let ask = move |mut admin: wire::v1::admin_client::AdminClient<client::Authorized>| async move {
-        admin.explain(request).await
+        admin.explain(request).await.map(with_retries)
     };
     let answers = nodes::on_all(&all, &nodes::reach(context), ask).await;
     if answers.iter().all(Result::is_err) {
@@ -178,14 +201,17 @@ pub(crate) async fn explain(args: &ExplainArgs, context: &Context) -> Result<(),
         return Err(failure.unwrap_or_else(|| nodes::nobody(&all, None)));
     }
     if context.is_json() {
-        output::object(explain_json(place, &all, &answers))
-    } else {
-        output::data(explain_text(place, &all, &answers).as_bytes())
+        return output::object(explain_json(place, &write, &all, &answers));
     }
+    output::data(explain_text(place, &all, &answers).as_bytes())?;
+    for note in retry_notes(place, &write, &answers) {
+        output::message(note);
+    }
+    Ok(())
 }
 
 /// Returns the position of the last command that may have written a key.
-async fn last_write(key: &[u8], context: &Context) -> Result<LogPosition, Failure> {
+async fn last_write(key: &[u8], context: &Context) -> Result<(LogPosition, LastWrite), Failure> {
     let routing = context.client().await?.routing().await;
     let group = routing.locate(key).map(|place| place.group.0).ok_or_else(|| {
         Failure::new(Exit::Unavailable, "NO_GROUP", "no group serves the shard of this key")
@@ -193,26 +219,28 @@ async fn last_write(key: &[u8], context: &Context) -> Result<LogPosition, Failur
     let node = replica_to_ask(group, None, context).await?;
     let request = LastWriteRequest { group, key: key.to_vec().into() };
     let ask = move |mut admin: wire::v1::admin_client::AdminClient<client::Authorized>| async move {
-        admin.last_write(request).await
+        admin.last_write(request).await.map(with_retries)
     };
     let answer = call_node(node, nodes::reach(context), ask).await?;
-    answer.slot.map(|slot| LogPosition { group, slot }).ok_or_else(|| {
+    let slot = answer.message.slot.ok_or_else(|| {
         let message = format!(
             "no write of this key in the log of group {group}, which begins at slot {}",
-            answer.compacted_end
+            answer.message.compacted_end
         );
         Failure::new(Exit::NotFound, "NOT_FOUND", message)
             .hint("the key was never written, or its last write was compacted away")
-    })
+    })?;
+    Ok((LogPosition { group, slot }, answer))
 }
 
-fn explain_text(place: LogPosition, all: &[Node], answers: &[Result<ExplainResponse, Failure>]) -> String {
+fn explain_text(place: LogPosition, all: &[Node], answers: &[Explanation]) -> String {
     let mut table = output::table(["node", "state", "ballot", "size", "entry"]);
     for (node, answer) in all.iter().zip(answers) {
         let row = match answer {
             Ok(answer) => {
-                let view = answer.view.clone().unwrap_or_default();
-                [node.name(), view.state.clone(), ballot(&view), human_bytes(view.bytes), view.entry]
+                let view = answer.message.view.clone().unwrap_or_default();
+                let entry = answer.mark_entry(view.slot, &view.entry);
+                [node.name(), view.state.clone(), ballot(&view), human_bytes(view.bytes), entry]
             }
             Err(failure) => {
                 [node.name(), "?".to_owned(), String::new(), String::new(), failure.message().to_owned()]
@@ -222,12 +250,13 @@ fn explain_text(place: LogPosition, all: &[Node], answers: &[Result<ExplainRespo
     }
     let mut text = format!("{}, slot {}\n\n{table}\n", group_name(place.group), place.slot);
     // Replicas that agree on the entry have the same commands, so one answer is enough.
-    if let Some(answer) = answers.iter().flatten().find(|answer| !answer.commands.is_empty()) {
+    if let Some(answer) = answers.iter().flatten().find(|answer| !answer.message.commands.is_empty()) {
+        let commands = answer.mark_commands(&answer.message.commands);
         text += "\ncommands:\n";
-        text.extend(answer.commands.iter().map(|command| format!("  {command}\n")));
+        text.extend(commands.iter().map(|command| format!("  {command}\n")));
     }
     for (node, answer) in all.iter().zip(answers) {
-        if let Ok(answer) = answer
+        if let Ok(WithRetries { message: answer, .. }) = answer
             && !answer.events.is_empty()
         {
             text += &format!("\nevents on {}:\n", node.name());
@@ -235,6 +264,27 @@ fn explain_text(place: LogPosition, all: &[Node], answers: &[Result<ExplainRespo
         }
     }
     text
+}
+
+/// Returns the messages about other attempts of the explained requests.
+fn retry_notes(place: LogPosition, write: &LastWrite, answers: &[Explanation]) -> Vec<String> {
+    let mut notes = Vec::new();
+    let others = write.attempts.iter().filter(|slot| **slot != place.slot);
+    let others: Vec<String> = others.map(u64::to_string).collect();
+    if !others.is_empty() {
+        let noun = if others.len() == 1 { "slot" } else { "slots" };
+        notes.push(format!("The same request is in {noun} {}.", others.join(", ")));
+    }
+    if write.attempts.first().is_some_and(|first| *first < place.slot) {
+        notes.push(format!("The log suggests that the attempts before slot {} were refused.", place.slot));
+    }
+    if let Some(slot) = write.searched_from {
+        notes.push(format!("This may be a retry: the log before slot {slot} wasn't searched."));
+    }
+    if !notes.is_empty() || answers.iter().flatten().any(|answer| !answer.slot_marks.is_empty()) {
+        notes.push(RETRY_LEGEND.to_owned());
+    }
+    notes
 }
 
 /// Replaces the seconds since 1970 at the beginning of an event with the time of day.
@@ -246,23 +296,37 @@ fn with_time_of_day(event: &str) -> String {
     }
 }
 
-fn explain_json(place: LogPosition, all: &[Node], answers: &[Result<ExplainResponse, Failure>]) -> Json {
+fn explain_json(place: LogPosition, write: &LastWrite, all: &[Node], answers: &[Explanation]) -> Json {
     let nodes = all.iter().zip(answers).map(|(node, answer)| match answer {
         Ok(answer) => json!({
             "node": node.id,
             "address": node.address,
-            "slot": answer.view.as_ref().map(slot_json),
-            "commands": answer.commands,
-            "events": answer.events,
+            "slot": answer.message.view.as_ref().map(|slot| slot_json(slot, answer)),
+            "commands": answer.message.commands,
+            "command_retries": answer.command_marks,
+            "events": answer.message.events,
         }),
         Err(failure) => json!({ "node": node.id, "address": node.address, "error": failure.message() }),
     });
-    json!({ "group": place.group, "slot": place.slot, "nodes": nodes.collect::<Vec<_>>() })
+    json!({
+        "group": place.group,
+        "slot": place.slot,
+        "nodes": nodes.collect::<Vec<_>>(),
+        "attempts": write.attempts,
+        "searched_from": write.searched_from,
+    })
 }
 
-fn slot_json(slot: &SlotView) -> Json {
+fn slot_json<T>(slot: &SlotView, answer: &WithRetries<T>) -> Json {
     let ballot = slot.has_ballot.then(|| json!({ "round": slot.ballot_round, "node": slot.ballot_node }));
-    json!({ "slot": slot.slot, "state": slot.state, "ballot": ballot, "entry": slot.entry, "bytes": slot.bytes })
+    json!({
+        "slot": slot.slot,
+        "state": slot.state,
+        "ballot": ballot,
+        "entry": slot.entry,
+        "bytes": slot.bytes,
+        "retry": answer.slot_marks.get(&slot.slot),
+    })
 }
 
 fn ballot(slot: &SlotView) -> String {
@@ -304,7 +368,9 @@ mod tests {
         let place = LogPosition { group: 1, slot: 4 };
         let node = |id| Node { id: Some(id), address: String::new() };
         let view = SlotView { slot: 4, state: "CHOSEN".to_owned(), has_ballot: true, ..SlotView::default() };
-        let answer = ExplainResponse { view: Some(view), commands: vec!["put a".to_owned()], events: vec![] };
+        let message =
+            ExplainResponse { view: Some(view), commands: vec!["put a".to_owned()], events: vec![] };
+        let answer = WithRetries { message, ..WithRetries::default() };
         let down = Failure::new(Exit::Unavailable, "TIMEOUT", "no answer");
         let answers = [Ok(answer.clone()), Ok(answer), Err(down)];
         let all = [node(1), node(2), node(3)];
@@ -312,6 +378,22 @@ mod tests {
         assert_eq!(text.matches("CHOSEN").count(), 2);
         assert_eq!(text.matches("put a").count(), 1);
         assert!(text.contains("no answer"));
-        assert_eq!(explain_json(place, &all, &answers)["nodes"][2]["error"], "no answer");
+        let json = explain_json(place, &LastWrite::default(), &all, &answers);
+        assert_eq!(json["nodes"][2]["error"], "no answer");
+    }
+
+    #[test]
+    fn notes_say_what_is_uncertain_about_a_write() {
+        let place = LogPosition { group: 1, slot: 7 };
+        let single = LastWrite { attempts: vec![7], ..LastWrite::default() };
+        assert!(retry_notes(place, &single, &[]).is_empty());
+        let retried = LastWrite { attempts: vec![4, 7], searched_from: Some(3), ..LastWrite::default() };
+        let expected = [
+            "The same request is in slot 4.",
+            "The log suggests that the attempts before slot 7 were refused.",
+            "This may be a retry: the log before slot 3 wasn't searched.",
+            RETRY_LEGEND,
+        ];
+        assert_eq!(retry_notes(place, &retried, &[]), expected);
     }
 }
