@@ -11,6 +11,7 @@ use client::Authorized;
 use cmdline::failure::Failure;
 use connections::context::Context;
 use connections::nodes::{self, CallOptions, Node};
+use connections::retries::{WithRetries, with_retries};
 use launcher::cluster::DemoDirectory;
 use launcher::process::State;
 use tokio::sync::Notify;
@@ -252,7 +253,7 @@ impl Follower {
     }
 
     /// Asks for the last slots of the groups in focus. All replicas of a group are asked for the same slots.
-    async fn logs(&self, node: &mut AdminClient<Authorized>) -> BTreeMap<u32, LogResponse> {
+    async fn logs(&self, node: &mut AdminClient<Authorized>) -> BTreeMap<u32, WithRetries<LogResponse>> {
         let mut logs = BTreeMap::new();
         for group in self.live.groups_in_focus() {
             let Some(chosen_end) = self.live.reported(|reports| reports.chosen_end(self.node, group)) else {
@@ -262,7 +263,7 @@ impl Follower {
             let from = to.saturating_sub(SLOTS);
             let request = LogRequest { group, from, to, limit: SLOTS as u32, first: from };
             if let Ok(log) = node.log(request).await {
-                logs.insert(group, log.into_inner());
+                logs.insert(group, with_retries(log).into_inner());
             }
         }
         logs

@@ -417,6 +417,9 @@ pub struct Entry {
     /// Hash of the entry, if the node reports it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub hash: String,
+    /// A mark such as `retry of slot 4`, if the entry repeats a request.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub retry: String,
 }
 
 /// The assignment of shards to groups.

@@ -89,6 +89,14 @@ struct Leader {
 struct Voted {
     ballot: Option<Ballot>,
     text: String,
+    /// The mark of a retry. Only reports have it, not traces.
+    retry: Option<String>,
+}
+
+impl Voted {
+    fn describe(&self) -> String {
+        self.retry.as_ref().map_or_else(|| self.text.clone(), |retry| format!("{} ({retry})", self.text))
+    }
 }
 
 /// The log and the state of a replica.
@@ -225,7 +233,7 @@ impl State {
     fn entry(&mut self, slot: u64, ballot: Option<Ballot>, text: &str) {
         let entry = self.entries.entry(slot).or_default();
         if entry.text.is_empty() || ballot > entry.ballot {
-            *entry = Voted { ballot: ballot.or(entry.ballot), text: text.to_owned() };
+            *entry = Voted { ballot: ballot.or(entry.ballot), text: text.to_owned(), retry: None };
             trim(&mut self.entries);
         }
     }
@@ -306,6 +314,12 @@ impl Groups {
         }
         for entry in &numbers.entries {
             group.entry(entry.s, event::ballot(&entry.b), &entry.text);
+            if let Some(voted) = group.entries.get_mut(&entry.s)
+                && voted.text == entry.text
+                && !entry.retry.is_empty()
+            {
+                voted.retry = Some(entry.retry.clone());
+            }
         }
         group.sample(t);
         event::ballot(&numbers.b).and_then(|ballot| self.role(t, node, id, &numbers.role, ballot))
@@ -502,7 +516,7 @@ impl Groups {
             count: SHOWN,
             ballots,
             replicas: rows.collect(),
-            entries: entries.map(|(slot, entry)| (*slot, entry.text.clone())).collect(),
+            entries: entries.map(|(slot, entry)| (*slot, entry.describe())).collect(),
             client: None,
         }
     }

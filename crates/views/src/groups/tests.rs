@@ -1,7 +1,7 @@
 //! Tests of leaders and slots: what counts if reports and traces differ.
 
 use super::*;
-use crate::event::{Event, GroupMembers, What};
+use crate::event::{Entry, Event, GroupMembers, What};
 
 const S: u64 = 1_000_000;
 
@@ -96,6 +96,17 @@ fn slots_follow_the_trace_between_reports() {
     // Later, reports count: the replica has lost what it hadn't written.
     groups.reported(9 * S, 1, 1, &numbers("follower", "b1.1", 19, "aaa"));
     assert_eq!(rows(&groups).2[0], "aaaaaaaaaa..");
+}
+
+#[test]
+fn a_report_marks_a_retry_that_the_trace_has_shown_first() {
+    let mut groups = groups();
+    let entries = |groups: &Groups| groups.focus(1, &Nodes::default(), 2 * S).entries;
+    groups.wrote(2 * S, 1, 1, &accepted(20, "b1.1"));
+    let retry = "retry of slot 18".into();
+    let entry = Entry { s: 20, b: "b1.1".into(), text: "put 20".into(), retry, ..Entry::default() };
+    groups.reported(2 * S, 1, 1, &Replica { entries: vec![entry], ..numbers("leader", "b1.1", 21, "aaaa") });
+    assert_eq!(entries(&groups), [(20, "put 20 (retry of slot 18)".to_owned())]);
 }
 
 #[test]

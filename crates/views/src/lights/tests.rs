@@ -18,7 +18,7 @@ fn numbers(b: &str, applied: u64, hash: &str) -> Replica {
 
 /// A replica with one slot in this state.
 fn slot(letter: char, b: &str, hash: &str) -> Replica {
-    let entry = Entry { s: 7, b: b.into(), text: "put".into(), hash: hash.into() };
+    let entry = Entry { s: 7, b: b.into(), text: "put".into(), hash: hash.into(), ..Entry::default() };
     Replica { from: 7, slots: letter.into(), entries: vec![entry], ..numbers("b3.1", 7, "") }
 }
 

@@ -18,7 +18,7 @@ fn all_kinds() -> Vec<Event> {
     let request = Request { client: client.clone(), sequence: 12, text: text.clone(), step: None };
     let of_groups =
         Request { client: String::new(), sequence: 0, text: "start shard 82 e2 to g3.1".into(), step: None };
-    let entry = Entry { s: 7, b: "b2.3".into(), text: text.clone(), hash: "c210".into() };
+    let entry = Entry { s: 7, b: "b2.3".into(), text: text.clone(), hash: "c210".into(), ..Entry::default() };
     let replica =
         Replica { role: "leader".into(), slots: "-ac.".into(), entries: vec![entry], ..Replica::default() };
     let groups = vec![GroupMembers { id: 1, generation: 2, nodes: vec![1, 2, 3] }];

@@ -362,6 +362,7 @@ impl Cluster {
                     b: group.ballots.get(&s).cloned().unwrap_or_default(),
                     text: format!("put {s}"),
                     hash: format!("{s:x}"),
+                    retry: String::new(),
                 };
                 let now = (u64::MAX, group.leader, group.ballot);
                 let (_, leader, ballot) =
