@@ -1,11 +1,13 @@
 //! Writes data to stdout and messages to stderr. Neither panics when its reader is gone.
 
+use std::fmt;
 use std::io::{self, IsTerminal as _, Write as _};
+use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use comfy_table::{Color, ContentArrangement, Table, presets};
+use comfy_table::{Color, ContentArrangement, presets};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -165,15 +167,40 @@ pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
+/// A table whose lines end with their text. Padding would wrap into blank rows if any row is wider than the terminal.
+pub struct Table(comfy_table::Table);
+
+impl fmt::Display for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.trim_fmt())
+    }
+}
+
+impl Deref for Table {
+    type Target = comfy_table::Table;
+
+    fn deref(&self) -> &comfy_table::Table {
+        &self.0
+    }
+}
+
+impl DerefMut for Table {
+    fn deref_mut(&mut self) -> &mut comfy_table::Table {
+        &mut self.0
+    }
+}
+
 /// Creates an empty table in the style of all tables.
 pub fn table<T: Into<comfy_table::Row>>(header: T) -> Table {
-    let mut table = Table::new();
+    let mut table = comfy_table::Table::new();
     if !is_colored() {
         table.force_no_tty();
     }
     table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
+    // Padding inside of a color's escape sequences couldn't be trimmed.
+    table.style_text_only();
     table.set_header(header);
-    table
+    Table(table)
 }
 
 /// Whether stdout supports colors and the user hasn't disabled them.
@@ -240,6 +267,14 @@ mod tests {
         assert_eq!(visible("é\t1\n".as_bytes()), "é\t1\n");
         assert_eq!(visible(b"\x1b[2J\r\x07\xff"), "\\x1b[2J\\x0d\\x07\\xff");
         assert_eq!(visible("\u{9b}2J".as_bytes()), "\\u{9b}2J");
+    }
+
+    #[test]
+    fn the_lines_of_a_table_have_no_trailing_padding() {
+        let mut table = table(["slot", "entry"]);
+        table.add_row(["1", "a long entry"]);
+        table.add_row(["2", ""]);
+        assert_eq!(table.to_string(), " slot  entry\n 1     a long entry\n 2");
     }
 
     #[test]

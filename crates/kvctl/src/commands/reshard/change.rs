@@ -116,7 +116,7 @@ fn text(what: &str, change: &ChangeResponse, args: &ChangeArgs) -> String {
 }
 
 /// Lists shards with their current and their new group.
-pub(crate) fn table(changes: &[ShardChange]) -> comfy_table::Table {
+pub(crate) fn table(changes: &[ShardChange]) -> output::Table {
     let mut table = output::table(["shard", "from", "to"]);
     for change in changes {
         table.add_row([change.shard.to_string(), change.from.to_string(), change.to.to_string()]);
