@@ -62,7 +62,8 @@ impl ClusterStatus {
             }
             None => {}
         }
-        if let Some(way_back) = self.releases().way_back() {
+        // The way back would only puzzle the user of a demo. `upgrade status` still shows it.
+        if let Some(way_back) = self.releases().way_back().filter(|_| !self.is_demo) {
             let _ = writeln!(text, "\n{way_back}");
         }
         let (outages, warnings) = (self.outages(), self.warnings());
@@ -164,6 +165,16 @@ fn replicas_cell(
 #[cfg(test)]
 mod tests {
     use super::super::tests::picture;
+
+    #[test]
+    fn a_demo_names_no_earlier_release() {
+        let mut picture = picture();
+        let upgrade = wire::v2::Upgrade { previous_release: "0.4.0".to_owned(), ..Default::default() };
+        picture.details[0] = Some(wire::v2::StatusResponse { upgrade: Some(upgrade), ..Default::default() });
+        assert!(picture.text().contains("go back to 0.4.0"));
+        picture.is_demo = true;
+        assert!(!picture.text().contains("go back"));
+    }
 
     #[test]
     fn what_answers_is_shown_in_80_columns() {
