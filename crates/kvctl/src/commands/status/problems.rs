@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use connections::nodes::leader_of;
+use connections::nodes::{Node, leader_of};
 use connections::states::{is_healthy, is_stopped};
 use paxos::quorum::VOTERS_MAX;
 use shardmaster::ids::SHARDMASTER;
@@ -185,12 +185,38 @@ impl ClusterStatus {
             warnings
                 .push(format!("shards can't move to {group}: a node has no memory for them (limits.state)"));
         }
+        warnings.extend(self.injected_faults());
+        warnings
+    }
+
+    /// Describes the injected faults of each node. Only an isolated node reports its links, not their other ends.
+    fn injected_faults(&self) -> Vec<String> {
+        let isolated = self.isolated();
+        let mut lines = Vec::new();
         for (node, faults) in self.nodes.iter().zip(&self.faults) {
-            if let Some(injected) = faults.as_ref().and_then(injected) {
-                warnings.push(format!("{}: {injected} (undo with `kvctl fault heal`)", node.name()));
+            let mut faults = faults.clone().unwrap_or_default();
+            if node.id.is_none_or(|id| !isolated.contains(&id)) {
+                faults.deaf_to.retain(|other| !isolated.contains(other));
+                faults.mute_to.retain(|other| !isolated.contains(other));
+            }
+            if let Some(injected) = injected(&faults) {
+                lines.push(format!("{}: {injected} (undo with `kvctl fault heal`)", node.name()));
             }
         }
-        warnings
+        lines
+    }
+
+    /// Returns the nodes whose links to all others are cut.
+    fn isolated(&self) -> Vec<u32> {
+        let isolated_id = |(node, faults): (&Node, &Option<Faults>)| {
+            let id = node.id?;
+            let faults = faults.as_ref()?;
+            let mut others = self.nodes.iter().filter_map(|other| other.id).filter(|other| *other != id);
+            others
+                .all(|other| faults.deaf_to.contains(&other) && faults.mute_to.contains(&other))
+                .then_some(id)
+        };
+        self.nodes.iter().zip(&self.faults).filter_map(isolated_id).collect()
     }
 }
 
@@ -297,6 +323,19 @@ mod tests {
         picture.answers[0].as_mut().unwrap().replicas[0].leader = 2;
         picture.answers[1].as_mut().unwrap().replicas[0].chosen_end = 5007;
         assert_eq!(picture.warnings()[1], "n1 is 5000 slots behind in group 1");
+    }
+
+    #[test]
+    fn an_isolated_node_is_reported_once() {
+        let cut = |nodes: &[u32]| {
+            Some(Faults { deaf_to: nodes.to_vec(), mute_to: nodes.to_vec(), ..Faults::default() })
+        };
+        let mut picture = picture();
+        picture.faults = vec![cut(&[2, 3]), cut(&[1]), cut(&[1])];
+        assert_eq!(picture.injected_faults(), ["n1: cut off from n2 n3 (undo with `kvctl fault heal`)"]);
+        // After a restart, n1 has forgotten its faults.
+        picture.faults[0] = cut(&[]);
+        assert_eq!(picture.injected_faults().len(), 2);
     }
 
     #[test]
