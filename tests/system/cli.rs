@@ -74,6 +74,22 @@ fn health_reports_a_degraded_cluster_and_waiting_commands_outlast_an_outage() {
     }
 }
 
+#[test]
+#[ignore = "slow: waits for elections"]
+fn the_former_leader_is_resumed_and_started_by_its_role() {
+    let demo = Demo::start(&["--groups", "1"]);
+    let changed = |verb, node| {
+        let text = demo.ok(&["--timeout", "1m", "-o", "json", "fault", verb, node]);
+        serde_json::from_str::<serde_json::Value>(&text).unwrap()["nodes"].clone()
+    };
+    let paused = changed("pause", "leader");
+    assert_eq!(changed("resume", "leader"), paused);
+    let killed = changed("kill", "leader");
+    assert_eq!(changed("start", "leader"), killed);
+    let killed = changed("kill", "n1,n3");
+    assert_eq!(changed("start", "all"), killed);
+}
+
 /// Commands that users of etcdctl, redis-cli and consul type out of habit: the command, its exit code, and a
 /// part of its output.
 const TYPED: &[(&str, i32, &str)] = &[

@@ -6,6 +6,7 @@
 mod clients;
 mod links;
 mod processes;
+mod recovery;
 
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use crate::failure::{Exit, Failure};
 use crate::output::{self, message};
 use crate::settings;
 pub(crate) use links::LinkFault;
+use recovery::RecoveryArgs;
 
 pub(crate) const HELP: &str = "\
 Examples:
@@ -56,14 +58,14 @@ enum FaultCommand {
     #[command(after_help = "Example:\n  kvctl fault stop n1")]
     Stop(NodeArgs),
     /// Start nodes that are down; if a majority is then running, wait until they are ready
-    #[command(after_help = "Example:\n  kvctl fault start n1,n2")]
-    Start(NodeArgs),
+    #[command(after_help = "Examples:\n  kvctl fault start n1,n2\n  kvctl fault start all")]
+    Start(RecoveryArgs),
     /// Pause nodes (SIGSTOP), as if the machine had stalled
     #[command(after_help = "Example:\n  kvctl fault pause n1")]
     Pause(NodeArgs),
     /// Resume paused nodes (SIGCONT)
     #[command(after_help = "Example:\n  kvctl fault resume n1")]
-    Resume(NodeArgs),
+    Resume(RecoveryArgs),
     /// Cut a node off from all others, in both directions
     #[command(after_help = "Example:\n  kvctl fault isolate n1")]
     Isolate {
@@ -150,6 +152,12 @@ struct NodeArgs {
     named: Vec<NodeList<NodeName>>,
 }
 
+impl NodeArgs {
+    fn all(&self) -> Vec<NodeName> {
+        [names::joined(&self.listed), names::joined(&self.named)].concat()
+    }
+}
+
 fn delay_ms(text: &str) -> Result<u32, String> {
     let delay_ms = u32::try_from(settings::duration_in(Duration::from_millis(1), text)?);
     delay_ms.ok().filter(|ms| *ms <= 60_000).ok_or_else(|| "the delay must be at most 60s".to_owned())
@@ -163,19 +171,19 @@ fn loss_percent(text: &str) -> Result<u32, String> {
 pub(crate) async fn run(args: &FaultArgs, context: &Context) -> Result<(), Failure> {
     let demo = Demo::open(context, false)?;
     let resolve = async |nodes: &[NodeName]| names::resolve(nodes, args.group, context).await;
-    let ids = async |nodes: &NodeArgs| {
-        let mut ids = resolve(&[names::joined(&nodes.listed), names::joined(&nodes.named)].concat()).await?;
+    let ids = async |nodes: Vec<NodeName>| {
+        let mut ids = resolve(&nodes).await?;
         // A node that is named twice must not be started twice.
         ids.sort_unstable();
         ids.dedup();
         Ok::<_, Failure>(ids)
     };
     match &args.command {
-        FaultCommand::Kill(nodes) => demo.kill(&ids(nodes).await?).await,
-        FaultCommand::Stop(nodes) => demo.stop(&ids(nodes).await?).await,
-        FaultCommand::Start(nodes) => demo.start(&ids(nodes).await?).await,
-        FaultCommand::Pause(nodes) => demo.pause(&ids(nodes).await?),
-        FaultCommand::Resume(nodes) => demo.resume(&ids(nodes).await?),
+        FaultCommand::Kill(nodes) => demo.kill(&ids(nodes.all()).await?).await,
+        FaultCommand::Stop(nodes) => demo.stop(&ids(nodes.all()).await?).await,
+        FaultCommand::Start(args) => demo.start(&ids(args.nodes(&demo.ids_in(State::Gone))).await?).await,
+        FaultCommand::Pause(nodes) => demo.pause(&ids(nodes.all()).await?),
+        FaultCommand::Resume(args) => demo.resume(&ids(args.nodes(&demo.ids_in(State::Paused))).await?),
         FaultCommand::Isolate { node, named } => {
             // The parser ensures that one of them is given.
             let ids = resolve(node.or(*named).as_slice()).await?;
@@ -230,6 +238,11 @@ impl<'a> Demo<'a> {
 impl Demo<'_> {
     pub(crate) fn ids(&self) -> Vec<u32> {
         self.file.nodes.iter().map(|node| node.id).collect()
+    }
+
+    fn ids_in(&self, state: State) -> Vec<u32> {
+        let found = self.file.nodes.iter().filter(|node| self.home.state(node) == state);
+        found.map(|node| node.id).collect()
     }
 
     fn node(&self, id: u32) -> Result<&DemoNode, Failure> {
@@ -325,14 +338,10 @@ impl Demo<'_> {
 
     /// Resumes paused nodes, starts nodes that are down, and heals all links.
     pub(crate) async fn heal_all(&self) -> Result<(), Failure> {
-        let of = |state: State| -> Vec<u32> {
-            let found = self.file.nodes.iter().filter(|node| self.home.state(node) == state);
-            found.map(|node| node.id).collect()
-        };
-        self.resume(&of(State::Paused))?;
+        self.resume(&self.ids_in(State::Paused))?;
         // Heal the links before waiting for nodes, because a node that is cut off doesn't become ready.
         self.cut_those_who_run(&LinkFault::Heal).await?;
-        self.start(&of(State::Gone)).await?;
+        self.start(&self.ids_in(State::Gone)).await?;
         self.cut_those_who_run(&LinkFault::Heal).await.map(drop)
     }
 
