@@ -49,6 +49,7 @@ mod small_limits;
 mod strangers;
 mod tenants;
 mod threads;
+mod tour;
 mod transactions;
 mod turns;
 mod upgrade;

@@ -237,7 +237,7 @@ pub(crate) enum Command {
     Check(CheckCommand),
     /// Start a demo cluster on this machine, for experiments and fault injection
     #[command(
-        after_help = "Examples:\n  kvctl demo\n  kvctl demo --nodes 5 --data-dir ./demo --no-shell\n  \
+        after_help = "Examples:\n  kvctl demo\n  kvctl demo --tour\n  kvctl demo --nodes 5 --data-dir ./demo --no-shell\n  \
         kvctl demo --exec 'put a 1; fault kill leader; get a'"
     )]
     Demo(DemoArgs),

@@ -5,9 +5,17 @@ use std::path::PathBuf;
 
 use paxos::quorum::VOTERS_MAX;
 
+/// The tour needs an empty cluster of the default shape, and decides itself what runs and when the demo ends.
+const CONFLICTS_OF_TOUR: [&str; 8] =
+    ["nodes", "groups", "replicas", "shards", "restore", "exec", "no_shell", "exit_with_stdin"];
+
 /// Flags of `kvctl demo`.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct DemoArgs {
+    /// Show failures, a move and a transaction in seven steps, each after Enter, and then open the shell; without a
+    /// terminal, run all steps and stop. Exit code 9 if a step doesn't do what it says
+    #[arg(long, conflicts_with_all = CONFLICTS_OF_TOUR)]
+    pub(super) tour: bool,
     /// Number of nodes [default: 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=9))]
     pub(super) nodes: Option<u32>,

@@ -27,7 +27,7 @@ pub(super) struct Intro<'a> {
 impl Intro<'_> {
     pub(super) async fn show(&self, then: &AfterStart<'_>, format: Format) -> Result<(), Failure> {
         let text = match format {
-            Format::Json if !matches!(then, AfterStart::Exec(_)) => {
+            Format::Json if matches!(then, AfterStart::Shell | AfterStart::Wait) => {
                 let mut demo = json!(self.demo.home.read()?);
                 demo["directory"] = json!(self.demo.home.path().to_string_lossy());
                 if let Some(console) = &self.console {
@@ -56,9 +56,9 @@ impl Intro<'_> {
         let path = self.demo.home.path().display();
         let kept = match self.place {
             ClusterDirectory::Kept(_) => {
-                format!("{path} (kept; restart with the same --data-dir to use it again)")
+                format!("{path} (kept for the next start with this --data-dir)")
             }
-            ClusterDirectory::Temporary(_) => format!("{path} (removed at the end; --data-dir DIR keeps it)"),
+            ClusterDirectory::Temporary(_) => format!("{path} (temporary; --data-dir DIR keeps it)"),
         };
         let moved = if self.moved {
             format!(
@@ -79,6 +79,8 @@ impl Intro<'_> {
         };
         let (prefix, stop) = match then {
             AfterStart::Shell => (String::new(), "exit, or Ctrl-D"),
+            AfterStart::Tour if output::has_terminal() => (String::new(), "Ctrl-C or Ctrl-D"),
+            AfterStart::Tour => (String::new(), "automatically, after the tour"),
             AfterStart::Exec(_) => ("kvctl ".to_owned(), "automatically, after the commands"),
             AfterStart::Wait => (format!("KVCTL_DEMO={path} kvctl "), "Ctrl-C, or SIGTERM"),
         };
@@ -102,14 +104,21 @@ impl Intro<'_> {
         } else {
             String::new()
         };
+        let next = match then {
+            AfterStart::Tour if self.console.is_some() => {
+                "Open the console in a browser, to watch what each step does.\n".to_owned()
+            }
+            AfterStart::Tour => String::new(),
+            AfterStart::Shell | AfterStart::Exec(_) | AfterStart::Wait => format!(
+                "Try:\n  {prefix}put greeting hello\n  {prefix}status\n  \
+                 {prefix}fault kill --node 1      (then: get greeting; fault start --node 1)\n{as_user}\n\
+                 Tour: `kvctl demo --tour` shows failures step by step, in five minutes\n"
+            ),
+        };
         format!(
             "Synod demo: {} nodes, {} shard groups, {} shards, ready in {:.1} s\n\n  \
-             endpoints   {}\n{moved}  http        {}\n{redis}{console}{users}{layout}  data        {kept}\n\nTry:\n  \
-             {prefix}put greeting hello\n  {prefix}status\n  \
-             {prefix}fault kill --node 1      (then: get greeting; fault start --node 1)\n{as_user}\n\
-             Laboratory: run `cargo lab` to step through the protocol message by message\n\
-             Learn consensus in one evening: docs/guide/evening.md\n\
-             Stop: {stop}\n",
+             endpoints   {}\n{moved}  http        {}\n{redis}{console}{users}{layout}  data        {kept}\n\n\
+             {next}Stop: {stop}\n",
             nodes.len(),
             self.first.groups,
             self.first.shards,

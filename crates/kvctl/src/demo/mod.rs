@@ -11,6 +11,7 @@ mod gateway;
 mod intro;
 mod plan;
 mod tls;
+mod tour;
 
 use std::fs::{self, File};
 use std::io::{self, IsTerminal as _};
@@ -52,10 +53,14 @@ const TAIL_LINES: usize = 15;
 enum AfterStart<'a> {
     Exec(&'a str),
     Shell,
+    Tour,
     Wait,
 }
 
 pub(crate) async fn run(args: &DemoArgs, flags: &Flags) -> Result<(), Failure> {
+    if args.tour {
+        tour::check_flags(flags)?;
+    }
     let settings = Settings::load(flags, None)?;
     let backup = match &args.restore {
         Some(path) => Some((path.as_path(), backup::check(path, |_| ()).await?)),
@@ -76,10 +81,14 @@ pub(crate) async fn run(args: &DemoArgs, flags: &Flags) -> Result<(), Failure> {
     let place = ClusterDirectory::open(args.data_dir.as_deref())?;
     let home = DemoDirectory::open(place.path())?;
     let _lock = lock(&home)?;
+    if args.tour {
+        tour::check_directory(&home)?;
+    }
     stop_leftovers(&home).await?;
     let (configs, moved) = plan(&home, args)?;
     let then = match &args.exec {
         Some(commands) => AfterStart::Exec(commands),
+        None if args.tour => AfterStart::Tour,
         None if !args.no_shell && !args.exit_with_stdin && has_terminal() => AfterStart::Shell,
         None => AfterStart::Wait,
     };
@@ -118,7 +127,11 @@ pub(crate) async fn run(args: &DemoArgs, flags: &Flags) -> Result<(), Failure> {
         Err(failure) => Err(failure),
     };
     demo.stop().await;
-    ended
+    match ended {
+        // The reader of the output is gone. For other commands that is a success, but the tour has skipped steps.
+        Err(failure) if args.tour && failure.exit() == Exit::Done => Err(Failure::silent(Exit::Interrupted)),
+        ended => ended,
+    }
 }
 
 fn stdin_ended_early() -> Failure {
@@ -276,31 +289,49 @@ impl Demo {
         flags: &Flags,
         stops: &mut ShutdownSignals,
     ) -> Result<(), Failure> {
-        let parent_pipe = Some(Rc::clone(&self.parent_pipe));
         match then {
             AfterStart::Exec(commands) => {
-                let mut shell = Shell::new(flags, Some(self.home.path()), parent_pipe)
-                    .with_stdin()
-                    .with_console(&self.console);
+                let mut shell = self.shell(flags).with_stdin();
                 tokio::select! {
                     done = shell.run_all(commands) => done,
                     () = stops.any() => Err(Failure::silent(Exit::Interrupted)),
                 }
             }
-            AfterStart::Shell => {
-                let mut shell =
-                    Shell::new(flags, Some(self.home.path()), parent_pipe).with_console(&self.console);
-                tokio::select! {
-                    done = shell.run_on_terminal() => done,
-                    // The shell handles Ctrl-C: it ends a command, not the demo.
-                    () = stops.but_interrupt() => Ok(()),
-                }
-            }
+            AfterStart::Shell => self.run_shell(flags, stops).await,
+            AfterStart::Tour => self.run_tour(flags, stops).await,
             AfterStart::Wait => {
                 stops.any().await;
                 Ok(())
             }
         }
+    }
+
+    async fn run_shell(&self, flags: &Flags, stops: &mut ShutdownSignals) -> Result<(), Failure> {
+        let mut shell = self.shell(flags);
+        tokio::select! {
+            done = shell.run_on_terminal() => done,
+            // The shell handles Ctrl-C: it ends a command, not the demo.
+            () = stops.but_interrupt() => Ok(()),
+        }
+    }
+
+    async fn run_tour(&self, flags: &Flags, stops: &mut ShutdownSignals) -> Result<(), Failure> {
+        let of_tour = tour::flags(flags);
+        let end = tokio::select! {
+            // Ctrl-C also ends the running command, which must not count as a failed step.
+            biased;
+            () = stops.any() => return Err(Failure::silent(Exit::Interrupted)),
+            end = tour::run(self.shell(&of_tour), &of_tour, &self.home) => end?,
+        };
+        if end == tour::End::Finished && has_terminal() {
+            return self.run_shell(flags, stops).await;
+        }
+        Ok(())
+    }
+
+    fn shell(&self, flags: &Flags) -> Shell {
+        Shell::new(flags, Some(self.home.path()), Some(Rc::clone(&self.parent_pipe)))
+            .with_console(&self.console)
     }
 
     async fn stop(&mut self) {

@@ -130,6 +130,7 @@ mod tests {
 
     fn args(nodes: Option<u32>) -> DemoArgs {
         DemoArgs {
+            tour: false,
             exit_with_stdin: false,
             redis: false,
             restore: None,

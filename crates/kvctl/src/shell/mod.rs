@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use clap::{CommandFactory as _, FromArgMatches as _};
+use client::Client;
 use connections::context::{Connected, Context};
 use launcher::cluster::ParentDeathPipe;
 use rustyline::error::ReadlineError;
@@ -33,7 +34,7 @@ use words::{Line, Word};
 pub(crate) const EXIT_COMMANDS: [&str; 2] = ["exit", "quit"];
 /// The command that clears the screen. All others are those of `kvctl`.
 pub(crate) const CLEAR_COMMAND: &str = "clear";
-const PROMPT: &str = "synod> ";
+pub(crate) const PROMPT: &str = "synod> ";
 const HISTORY_LINES: usize = 1000;
 
 /// Runs commands against one cluster.
@@ -89,6 +90,15 @@ impl Shell {
     pub(crate) async fn run_all(&mut self, line: &str) -> Result<(), Failure> {
         let ran = self.run_line(line).await;
         ended_with(ran.code)
+    }
+
+    /// Returns the client that commands without flags of their own use.
+    pub(crate) async fn client(&mut self) -> Result<Client, Failure> {
+        let settings = Settings::load(&self.flags, self.demo.as_deref())?;
+        let context = Context::new(settings, std::mem::take(&mut self.connected), None, false);
+        let client = context.client().await;
+        self.connected = context.into_connected();
+        client
     }
 
     async fn run_from_stdin(&mut self) -> Result<(), Failure> {
