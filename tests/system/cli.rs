@@ -90,6 +90,19 @@ fn the_former_leader_is_resumed_and_started_by_its_role() {
     assert_eq!(changed("start", "all"), killed);
 }
 
+#[test]
+fn the_help_of_kvserver_wraps_below_the_names_of_its_settings() {
+    let mut command = std::process::Command::new(tests::binaries().join("kvserver"));
+    let output = command.arg("--help").env("COLUMNS", "80").output().unwrap();
+    let help = String::from_utf8(output.stdout).unwrap();
+    assert!(help.lines().all(|line| line.chars().count() <= 80), "{help}");
+    let (_, settings) = help.split_once("Settings, ").unwrap();
+    assert!(
+        settings.lines().skip(1).all(|line| line.starts_with("  --") || line.starts_with("    ")),
+        "{help}"
+    );
+}
+
 /// Commands that users of etcdctl, redis-cli and consul type out of habit: the command, its exit code, and a
 /// part of its output.
 const TYPED: &[(&str, i32, &str)] = &[

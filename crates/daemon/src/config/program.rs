@@ -65,12 +65,12 @@ impl Program {
         }
     }
 
-    /// The list of all settings, for `--help`.
+    /// The list of all settings, for `--help`. A description has its own line, whose indentation survives wrapping.
     pub fn help(self) -> String {
         let mut help = format!("Settings, each also in the file and as {}:\n", self.variable("SECTION__KEY"));
         for key in self.keys() {
-            help.push_str(&format!("  --{:<24} {}\n", key.name, self.describe(key)));
+            help.push_str(&format!("  --{}\n          {}\n", key.name, self.describe(key)));
         }
-        help + "  --nodes.N.{id,client,peer,http}  The nodes of the cluster, from 0.\n"
+        help + "  --nodes.N.{id,client,peer,http}\n          The nodes of the cluster, from 0.\n"
     }
 }
