@@ -42,22 +42,27 @@ pub(crate) use headings::Headings;
 
 const AFTER_HELP: &str = "\
 Other programs:
-  kvserver is a node, kvmon monitors a cluster, and kvmirror mirrors it to a second one and switches over.
-  kvredis is a gateway for Redis clients, with hashes, lists, sets and scripts.
+  kvserver is a node, kvmon monitors a cluster, and kvmirror mirrors it to a
+  second one and switches over. kvredis is a gateway for Redis clients, with
+  hashes, lists, sets and scripts.
 
 Settings:
-  A flag overrides its KVCTL_* variable, which overrides ~/.config/synod/kvctl.toml (or the file in KVCTL_CONFIG).
-  KVCTL_DEMO=DIR selects the demo cluster in DIR. Times have units: 500ms, 1.5s, 1h30m, 7d.
+  A flag overrides its KVCTL_* variable, which overrides
+  ~/.config/synod/kvctl.toml (or the file in KVCTL_CONFIG). KVCTL_DEMO=DIR
+  selects the demo cluster in DIR. Times have units: 500ms, 1.5s, 1h30m, 7d.
 
 Consistency:
-  A linearizable read sees every write that was acknowledged before it began. A lease read does so too, without a
-  round of messages, but relies on the clock rates of the nodes. A stale read returns whatever a node has applied.
+  A linearizable read sees every write that was acknowledged before it began. A
+  lease read does so too, without a round of messages, but relies on the clock
+  rates of the nodes. A stale read returns whatever a node has applied.
 
 Exit codes:
-  0 done   1 failed   2 usage or configuration   3 not found   4 precondition failed
-  5 unavailable, not executed   6 outcome unknown   7 not allowed   8 limit exceeded
-  9 check failed   10 check inconclusive   130 interrupted
-  Data goes to stdout and messages to stderr. An error says whether the operation was executed, if that is known.";
+  0 done   1 failed   2 usage or configuration   3 not found
+  4 precondition failed   5 unavailable, not executed   6 outcome unknown
+  7 not allowed   8 limit exceeded   9 check failed   10 check inconclusive
+  130 interrupted
+  Data goes to stdout and messages to stderr. An error says whether the
+  operation was executed, if that is known.";
 
 /// Command line client for Synod, a sharded key-value store
 #[derive(Debug, Parser)]
@@ -112,7 +117,7 @@ pub(crate) enum Command {
     Cas(CasArgs),
     /// Add to a number; an absent key counts as 0
     #[command(after_help = "Examples:\n  kvctl incr visits\n  kvctl incr stock -5\n  \
-        kvctl incr requests/ann --ttl 1m      counts the requests in a window of one minute")]
+        kvctl incr requests/ann --ttl 1m      counts in a window of one minute")]
     Incr(IncrArgs),
     /// Set the time to live of a key; its value and version stay the same
     #[command(after_help = "Example:\n  kvctl expire session/42 10m")]
@@ -123,7 +128,7 @@ pub(crate) enum Command {
     /// Show when a key expires
     #[command(after_help = "Example:\n  kvctl ttl session/42")]
     Ttl(TtlArgs),
-    /// Run a command while holding a lock, so that only one instance runs at a time
+    /// Run a command while holding a lock; only one instance runs at a time
     #[command(after_help = crate::commands::lock::LOCK_HELP)]
     Lock(LockArgs),
     /// Run a command on whichever machine wins an election
@@ -156,16 +161,16 @@ pub(crate) enum Command {
         \\t \\n \\r and \\\\."
     )]
     Scan(ScanArgs),
-    /// Follow the changes of a key, or of all keys with a prefix, until Ctrl-C
+    /// Follow the changes of a key or of keys with a prefix, until Ctrl-C
     #[command(
         override_usage = "kvctl watch [PREFIX] [-- COMMAND]\n       kvctl watch --exact KEY [-- COMMAND]",
         after_help = crate::commands::watch::HELP
     )]
     Watch(WatchArgs),
-    /// Import the records of a file, many in parallel and each exactly once
+    /// Import the records of a file in parallel, each exactly once
     #[command(after_help = bulk::import::HELP)]
     Import(ImportArgs),
-    /// Write all records in key order to stdout, in a format that `import` reads
+    /// Write all records in key order to stdout; `import` reads this format
     #[command(
         after_help = "Examples:\n  kvctl export > all.jsonl\n  kvctl export --snapshot > all.jsonl\n  kvctl export users/ --format csv > users.csv"
     )]
@@ -188,7 +193,7 @@ pub(crate) enum Command {
     /// Show the replicated log
     #[command(subcommand)]
     Log(LogCommand),
-    /// Show a key's last write, or any slot, on each node: ballot, commands and events
+    /// Show a key's last write, or any slot, on each node; with ballot, commands and events
     #[command(
         override_usage = "kvctl explain KEY\n       kvctl explain --group G --slot N",
         after_help = "Examples:\n  kvctl explain greeting\n  kvctl explain --group g1 --slot 42"
@@ -203,7 +208,7 @@ pub(crate) enum Command {
     /// List the nodes, drain them for maintenance, and replace them
     #[command(subcommand)]
     Node(NodeCommand),
-    /// Show the releases of the nodes, and keep the way back to the previous one open
+    /// Show the nodes' releases, and keep a downgrade possible
     #[command(subcommand)]
     Upgrade(UpgradeCommand),
     /// Create, remove and list groups
@@ -224,7 +229,7 @@ pub(crate) enum Command {
     /// Limit the keys, size and rates of key prefixes
     #[command(subcommand)]
     Tenant(TenantCommand),
-    /// Report the usage and cost of tenants, groups, nodes and shards, with advice
+    /// Report the usage and cost of tenants, groups, nodes and shards; with advice
     #[command(after_help = crate::commands::usage::HELP)]
     Usage(UsageArgs),
     /// Measure throughput and latency
@@ -235,13 +240,13 @@ pub(crate) enum Command {
     /// Run operations on the cluster and check their results
     #[command(subcommand, after_help = crate::commands::check::HELP)]
     Check(CheckCommand),
-    /// Start a demo cluster on this machine, for experiments and fault injection
+    /// Start a demo cluster on this machine, for experiments and faults
     #[command(
         after_help = "Examples:\n  kvctl demo\n  kvctl demo --tour\n  kvctl demo --nodes 5 --data-dir ./demo --no-shell\n  \
         kvctl demo --exec 'put a 1; fault kill leader; get a'"
     )]
     Demo(DemoArgs),
-    /// Show the cluster in a browser: logs, messages, elections and moves as they happen
+    /// Show logs, messages, elections and moves live in a browser
     #[command(after_help = live_console::args::HELP)]
     Console(ConsoleArgs),
     /// Run commands from a terminal or stdin over the same connections

@@ -5,11 +5,12 @@ use std::path::PathBuf;
 /// The text after the flags in the help of `console`.
 pub const HELP: &str = "\
 Examples:
-  kvctl console                              then open the printed address in a browser
-  kvctl console --record incident.jsonl      record without a browser, until Ctrl-C
-  kvctl console incident.jsonl               show the recording
+  kvctl console                          then open the printed address
+  kvctl console --record incident.jsonl  record without a browser, until Ctrl-C
+  kvctl console incident.jsonl           show the recording
 
-The page is served only to this machine. To open it from another one: ssh -L 7400:127.0.0.1:7400 HOST
+The page is served only to this machine. To open it from another one:
+  ssh -L 7400:127.0.0.1:7400 HOST
 The page can run commands and generate load only on a demo cluster.";
 
 /// Arguments of `console`.

@@ -64,13 +64,15 @@ pub const HELP: &str = r#"Examples:
     redis-cli --csv eval 'return {KEYS[1], redis.call("get",KEYS[1])}' 1 "$k"
   done | kvctl import --format redis -
 
-If two records have the same key, the later one wins. A CSV file needs two columns, or a header that
-names the columns `key` and `value`. The Redis example copies strings, without their times to live.
+If two records have the same key, the later one wins. A CSV file needs two
+columns, or a header that names the columns `key` and `value`. The Redis example
+copies strings, without their times to live.
 
-After an interruption or a malformed line, run the same command again. It continues where it stopped
-and applies each record once. The progress is in FILE.kvctl-import, which is removed at the end.
-After kill -9, continue within an hour, before the cluster forgets the session. After a failover
-or a restore, it checks the earlier records again, and writes those that are missing."#;
+After an interruption or a malformed line, run the same command again. It
+continues where it stopped and applies each record once. The progress is in
+FILE.kvctl-import, which is removed at the end. After kill -9, continue within
+an hour, before the cluster forgets the session. After a failover or a restore,
+it checks the earlier records again, and writes those that are missing."#;
 
 /// Arguments of `import`.
 #[derive(clap::Args, Debug)]

@@ -7,13 +7,17 @@ use std::borrow::Cow;
 use clap::CommandFactory as _;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-use crate::cli::Cli;
+use crate::cli::{Cli, headings};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, quoted};
 use crate::settings::duration;
 
 /// Prints the requested help or the usage error, and returns the exit code. `words` are the arguments.
 pub(crate) fn print(error: clap::Error, words: &[String]) -> u8 {
+    if words.is_empty() {
+        output::message_raw(&headings::overview(&Cli::command(), "kvctl "));
+        return Exit::Usage as u8;
+    }
     if !error.use_stderr() {
         // A closed pipe is not a failure.
         let _ = error.print();

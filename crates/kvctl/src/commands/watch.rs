@@ -44,17 +44,19 @@ const ENVIRONMENT_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) const HELP: &str = "\
 Examples:
-  kvctl watch users/                         prints each change of a key with this prefix
-  kvctl watch --exact config -- ./reload.sh  runs a command for each change, with the value on stdin
+  kvctl watch users/                         prints each change with this prefix
+  kvctl watch --exact config -- ./reload.sh  runs a command for each change
   kvctl watch jobs/ --from @jobs.cursor -- ./handle.sh
   kvctl watch --exact ready --count 1        waits for one change
 
-As text, a line is KIND TAB KEY TAB VALUE, with \\t \\n \\r \\\\ for those bytes. KIND is put, deleted or expired. If changes
-are missing because the watch was away for too long, or with `--from start`, the lines from resync to synced list all
-keys that exist.
+As text, a line is KIND TAB KEY TAB VALUE, with \\t \\n \\r \\\\ for those
+bytes. KIND is put, deleted or expired. If changes are missing because the watch
+was away for too long, or with `--from start`, the lines from resync to synced
+list all keys that exist.
 
-COMMAND gets SYNOD_KIND, SYNOD_KEY, SYNOD_KEY_B64 and SYNOD_VERSION, and SYNOD_PREVIOUS with --previous. It runs for one
-change after the other. If it fails, the watch ends with its exit code.";
+COMMAND gets the value on stdin, SYNOD_KIND, SYNOD_KEY, SYNOD_KEY_B64 and
+SYNOD_VERSION, and SYNOD_PREVIOUS with --previous. It runs for one change after
+the other. If it fails, the watch ends with its exit code.";
 
 /// Arguments of `watch`.
 #[derive(clap::Args, Debug)]

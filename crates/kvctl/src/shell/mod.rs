@@ -20,7 +20,7 @@ use rustyline::history::DefaultHistory;
 use rustyline::{Config, Editor};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use crate::cli::{Cli, Command, Headings as _, help};
+use crate::cli::{Cli, Command, Headings as _, headings, help};
 use crate::commands;
 use crate::demo::console::DemoConsole;
 use crate::failure::{Exit, Failure};
@@ -187,6 +187,9 @@ impl Shell {
         if words[0] == "?" {
             "help".clone_into(&mut words[0]);
         }
+        if words == ["help"] {
+            return print_overview();
+        }
         let parsed =
             definition().try_get_matches_from(&words).and_then(|found| Cli::from_arg_matches(&found));
         if let Err(failure) = operators::check(typed, parsed.as_ref().ok().map(|cli| &cli.command)) {
@@ -229,6 +232,11 @@ fn definition() -> clap::Command {
     let command = Cli::command().no_binary_name(true).disable_version_flag(true);
     let hide = |command: clap::Command| command.hide(true);
     command.mut_subcommand("demo", hide).mut_subcommand("shell", hide).with_headings()
+}
+
+fn print_overview() -> u8 {
+    let printed = output::data(headings::overview(&definition(), "").as_bytes());
+    printed.map_or_else(|failure| failure.exit_code(), |()| 0)
 }
 
 fn clear_screen() -> u8 {

@@ -2,7 +2,7 @@
 
 use fakecluster::Fake;
 
-use crate::{run, run_with};
+use crate::{result_of, run, run_with};
 
 #[test]
 fn ls_is_short_for_list() {
@@ -12,6 +12,24 @@ fn ls_is_short_for_list() {
         assert_eq!(help("ls"), help("list"), "{noun}");
     }
     assert!(run(&cluster, &["txn", "ls"]).2.contains("`kvctl txn list`"));
+}
+
+#[test]
+fn the_first_help_is_short_and_leads_to_the_rest() {
+    let output = std::process::Command::new(env!("CARGO_BIN_EXE_kvctl")).output().unwrap();
+    let (code, _, alone) = result_of(&output);
+    assert_eq!(code, 2);
+    assert!(alone.contains("kvctl demo --tour"), "{alone}");
+
+    let cluster = Fake::start(1);
+    let (code, in_shell, _) = run_with(&cluster, &["shell"], b"help");
+    assert_eq!(code, 0);
+    assert!(!in_shell.contains("demo"), "{in_shell}");
+    for text in [alone, in_shell] {
+        assert!(text.lines().count() < 24, "{text}");
+        assert!(text.contains("--help`"), "{text}");
+    }
+    assert!(run_with(&cluster, &["shell"], b"--help").1.contains("Exit codes:"));
 }
 
 #[test]

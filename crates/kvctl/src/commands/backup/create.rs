@@ -22,10 +22,12 @@ Examples:
   kvctl backup create monday.backup
   kvctl backup create - | gzip > monday.backup.gz
 
-FILE appears only when it is complete; until then the data is in FILE.partial. If the command is
-interrupted and repeated within about a minute, it continues with the same snapshot.
+FILE appears only when it is complete; until then the data is in FILE.partial.
+If the command is interrupted and repeated within about a minute, it continues
+with the same snapshot.
 
-A backup to a pipe can't be continued, and is complete only if kvctl exits with 0.";
+A backup to a pipe can't be continued, and is complete only if kvctl exits with
+0.";
 
 /// Maximum number of snapshots that one command takes, if the cluster loses them.
 const SNAPSHOTS_MAX: u32 = 3;

@@ -19,19 +19,20 @@ use crate::output::{human_duration, plural};
 
 pub(super) const HELP: &str = "\
 Examples:
-  kvctl backup restore monday.backup                    everything, into a new cluster
-  kvctl backup restore monday.backup --prefix users/    some keys, into a running cluster
-  kvctl demo --restore monday.backup                    a demo cluster with this data
-  gzip -dc monday.backup.gz | kvctl backup restore -    from a pipe, through a copy in TMPDIR
+  kvctl backup restore monday.backup                  all, into a new cluster
+  kvctl backup restore monday.backup --prefix users/  some, into a running one
+  kvctl demo --restore monday.backup                  all, into a demo cluster
+  gzip -dc monday.backup.gz | kvctl backup restore -  through a copy in TMPDIR
 
-First stop all programs that hold locks or lead elections in the old cluster. Otherwise they may
-run at the same time as the holders in the new one.
+First stop all programs that hold locks or lead elections in the old cluster.
+Otherwise they may run at the same time as the holders in the new one.
 
-A new cluster must be started with awaits_backup = true and the same number of shards. It may have
-any number of nodes and groups. If the command is interrupted, repeat it to continue.
+A new cluster must be started with awaits_backup = true and the same number of
+shards. It may have any number of nodes and groups. If the command is
+interrupted, repeat it to continue.
 
---prefix and --exact overwrite the selected keys, and delete nothing. They slow down to the rate of
-a tenant.";
+--prefix and --exact overwrite the selected keys, and delete nothing. They slow
+down to the rate of a tenant.";
 
 /// Arguments of `backup restore`.
 #[derive(clap::Args, Debug)]

@@ -22,7 +22,7 @@ use crate::{files, output};
 pub(crate) enum CertsCommand {
     /// Create what is missing: an authority, and certificates for all nodes and for the user admin
     #[command(after_help = "Examples:\n  kvctl certs create --config node1.toml --dir certs\n  \
-        kvctl certs create --config secondary1.toml --dir certs-secondary --authority certs")]
+        kvctl certs create --config west1.toml --dir certs-west --authority certs")]
     Create {
         /// Configuration of a node, with cluster_name and the list of nodes
         #[arg(long, value_name = "FILE")]

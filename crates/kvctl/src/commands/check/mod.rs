@@ -37,11 +37,11 @@ use work::{Caller, Shared};
 pub(crate) const HELP: &str = "\
 Examples:
   kvctl check linearizable
-  kvctl check linearizable --faults all --seconds 30     only against demo clusters
+  kvctl check linearizable --faults all --seconds 30     only on demo clusters
   kvctl -o json --consistency lease check linearizable
 
-The exit code is 9 for a violation, and 10 if the run is inconclusive: the checker gave up on a history, or a requested
-fault was never injected.";
+The exit code is 9 for a violation, and 10 if the run is inconclusive: the
+checker gave up on a history, or a requested fault was never injected.";
 
 /// Maximum time for deleting the remaining keys at the end. After that, a message says that keys are left.
 const CLEAN_WITHIN: Duration = Duration::from_secs(10);

@@ -30,10 +30,11 @@ Examples:
   kvctl fault kill leader --group g2    kill the node that leads group 2
   kvctl fault partition 'n1,n2|n3'      then: kvctl fault heal
   kvctl fault oneway n1 n2              drop the messages from n1 to n2
-  kvctl fault drop-replies 1            execute the next write, but lose its reply
+  kvctl fault drop-replies 1            execute the next write, lose its reply
 
 A node is named by its id (n1 or 1) or by its role (leader or follower).
-Faults work only on demo clusters: in the shell of `kvctl demo`, or with KVCTL_DEMO=DIR.";
+Faults work only on demo clusters: in the shell of `kvctl demo`, or with
+KVCTL_DEMO=DIR.";
 
 /// Timeout of a fault call to a running node over loopback, unless `--timeout` is longer.
 const CALL_WITHIN: Duration = Duration::from_secs(2);

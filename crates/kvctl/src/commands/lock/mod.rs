@@ -40,21 +40,23 @@ Examples:
   kvctl lock maintenance                     holds the lock until Ctrl-C
   kvctl lock list                            shows the locks that are held
 
-COMMAND gets SIGTERM when the lock can't be renewed for half of its time to live, and is killed before another
-client can get the lock. SYNOD_TOKEN is a number that grows with each holder. A write that checks it has no effect
-if the lock is lost:
+COMMAND gets SIGTERM when the lock can't be renewed for half of its time to
+live, and is killed before another client can get the lock. SYNOD_TOKEN is a
+number that grows with each holder. A write that checks it has no effect if the
+lock is lost:
   kvctl txn -c \"version nightly = $SYNOD_TOKEN; put report done\"
 
-The exit code is that of COMMAND, 4 if another client has the lock, 1 if the lock was lost, or 126 if COMMAND can't
-be executed.";
+The exit code is that of COMMAND, 4 if another client has the lock, 1 if the
+lock was lost, or 126 if COMMAND can't be executed.";
 
 pub(crate) const ELECT_HELP: &str = "\
 Examples:
   kvctl elect scheduler 10.0.0.7:8080 -- ./scheduler
   kvctl get scheduler                        the value of the leader
 
-COMMAND runs while this process leads. If it no longer leads, COMMAND is ended as by `kvctl lock`, and runs again after
-the next victory. SYNOD_TOKEN is a number that grows with each leader. The exit code is that of COMMAND.";
+COMMAND runs while this process leads. If it no longer leads, COMMAND is ended
+as by `kvctl lock`, and runs again after the next victory. SYNOD_TOKEN is a
+number that grows with each leader. The exit code is that of COMMAND.";
 
 /// Arguments of `lock`.
 #[derive(clap::Args, Debug)]

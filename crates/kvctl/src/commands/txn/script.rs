@@ -14,8 +14,9 @@ use crate::shell::words::{Line, Word};
 
 /// The explanation in `kvctl txn --help`.
 pub(crate) const HELP: &str = "\
-A transaction has up to three blocks. If all comparisons hold, or there are none, the operations under `then` run;
-otherwise those under `else` run. They run in order, as one atomic step. Without headings, comparisons belong to
+A transaction has up to three blocks. If all comparisons hold, or there are
+none, the operations under `then` run; otherwise those under `else` run. They
+run in order, as one atomic step. Without headings, comparisons belong to
 `compare` and operations to `then`.
 
   compare:                     then: and else:
@@ -25,20 +26,26 @@ otherwise those under `else` run. They run in order, as one atomic step. Without
     absent K                     del K...            cas K OLD NEW
     deadline K = D                                   cas --absent K NEW
 
-  `--ttl TIME` after put or cas, `expire K TIME` and `persist K` change when a key expires, at the end of their block.
-  `put K V --keep-ttl` keeps the key's deadline. `kvctl ttl --deadline K` prints D, which is `none` for a key that doesn't
-  expire, and can only be compared with =.
+  `--ttl TIME` after put or cas, `expire K TIME` and `persist K` change when a
+  key expires, at the end of their block. `put K V --keep-ttl` keeps the key's
+  deadline. `kvctl ttl --deadline K` prints D, which is `none` for a key that
+  doesn't expire, and can only be compared with =.
 
-  Instead of =, you can write !=, < or >. An absent key has version 0 and no value, so only != holds for its value.
-  `copy` reads the state before the transaction; all other operations see the effects of earlier ones. If an operation
-  fails (a cas that finds a different value, an incr of a value that isn't a number), nothing is changed.
+  Instead of =, you can write !=, < or >. An absent key has version 0 and no
+  value, so only != holds for its value. `copy` reads the state before the
+  transaction; all other operations see the effects of earlier ones. If an
+  operation fails (a cas that finds a different value, an incr of a value that
+  isn't a number), nothing is changed.
 
-  `value K > 30` compares numbers, as do < >= <= with a whole number: 100 is greater than 30. As for incr, an absent key
-  counts as 0; if the value isn't a whole number, the compare doesn't hold. In quotes, `value K > \"30\"`, and with any
-  other text, < and > compare byte by byte, so that \"9\" is greater than \"30\". = and != always compare bytes.
+  `value K > 30` compares numbers, as do < >= <= with a whole number: 100 is
+  greater than 30. As for incr, an absent key counts as 0; if the value isn't a
+  whole number, the compare doesn't hold. In quotes, `value K > \"30\"`, and
+  with any other text, < and > compare byte by byte, so that \"9\" is greater
+  than \"30\". = and != always compare bytes.
 
-Lines are split into words as in `kvctl shell`: quotes, \\ and # work, ; ends a line. Put JSON and paths in single quotes:
-put K '{\"a\":1}'. V may be @FILE. On a terminal, kvctl prompts for each block; an empty line ends it. In a file, only
+Lines are split into words as in `kvctl shell`: quotes, \\ and # work, ; ends a
+line. Put JSON and paths in single quotes: put K '{\"a\":1}'. V may be @FILE. On
+a terminal, kvctl prompts for each block; an empty line ends it. In a file, only
 a heading begins a block.
 
 If a comparison fails, the exit code is 4, or 0 if there is an `else` block.
