@@ -1,6 +1,4 @@
 //! A simulated cluster serves short-lived clients day after day. Its state and its disk use must not grow.
-//!
-//! `MONTH_DAYS` sets the number of days.
 
 use std::time::Duration;
 
@@ -9,21 +7,26 @@ use kvserver::config::Config;
 use testcluster::{Mode, TestCluster};
 use tokio::time::sleep;
 
+const DAYS: u32 = 30;
 const SHARDS: u32 = 8;
 const KEYS: u64 = 200;
 const WORKING_HOURS: u64 = 8;
+/// The first hour of the night. The changes that watches need are dropped some hours after the last client.
+const NIGHT: u64 = 16;
 const CLIENTS_PER_HOUR: u64 = 5;
 /// The longest skip of the clocks that counts in full as log time, and the time in which an idle leader logs it.
 const SKIP: Duration = Duration::from_secs(120);
 const SKIP_INTERVAL: Duration = Duration::from_millis(150);
 
 /// The sizes on all nodes together, in bytes.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 struct Sizes {
     /// The states at the end of the night.
     state: u64,
-    /// The most that the files have taken at the end of an hour. Segments of the log come and go.
+    /// The least that the files have taken at the end of an hour of the night: what checkpoints can't free.
     disk: u64,
+    /// The most that they have taken at the end of any hour. It depends on how close the nodes were to their checkpoints.
+    disk_peak: u64,
 }
 
 fn key(number: u64) -> String {
@@ -67,7 +70,7 @@ async fn operate(cluster: &TestCluster, day: u32) {
 
 async fn pass_a_day(cluster: &TestCluster, day: u32) -> Sizes {
     let world = cluster.world().unwrap();
-    let mut sizes = Sizes::default();
+    let mut sizes = Sizes { state: 0, disk: u64::MAX, disk_peak: 0 };
     operate(cluster, day).await;
     for hour in 0..24 {
         for number in (0..CLIENTS_PER_HOUR).filter(|_| hour < WORKING_HOURS) {
@@ -76,7 +79,10 @@ async fn pass_a_day(cluster: &TestCluster, day: u32) -> Sizes {
         }
         pass_an_hour(cluster).await;
         let disk = cluster.nodes().into_iter().map(|node| world.machine(node).disk().used_bytes()).sum();
-        sizes.disk = sizes.disk.max(disk);
+        sizes.disk_peak = sizes.disk_peak.max(disk);
+        if hour >= NIGHT {
+            sizes.disk = sizes.disk.min(disk);
+        }
     }
     let statuses =
         cluster.wait().quiescent().await.unwrap().nodes.into_values().map(|node| node.status.unwrap());
@@ -85,18 +91,18 @@ async fn pass_a_day(cluster: &TestCluster, day: u32) -> Sizes {
 }
 
 #[tokio::test]
-#[ignore = "slow: simulates several days"]
+#[ignore = "slow: simulates a month"]
 async fn state_and_disk_use_stay_within_a_tenth_of_the_first_day() {
-    let days = std::env::var("MONTH_DAYS").map_or(4, |days| days.parse().unwrap());
     let often_trimmed = |config: &mut Config| config.bounds.checkpoint_log_bytes = 64 << 10;
     let builder = TestCluster::builder().mode(Mode::Sim).seed(30).groups(2).shards(SHARDS as u16);
     let cluster = builder.configure(often_trimmed).start().await.unwrap();
     let first = pass_a_day(&cluster, 0).await;
     println!("day 1: {first:?}");
-    for day in 1..days {
+    for day in 1..DAYS {
         let sizes = pass_a_day(&cluster, day).await;
         println!("day {}: {sizes:?}", day + 1);
         assert!(sizes.state <= first.state * 11 / 10, "{sizes:?} after {first:?}");
         assert!(sizes.disk <= first.disk * 11 / 10, "{sizes:?} after {first:?}");
+        assert!(sizes.disk_peak <= first.disk_peak * 5 / 4, "{sizes:?} after {first:?}");
     }
 }
