@@ -35,8 +35,8 @@ def steps(page: str) -> list[tuple[str, str]]:
 
 def matches(expected: str, output: str) -> bool:
     first, *others = [" ".join(part.split()) for part in expected.split("…")]
-    # A command explains why it waits only if it has to wait, and lists its attempts only if it needs several.
-    text = " ".join(re.sub(r"(?m)^(waiting|\d+ attempts): .*\n", "", output).split())
+    # A command explains why it waits only if it has to wait, and names nodes only after a retry or an election.
+    text = " ".join(re.sub(r"(?m)^(waiting|\d+ attempts|new leader of group \d+): .*\n", "", output).split())
     if "error[" in text and "error[" not in expected:
         return False
     if not others:

@@ -1,4 +1,4 @@
-//! Tells the user of a shell when a write took several attempts, and which nodes received them.
+//! Tells the user of a shell when a write took several attempts or went to a new leader, and which nodes received it.
 //!
 //! The client also reports its acknowledgements, which look like any write. Only the sequence numbers tell them apart.
 
@@ -8,7 +8,7 @@ use std::pin::pin;
 
 use client::{Attempt, Client};
 use connections::context::Context;
-use paxos::ids::{ClientId, NodeId, Sequence};
+use paxos::ids::{ClientId, GroupId, NodeId, Sequence};
 use tokio::sync::mpsc;
 
 use crate::cli::Command;
@@ -26,11 +26,42 @@ struct Writes {
     nodes: BTreeMap<Sequence, Vec<Option<NodeId>>>,
 }
 
-/// Runs `work`, which executes `command`, and then prints a message for each write with several attempts.
-pub(super) async fn report<T>(command: &Command, context: &Context, work: impl Future<Output = T>) -> T {
+/// The last known leader of each group. The client forgets a leader as soon as its connection breaks.
+#[derive(Default)]
+pub(super) struct Leaders(BTreeMap<GroupId, NodeId>);
+
+impl Leaders {
+    /// Takes over the leaders that the client knows. Returns the changes, each with the old and the new leader.
+    async fn update(&mut self, context: &Context) -> Vec<(GroupId, NodeId, NodeId)> {
+        let Some(client) = context.connected_client() else { return Vec::new() };
+        let mut changes = Vec::new();
+        for group in client.routing().await.groups {
+            let Some(new) = group.leader else { continue };
+            if let Some(old) = self.0.insert(group.id, new).filter(|old| *old != new) {
+                changes.push((group.id, old, new));
+            }
+        }
+        changes
+    }
+}
+
+/// Runs `work`, which executes `command`. Then prints a message for each write with several attempts, and for each new
+/// leader that received a write.
+pub(super) async fn report<T>(
+    command: &Command,
+    context: &Context,
+    leaders: &mut Leaders,
+    work: impl Future<Output = T>,
+) -> T {
+    if !context.has_connected() {
+        // The command may be for another cluster.
+        *leaders = Leaders::default();
+    }
     // A script that asks for JSON parses stderr, too.
     if !writes_briefly(command) || context.is_json() {
-        return work.await;
+        let result = work.await;
+        leaders.update(context).await;
+        return result;
     }
     let mut work = pin!(work);
     let mut writes = Writes::default();
@@ -50,6 +81,11 @@ pub(super) async fn report<T>(command: &Command, context: &Context, work: impl F
     let count = if matches!(command, Command::Del(_)) { usize::MAX } else { 1 };
     for nodes in writes.nodes.values().take(count).filter(|nodes| nodes.len() > 1) {
         message(describe(nodes));
+    }
+    for (group, old, new) in leaders.update(context).await {
+        if writes.nodes.values().any(|nodes| nodes.last() == Some(&Some(new))) {
+            message(format!("new leader of group {}: {old} → {new}", group.0));
+        }
     }
     result
 }

@@ -46,6 +46,7 @@ pub(crate) struct Shell {
     /// The console of the demo that this shell belongs to.
     console: Option<Rc<DemoConsole>>,
     connected: Connected,
+    leaders: attempts::Leaders,
 }
 
 /// The result of a line.
@@ -59,7 +60,8 @@ impl Shell {
     pub(crate) fn new(flags: &Flags, demo: Option<&Path>, parent_pipe: Option<Rc<ParentDeathPipe>>) -> Shell {
         let demo = demo.map(Path::to_owned);
         let (flags, connected) = (flags.clone(), Connected::default());
-        Shell { flags, demo, parent_pipe, stdin_is_free: false, console: None, connected }
+        let leaders = attempts::Leaders::default();
+        Shell { flags, demo, parent_pipe, stdin_is_free: false, console: None, connected, leaders }
     }
 
     /// Lets the command `console` return the address of the demo's own console.
@@ -221,7 +223,7 @@ impl Shell {
         let connected = std::mem::take(&mut self.connected);
         let context = Context::new(settings, connected, self.parent_pipe.clone(), self.stdin_is_free);
         let work = commands::run_traced(&cli.command, &context, cli.trace);
-        let done = attempts::report(&cli.command, &context, work).await;
+        let done = attempts::report(&cli.command, &context, &mut self.leaders, work).await;
         self.connected = context.into_connected();
         done
     }
