@@ -1,7 +1,7 @@
-//! Tests that `log show` and `explain` tell a write from its retries.
+//! Tests that `log show` and `explain` tell a write from its retries, and that the shell shows a failover.
 
 use serde_json::Value;
-use tests::{Demo, stderr};
+use tests::{Demo, kvctl_alone, stderr};
 
 fn json(demo: &Demo, arguments: &[&str]) -> Value {
     serde_json::from_str(&demo.ok(&[&["-o", "json"], arguments].concat())).unwrap()
@@ -36,4 +36,12 @@ fn retries_are_marked_and_the_first_attempt_is_explained() {
     assert!(stderr(&shown).starts_with("A retry has no effect"), "{shown:?}");
     let explained = demo.ok(&["explain", "--group", "1", "--slot", &last]);
     assert_eq!(explained.matches(&mark).count(), 2, "the entry and its command: {explained}");
+}
+
+#[test]
+fn the_shell_names_the_leader_that_replaces_a_killed_one() {
+    let script = "put a 1; fault kill leader; put a 2";
+    let output =
+        kvctl_alone(&["--timeout", "60s", "demo", "--base-port", "0", "--groups", "1", "--exec", script]);
+    assert!(stderr(&output).contains("new leader of group 1: n"), "{output:?}");
 }
