@@ -290,8 +290,11 @@ mod tests {
     const WRITTEN: Reply = Reply::Written { length: 1, version: 1 };
     const CLAIM: Op<&[u8]> = Op::Claim { key: KEY, value: b"v", ttl_ms: 12_000 };
 
-    /// Records these writes. Each is called at the given second, and those with a reply are answered at once.
-    fn calls(writes: Vec<(u64, Op<&[u8]>, Option<Reply>)>) -> Calls {
+    /// The second at which a write is called, the write, and its reply, if it gets one.
+    type Write<'a> = (u64, Op<&'a [u8]>, Option<Reply>);
+
+    /// Records these writes. Those with a reply are answered at once.
+    fn calls(writes: Vec<Write<'_>>) -> Calls {
         let mut calls = Calls::default();
         for (client, (second, op, reply)) in (1..).zip(writes) {
             let invoked = second * SECOND;
@@ -305,13 +308,13 @@ mod tests {
         calls
     }
 
-    fn is_valid(writes: Vec<(u64, Op<&[u8]>, Option<Reply>)>) -> bool {
+    fn is_valid(writes: Vec<Write<'_>>) -> bool {
         let calls = calls(writes);
         let operations = [calls.operations(), calls.expiries()].concat();
         check(&History { operations, ..History::default() }).ordered().is_ok()
     }
 
-    fn claim(second: u64) -> (u64, Op<&'static [u8]>, Option<Reply>) {
+    fn claim(second: u64) -> Write<'static> {
         (second, CLAIM, Some(WRITTEN))
     }
 
