@@ -14,7 +14,7 @@ use wire::v1::peer_client::PeerClient;
 use wire::v1::{CopyLoad, IdentifyRequest, LoadRequest, LoadResponse};
 
 use super::wait::POLL;
-use super::{TestCluster, history};
+use super::{TestCluster, history, watchdog};
 use crate::error::{Error, Replay, TimedOut, notify};
 use crate::mode::Mode;
 use crate::view::View;
@@ -151,7 +151,7 @@ impl<'a> Check<'a> {
         let replay = self.replay();
         let (verdict, left_out) = match self.cluster.mode() {
             // Simulated time stands still during the check.
-            Mode::Sim => history::decide(histories),
+            Mode::Sim => watchdog::exempt(|| history::decide(histories)),
             // The check may take seconds, so it mustn't block the test's runtime.
             Mode::Live | Mode::Process => {
                 let verdict = tokio::task::spawn_blocking(move || history::decide(histories)).await;

@@ -6,6 +6,7 @@ mod clients;
 mod history;
 mod seeds;
 mod wait;
+mod watchdog;
 mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,10 +1,10 @@
 //! Runs one test on many simulated clusters, each with its own seed, runtime and thread.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
+use super::watchdog::Watchdog;
 use super::{Builder, TestCluster};
 use crate::error::{Replay, notify, seed_from_environment};
 use crate::recorder::Call;
@@ -14,8 +14,6 @@ const TIME_LIMIT: Duration = Duration::from_secs(600);
 /// Number of first seeds that run twice, and the distance between the later ones that do.
 const REPEATED_FIRST: usize = 5;
 const REPEATED_EVERY: usize = 10;
-/// Number of seconds for which a run may use no CPU time. A simulation never waits, so its thread must be blocked then.
-const BLOCKED_SECONDS_MAX: u32 = 20;
 /// Interval between two lines that show the progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
@@ -63,7 +61,8 @@ impl Seeds {
         Seeds { builder, seeds: Box::new(seeds), time_limit: TIME_LIMIT }
     }
 
-    /// Maximum simulated time of one run, ten minutes by default. A run that takes longer counts as deadlocked.
+    /// Maximum simulated time of one run, ten minutes by default. A run that takes longer counts as deadlocked. On
+    /// Linux, so does one that uses a tenth of this as CPU time, and at least 20 s, while simulated time stands still.
     pub fn time_limit(mut self, limit: Duration) -> Seeds {
         self.time_limit = limit;
         self
@@ -75,7 +74,7 @@ impl Seeds {
     /// The first five seeds, every tenth one, and one that fails run twice, and both runs must be equal.
     ///
     /// # Errors
-    /// If the test returns an error, panics, exceeds the time limit, blocks its thread, or isn't deterministic; and if
+    /// If the test returns an error, panics, exceeds the time limit, blocks its thread, spins, or isn't deterministic; and if
     /// there is no seed.
     pub fn run(
         self,
@@ -133,7 +132,7 @@ fn complaint(first: &Run, second: Option<&Run>) -> Option<String> {
     ))
 }
 
-/// Runs the test once. Returns an error if its thread can't be started, or blocks. That thread is then left behind.
+/// Runs the test once. Returns an error if its thread can't be started, blocks or spins. That thread is then left behind.
 fn run_on_thread(
     builder: Builder,
     seed: u64,
@@ -146,44 +145,21 @@ fn run_on_thread(
     let name = std::thread::current().name().unwrap_or("main").to_string();
     let thread = std::thread::Builder::new().name(name).spawn(move || {
         let _ended = ended;
-        let _ = started.send(std::fs::canonicalize("/proc/thread-self/stat").ok());
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let _ = started.send(Watchdog::of_this_thread(&mut runtime));
+        let runtime = runtime.enable_all().start_paused(true).build();
         let runtime = runtime.map_err(|error| format!("a runtime: {error}"))?;
         Ok(runtime.block_on(run_once(builder, seed, time_limit, &*test)))
     });
     let thread = thread.map_err(|error| format!("a thread: {error}"))?;
-    wait_unless_blocked(&end, start.recv().ok().flatten())?;
+    if let Ok(Some(watchdog)) = start.recv() {
+        watchdog.wait(&end, time_limit)?;
+    }
     thread.join().unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
         let failure = format!("the test panicked: {}", text.unwrap_or("no message"));
         Ok(Run { failure: Some(failure), ..Run::default() })
     })
-}
-
-/// Waits until the sender of `end` is dropped. `stat` is the file with the thread's CPU time, which only Linux has.
-fn wait_unless_blocked(end: &mpsc::Receiver<()>, stat: Option<PathBuf>) -> Result<(), String> {
-    let mut last = None;
-    let mut idle_seconds = 0;
-    while end.recv_timeout(Duration::from_secs(1)) == Err(mpsc::RecvTimeoutError::Timeout) {
-        let used = stat.as_deref().and_then(cpu_time_if_asleep);
-        idle_seconds = if used.is_some() && used == last { idle_seconds + 1 } else { 0 };
-        last = used;
-        if idle_seconds >= BLOCKED_SECONDS_MAX {
-            return Err(format!(
-                "deadlock: the test has blocked its thread for {BLOCKED_SECONDS_MAX} s, and the simulation with it. Look for \
-                 a std::sync::Mutex that is held across an await, and for other blocking calls"
-            ));
-        }
-    }
-    Ok(())
-}
-
-/// The user and system time of a thread, as text. `None` unless it sleeps, so a busy machine causes no alarm.
-fn cpu_time_if_asleep(stat: &Path) -> Option<String> {
-    let text = std::fs::read_to_string(stat).ok()?;
-    let (_name, rest) = text.rsplit_once(") ")?;
-    let fields: Vec<&str> = rest.split(' ').collect();
-    (fields.first() == Some(&"S")).then_some(fields.get(11..13)?.join(" "))
 }
 
 async fn run_once(

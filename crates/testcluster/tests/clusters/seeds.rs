@@ -1,6 +1,6 @@
 //! Tests the runner of many seeds.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
@@ -73,6 +73,22 @@ fn a_blocked_thread_ends_with_a_message() {
     let result = small().seeds(0..1).run(async move |_| Ok(released.lock().unwrap().recv()?));
     let message = result.unwrap_err().message;
     assert!(message.starts_with("deadlock: the test has blocked its thread"), "{message}");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow: waits until a thread counts as spinning"]
+fn a_busy_wait_ends_with_a_message() {
+    static IS_OVER: AtomicBool = AtomicBool::new(false);
+    let result = small().seeds(0..1).time_limit(Duration::from_secs(1)).run(async |_| {
+        while !IS_OVER.load(Ordering::Relaxed) {
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    });
+    IS_OVER.store(true, Ordering::Relaxed);
+    let message = result.unwrap_err().message;
+    assert!(message.starts_with("deadlock: simulated time has stood still"), "{message}");
 }
 
 #[test]
