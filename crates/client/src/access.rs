@@ -172,9 +172,17 @@ impl Access {
         dialer.probed().map_or(Some(dialer), |probed| probed.inner.as_ref())
     }
 
+    /// The dialer that makes the connections with the newest credentials. `None` stands for TCP.
+    fn network(&self) -> Option<Dialer> {
+        match self.renewed() {
+            Some(renewed) => renewed.network(),
+            None => self.transport().cloned(),
+        }
+    }
+
     /// Refuses the address of a simulated node, unless the connections are simulated, too.
     pub(crate) fn check_reaches(&self, address: &str) -> Result<(), Error> {
-        if address.starts_with(probe::SIMULATED_NETWORK) && self.transport().is_none() {
+        if address.starts_with(probe::SIMULATED_NETWORK) && self.network().is_none() {
             let message = format!(
                 "{address} is a node of a simulated cluster; connect with TestCluster::client_options(), or use mode Live"
             );
@@ -330,6 +338,13 @@ mod tests {
             |ca: &[u8]| Access { tls: Some(Tls { ca: ca.to_vec(), identity: None }), ..Access::default() };
         assert_eq!(tls(b"nothing").check().unwrap_err().kind, ErrorKind::Invalid);
         assert_eq!(Access::default().check(), Ok(()));
+    }
+
+    #[test]
+    fn renewed_credentials_dont_reach_a_simulated_node() {
+        let address = format!("{}1:7001", probe::SIMULATED_NETWORK);
+        let access = Access::default().renewed_by(|| None);
+        assert_eq!(access.check_reaches(&address).unwrap_err().kind, ErrorKind::Invalid);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tonic::codegen::{BoxFuture, StdError};
 use wire::channel::{Channel, Dial, Timeouts};
 
-use super::{Access, Dialer};
+use super::{Access, Dialer, probe};
 
 /// A dialer that connects over TCP with the newest credentials.
 pub(super) struct Renewal {
@@ -25,6 +25,17 @@ impl Access {
     /// replace it.
     #[must_use]
     pub fn renewed_by(self, read: impl Fn() -> Option<Access> + Send + Sync + 'static) -> Access {
+        let Some(probe) = probe::attached(&self) else { return self.with_renewal(read) };
+        // A test cluster must keep its probe and its simulated network, of which the program's credentials know nothing.
+        let transport = self.transport().cloned();
+        let network = self.network();
+        let read = move || read().map(|newer| Access { dialer: newer.dialer.or(network.clone()), ..newer });
+        let mut access = Access { dialer: transport, ..self }.with_renewal(read);
+        probe::attach(&mut access, probe);
+        access
+    }
+
+    fn with_renewal(self, read: impl Fn() -> Option<Access> + Send + Sync + 'static) -> Access {
         let renewal = Renewal { read: Box::new(read), last: Mutex::new(self.clone()) };
         Access { dialer: Some(Dialer(Arc::new(renewal))), ..self }
     }
