@@ -70,7 +70,7 @@ impl Client {
     /// [`ErrorKind::Unavailable`] if no endpoint returns a routing table within the timeout,
     /// [`ErrorKind::Invalid`] if there are no endpoints or a certificate can't be used,
     /// [`ErrorKind::NotAuthenticated`] if every node rejects this client.
-    pub async fn connect(options: ClientOptions) -> Result<Client, Error> {
+    pub async fn connect(mut options: ClientOptions) -> Result<Client, Error> {
         if options.endpoints.is_empty() {
             return Err(Error::not_executed(ErrorKind::Invalid, "no endpoint was given"));
         }
@@ -78,7 +78,10 @@ impl Client {
         for endpoint in &options.endpoints {
             options.access.check_reaches(endpoint)?;
         }
-        let probe = probe::attached(&options.access);
+        let probe = probe::attached(&options.access).map(|shared| shared.for_client());
+        if let Some(probe) = &probe {
+            probe::attach(&mut options.access, probe.clone());
+        }
         let observer = probe.as_ref().map(|probe| probe.observer());
         if let Some((_, next)) = options.session {
             check_sequence(next)?;

@@ -3,7 +3,7 @@
 //! The faults act on the frames of gRPC calls inside the test's process, so they work the same in all modes.
 
 use std::any::Any;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -84,6 +84,10 @@ pub(crate) struct Links {
     /// The faults in force by their numbers, each with the number of its link.
     faults: Mutex<BTreeMap<u64, (u64, LinkFault)>>,
     healed: Notify,
+    /// The links of options with which no client has connected yet.
+    unused: Mutex<BTreeSet<u64>>,
+    /// The links that have had a fault.
+    targets: Mutex<BTreeSet<u64>>,
 }
 
 impl Links {
@@ -95,12 +99,30 @@ impl Links {
             numbers: AtomicU64::new(0),
             faults: Mutex::default(),
             healed: Notify::new(),
+            unused: Mutex::default(),
+            targets: Mutex::default(),
         })
     }
 
-    /// Creates a link without faults.
+    /// Creates the link of new options.
     pub(crate) fn add(self: &Arc<Self>) -> Arc<dyn Probe> {
-        Arc::new(Link { links: self.clone(), number: self.numbers.fetch_add(1, Ordering::Relaxed) })
+        let number = self.next_number();
+        self.unused.lock().insert(number);
+        Arc::new(Link { links: self.clone(), number, options: number })
+    }
+
+    fn next_number(&self) -> u64 {
+        self.numbers.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Whether no client has connected with some options. A program may have taken only their endpoints.
+    pub(crate) fn has_unused_options(&self) -> bool {
+        !self.unused.lock().is_empty()
+    }
+
+    /// Whether such options have had a fault, which has thus hit no client.
+    pub(crate) fn has_missed_fault(&self) -> bool {
+        !self.unused.lock().is_disjoint(&self.targets.lock())
     }
 
     /// The number of a client's link, if it is one of these.
@@ -112,7 +134,8 @@ impl Links {
 
     /// Starts a fault of a link, and returns the fault's number.
     pub(crate) fn begin(&self, link: u64, fault: LinkFault) -> u64 {
-        let number = self.numbers.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_number();
+        self.targets.lock().insert(link);
         self.faults.lock().insert(number, (link, fault));
         number
     }
@@ -128,21 +151,28 @@ impl Links {
     }
 }
 
+/// The link of some options, or of one client that has connected with them.
 #[derive(Clone)]
 struct Link {
     links: Arc<Links>,
     number: u64,
+    /// The number of the options' link, whose faults hit this one too.
+    options: u64,
 }
 
 impl Link {
+    fn is_hit_through(&self, link: u64) -> bool {
+        link == self.number || link == self.options
+    }
+
     fn has(&self, fault: LinkFault) -> bool {
-        self.links.faults.lock().values().any(|it| *it == (self.number, fault))
+        self.links.faults.lock().values().any(|(link, it)| *it == fault && self.is_hit_through(*link))
     }
 
     /// The longest delay in force.
     fn delay(&self) -> Duration {
         let delay = |(link, fault): &(u64, LinkFault)| match fault {
-            LinkFault::Delay(delay) if *link == self.number => Some(*delay),
+            LinkFault::Delay(delay) if self.is_hit_through(*link) => Some(*delay),
             _ => None,
         };
         self.links.faults.lock().values().filter_map(delay).max().unwrap_or_default()
@@ -166,6 +196,11 @@ impl Link {
 }
 
 impl Probe for Link {
+    fn for_client(&self) -> Arc<dyn Probe> {
+        self.links.unused.lock().remove(&self.options);
+        Arc::new(Link { number: self.links.next_number(), ..self.clone() })
+    }
+
     fn seed(&self) -> Option<u64> {
         let replay = self.links.replay.as_ref()?;
         let number = self.links.seeds.fetch_add(1, Ordering::Relaxed);
@@ -311,4 +346,22 @@ impl http_body::Body for Held {
 fn size_of_item(item: &Item) -> usize {
     let frame = item.as_ref().and_then(|frame| frame.as_ref().ok());
     frame.and_then(Frame::data_ref).map_or(0, Bytes::len)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fault_of_options_misses_until_a_client_connects_with_them() {
+        let links = Links::new(Recorder::default(), None);
+        let probe = links.add();
+        let mut options = ClientOptions::default();
+        probe::attach(&mut options.access, probe.clone());
+        assert!(!links.has_missed_fault());
+        links.begin(links.number_of(&options).unwrap(), LinkFault::Cut);
+        assert!(links.has_missed_fault());
+        probe.for_client();
+        assert!(!links.has_missed_fault());
+    }
 }

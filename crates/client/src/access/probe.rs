@@ -18,8 +18,11 @@ use crate::error::Error;
 /// program can open a TCP connection to them.
 pub const SIMULATED_NETWORK: &str = "233.252.0.";
 
-/// Stands between the nodes and all clients that connect with the same options.
+/// Stands between the nodes and one client, or all clients that connect with the same options.
 pub trait Probe: Any + Send + Sync {
+    /// Returns the probe of a new client that connects with these options.
+    fn for_client(&self) -> Arc<dyn Probe>;
+
     /// Returns the seed of a new client, if runs must be repeatable.
     fn seed(&self) -> Option<u64>;
 

@@ -23,6 +23,9 @@ use crate::mode::{BINARY_VARIABLE, MODE_VARIABLE, Mode};
 /// Maximum number of attempts to start the cluster. Another program may take one of the chosen ports.
 const TRIES: u32 = 3;
 const POLL: Duration = Duration::from_millis(20);
+
+type Configure = Arc<dyn Fn(&mut Config) + Send + Sync>;
+
 /// Options of a new cluster, see [`TestCluster::builder`].
 #[derive(Clone)]
 pub struct Builder {
@@ -31,7 +34,7 @@ pub struct Builder {
     replicas: u32,
     nodes: Option<u32>,
     spares: u32,
-    configure: Arc<dyn Fn(&mut Config) + Send + Sync>,
+    configure: Option<Configure>,
     shards: u16,
     seed: Option<u64>,
     timeout: Duration,
@@ -49,7 +52,7 @@ impl Default for Builder {
             replicas: 3,
             nodes: None,
             spares: 0,
-            configure: Arc::new(|_| ()),
+            configure: None,
             shards: 16,
             seed: None,
             timeout,
@@ -133,7 +136,7 @@ impl Builder {
 
     /// Changes the configuration of each node before it starts.
     pub fn configure(mut self, configure: impl Fn(&mut Config) + Send + Sync + 'static) -> Builder {
-        self.configure = Arc::new(configure);
+        self.configure = Some(Arc::new(configure));
         self
     }
 
@@ -251,7 +254,13 @@ impl Builder {
             .map_err(|error| Error::io("a thread", error))?;
         let reached = driver.desired.reached(1).await;
         reached.map_err(|why| Error::Node(why, replay.clone()))?;
-        Ok(TestCluster::new(mode, self.timeout, configs, driver, dir, place, replay.clone()))
+        let cluster = TestCluster::new(mode, self.timeout, configs, driver, dir, place, replay.clone());
+        if self.configure.is_some() && mode != Mode::Sim {
+            cluster
+                .recorder
+                .note_gap("`configure` may have given the nodes data, or the test their addresses");
+        }
+        Ok(cluster)
     }
 
     /// Waits until the shardmaster accepts every node as a member of a new group.
@@ -282,7 +291,9 @@ impl Builder {
         for config in &mut configs {
             config.joins = config.node > self.replicas;
             config.nodes.retain(|entry| entry.id <= self.replicas || entry.id == config.node);
-            (self.configure)(config);
+            if let Some(configure) = &self.configure {
+                configure(config);
+            }
             if mode == Mode::Sim && config.tls != Config::default().tls {
                 return Err(Error::no_tls_in_sim());
             }

@@ -21,6 +21,9 @@ use crate::view::View;
 
 /// How long a node may take to list its copies of shards.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// A program may have taken only the endpoints of the options, or have replaced their `access`.
+const UNUSED_OPTIONS: &str =
+    "no client has connected with one result of `client_options()` and the dialer in its `access`";
 
 /// Statistics of a check that found no violation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -147,7 +150,13 @@ impl<'a> Check<'a> {
     /// # Errors
     /// [`CheckError::NotLinearizable`] with the smallest window, [`CheckError::Undecided`].
     pub async fn history(self) -> Result<Figures, CheckError> {
-        let histories = self.cluster.recorder().histories();
+        let mut histories = self.cluster.recorder().histories();
+        if self.cluster.links.has_unused_options() {
+            histories.gap.get_or_insert(UNUSED_OPTIONS);
+        }
+        if self.cluster.links.has_missed_fault() {
+            notify(&format!("warning: a fault has hit no client, because {UNUSED_OPTIONS}"));
+        }
         let replay = self.replay();
         let (verdict, left_out) = match self.cluster.mode() {
             // Simulated time stands still during the check.

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use client::{
-    ClaimOptions, Client, ClientOptions, Consistency, ErrorKind, KeyExpiry, NumberCompare, Outcome, Relation,
-    Transaction, TxnOp, TxnReply, TxnResult,
+    Access, ClaimOptions, Client, ClientOptions, Consistency, ErrorKind, KeyExpiry, NumberCompare, Outcome,
+    Relation, Transaction, TxnOp, TxnReply, TxnResult,
 };
 use testcluster::history::{self, alone};
 use testcluster::{CheckError, Error, Mode, TestCluster};
@@ -95,6 +95,77 @@ async fn calls_that_the_history_cant_explain_fail_no_correct_test() {
     };
     cluster.recorder().record(1, alone(TxnOp::Incr { key: "k".into(), by: 1 }), elsewhere, outcome).await;
     assert_eq!(cluster.check().history().await.unwrap().operations, 1);
+}
+
+#[tokio::test]
+async fn data_of_an_earlier_cluster_fails_no_correct_test() {
+    let dir = tempfile::tempdir().unwrap();
+    for run in 1..=2 {
+        let data_dir = dir.path().join("node");
+        let builder = TestCluster::builder().mode(Mode::Live).replicas(1).groups(1).shards(1);
+        let builder = builder.configure(move |config| config.data_dir.clone_from(&data_dir));
+        let cluster = builder.start().await.unwrap();
+        assert_eq!(cluster.client().await.unwrap().incr(b"runs", 1).await.unwrap().value, run);
+        let checked = cluster.check().history().await.unwrap().operations;
+        assert_eq!(checked, usize::from(run == 1));
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn a_client_of_a_chosen_address_fails_no_correct_test() {
+    let address = testcluster::internal::free_ports(1).unwrap().remove(0);
+    let endpoints = vec![address.clone()];
+    let builder = TestCluster::builder().mode(Mode::Live).replicas(1).groups(1).shards(1);
+    let builder = builder.configure(move |config| {
+        config.listen.client.clone_from(&address);
+        config.nodes[0].client.clone_from(&address);
+    });
+    let cluster = builder.start().await.unwrap();
+    let options = ClientOptions { endpoints, timeout: 60 * SECOND, ..ClientOptions::default() };
+    Client::connect(options).await.unwrap().put(b"k", b"unrecorded").await.unwrap();
+    assert_eq!(value(&cluster.client().await.unwrap(), "k").await.unwrap(), "unrecorded");
+    assert_eq!(cluster.check().history().await.unwrap().operations, 0);
+}
+
+#[tokio::test]
+async fn a_program_that_replaces_the_access_of_its_options_fails_no_correct_test() {
+    let cluster = start(Mode::Live).await;
+    let options = ClientOptions { access: Access::default(), ..cluster.client_options() };
+    Client::connect(options).await.unwrap().put(b"k", b"unrecorded").await.unwrap();
+    assert_eq!(value(&cluster.client().await.unwrap(), "k").await.unwrap(), "unrecorded");
+    assert_eq!(cluster.check().history().await.unwrap().operations, 0);
+}
+
+#[tokio::test]
+async fn used_options_and_a_simulated_configuration_excuse_no_violation() {
+    let builder = TestCluster::builder().mode(Mode::Sim).shards(4).seed(1);
+    let cluster = builder.configure(|config| config.bounds.segment_bytes *= 2).start().await.unwrap();
+    Client::connect(cluster.client_options()).await.unwrap().put(b"k", b"v").await.unwrap();
+    claim_to_read(&cluster, "k", None).await;
+    cluster.check().history().await.unwrap_err();
+}
+
+async fn a_program_that_renews_its_credentials_keeps_its_link(mode: Mode) {
+    let cluster = start(mode).await;
+    let mut options = cluster.client_options();
+    options.access = options.access.renewed_by(|| Some(Access::default()));
+    let program = Client::connect(options).await.unwrap();
+    program.put(b"k", b"v").await.unwrap();
+    assert_eq!(value(&cluster.client().await.unwrap(), "k").await.unwrap(), "v");
+    assert_eq!(cluster.check().history().await.unwrap().operations, 2);
+    let _cut = cluster.cut_off(&program).await.unwrap();
+    assert!(timeout(SECOND / 4, program.put(b"k", b"w")).await.is_err());
+}
+
+#[tokio::test]
+async fn a_program_that_renews_its_credentials_keeps_its_link_in_mode_sim() {
+    a_program_that_renews_its_credentials_keeps_its_link(Mode::Sim).await;
+}
+
+#[tokio::test]
+async fn a_program_that_renews_its_credentials_keeps_its_link_in_mode_live() {
+    a_program_that_renews_its_credentials_keeps_its_link(Mode::Live).await;
 }
 
 /// Calls every kind of operation on a few keys. Faults may make each of them fail.
@@ -193,6 +264,19 @@ async fn another_client_takes_over_the_lock_of_one_that_is_cut_off() {
     assert!(!holder.transact(claim.guard(Transaction::new().put("k", "late"))).await.unwrap().held);
 }
 
+#[tokio::test]
+async fn a_fault_of_a_client_hits_its_clones_but_no_other_client_with_its_options() {
+    let cluster = start(Mode::Sim).await;
+    let options = cluster.client_options();
+    let one = Client::connect(options.clone()).await.unwrap();
+    let other = Client::connect(options.clone()).await.unwrap();
+    let _cut = cluster.cut_off(&one.clone()).await.unwrap();
+    one.put(b"k", b"one").await.unwrap_err();
+    other.put(b"k", b"other").await.unwrap();
+    let _cut = cluster.cut_off(&options).await.unwrap();
+    other.put(b"k", b"other").await.unwrap_err();
+}
+
 async fn a_cut_holds_back_one_client(mode: Mode) {
     let cluster = start(mode).await;
     let one = cluster.client().await.unwrap();
@@ -245,6 +329,17 @@ async fn a_write_without_replies_runs_once_and_has_an_unknown_outcome() {
     drop(lost);
     assert_eq!(deaf.incr(b"n", 1).await.unwrap().value, 3);
     cluster.check().all().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_transaction_that_only_reads_loses_its_reply_too() {
+    let cluster = start(Mode::Sim).await;
+    let deaf = cluster.client().await.unwrap();
+    let _lost = cluster.drop_replies(&deaf).await.unwrap();
+    let keys: Vec<String> = (0..16).map(|number| format!("k{number}")).collect();
+    deaf.read_keys(&keys, Consistency::Linearizable).await.unwrap();
+    deaf.transact(Transaction::new().get("k")).await.unwrap_err();
+    deaf.multi_get(&keys).await.unwrap_err();
 }
 
 #[tokio::test]
