@@ -23,6 +23,8 @@ use crate::mode::{BINARY_VARIABLE, MODE_VARIABLE, Mode};
 /// Maximum number of attempts to start the cluster. Another program may take one of the chosen ports.
 const TRIES: u32 = 3;
 const POLL: Duration = Duration::from_millis(20);
+/// The start of the addresses in [`simulated_configs`]. Simulated clusters of earlier releases had them too.
+const PRIVATE_NETWORK: &str = "10.0.0.";
 
 type Configure = Arc<dyn Fn(&mut Config) + Send + Sync>;
 
@@ -294,6 +296,9 @@ impl Builder {
             if let Some(configure) = &self.configure {
                 configure(config);
             }
+            if mode == Mode::Sim {
+                move_to_simulated_network(config);
+            }
             if mode == Mode::Sim && config.tls != Config::default().tls {
                 return Err(Error::no_tls_in_sim());
             }
@@ -324,7 +329,7 @@ fn configs(nodes: Vec<NodeEntry>, dir: &Path, groups: u16, shards: u16) -> Vec<C
 
 /// The configurations of the nodes of a simulated cluster.
 pub fn simulated_configs(nodes: u32, groups: u16, shards: u16) -> Vec<Config> {
-    configs_in("10.0.0.", nodes, groups, shards)
+    configs_in(PRIVATE_NETWORK, nodes, groups, shards)
 }
 
 /// The same with addresses that begin with `network`.
@@ -336,6 +341,17 @@ fn configs_in(network: &str, nodes: u32, groups: u16, shards: u16) -> Vec<Config
     let mut configs = configs((1..=nodes).map(entry).collect(), Dir::simulated().path(), groups, shards);
     configs.iter_mut().for_each(|config| config.bounds = small_disks(config.bounds.clone()));
     configs
+}
+
+/// Replaces the addresses that a test has taken from [`simulated_configs`] by those of the same nodes in its cluster.
+fn move_to_simulated_network(config: &mut Config) {
+    let Listen { client, peer, http } = &mut config.listen;
+    let listed = config.nodes.iter_mut().flat_map(|node| [&mut node.client, &mut node.peer, &mut node.http]);
+    for address in listed.chain([client, peer, http]) {
+        if let Some(rest) = address.strip_prefix(PRIVATE_NETWORK) {
+            *address = format!("{SIMULATED_NETWORK}{rest}");
+        }
+    }
 }
 
 /// Returns the requested mode, or else the one in the environment.
