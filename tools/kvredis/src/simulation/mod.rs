@@ -49,14 +49,16 @@ struct TestGateway {
 
 impl TestGateway {
     fn start(cluster: &TestCluster, flags: &str) -> TestGateway {
+        let access = cluster.access().clone();
+        let options = ClientOptions { endpoints: cluster.endpoints(), access, ..ClientOptions::default() };
+        TestGateway::start_with(options, flags)
+    }
+
+    fn start_with(options: ClientOptions, flags: &str) -> TestGateway {
         let cli = Cli::parse_from(format!("kvredis --script-threads 1 {flags}").split_whitespace());
         let upstream = Upstream {
             faults: None,
-            options: ClientOptions {
-                endpoints: cluster.endpoints(),
-                access: cluster.access().clone(),
-                ..ClientOptions::default()
-            },
+            options,
             renewal: None,
             consistency: Consistency::Linearizable,
             shares_credentials: false,

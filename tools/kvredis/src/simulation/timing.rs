@@ -81,7 +81,10 @@ async fn a_long_round_wins_against_rare_writes_at_another_gateway() {
 #[tokio::test]
 async fn a_gateway_that_keeps_losing_to_a_direct_client_gives_the_turn_back() {
     let cluster = start_cluster(1).await;
-    let mut gateway = TestGateway::start(&cluster, "--reply-timeout 1m");
+    let options = cluster.client_options();
+    let mut gateway = TestGateway::start_with(options.clone(), "--reply-timeout 1m");
+    // The gateway pauses at random. With this delay, a direct write lies between each of its reads and its commit.
+    let _slow = cluster.delay_requests(&options, 40 * MS).await.unwrap();
     let client = cluster.client().await.unwrap();
     let mut connection = gateway.connect();
     let key = format!("{ROOT}/0/n");
