@@ -131,6 +131,20 @@ def test_it_overwrites_and_deletes_only_if_asked(new_valkey, gateway, client):
     assert client.pipeline("SELECT 3", "LRANGE order 0 -1") == ["OK", [b"a", b"b"]]
 
 
+def test_it_replaces_no_key_with_itself(new_valkey, start, gateway, client, shared, stack):
+    valkey = new_valkey()
+    valkey("SET k 1")
+    client("SET k 1")
+    for source, target in [(valkey, valkey), (valkey, f"unix://{valkey('CONFIG GET unixsocket')[1].decode()}")]:
+        assert copy(source, target, "--replace", code=2) == ({}, {})
+    assert copy(gateway, start(), "--prune", code=2) == ({}, {})
+    assert copy(f"{url(gateway)}/0", gateway, code=2) == ({}, {})
+    assert copy(gateway, gateway, "--compare") == ({}, {"equal": 1})
+    assert copy(f"{url(gateway)}/0", f"{url(gateway)}/1", "--replace") == ({}, {"copied": 1})
+    other_root = stack.enter_context(start_gateway(shared.endpoints, root="copied-to-another-root"))
+    assert copy(gateway, other_root, "--replace") == ({}, {"copied": 2})
+
+
 def test_it_names_the_keys_that_it_cannot_copy(new_valkey, gateway, client):
     old = new_valkey("--databases", "20")
     huge = bytes(9 << 20)

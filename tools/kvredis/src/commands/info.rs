@@ -1,6 +1,7 @@
 //! `INFO` and `COMMAND`, which describe the gateway to clients.
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::args::{keyword, unknown_subcommand};
 use super::{Command, Keys, Outcome, Run, Spec};
@@ -25,10 +26,11 @@ fn sections(user: &User) -> Vec<(&'static str, String)> {
     let stats = gateway.stats.lock().clone();
     let server = format!(
         "redis_version:{REDIS_VERSION}\nserver_name:kvredis\nsynod_version:{}\nredis_mode:standalone\n\
-         arch_bits:{}\nuptime_in_seconds:{}\n",
+         arch_bits:{}\nuptime_in_seconds:{}\nsynod_keyspace_id:{}\n",
         env!("CARGO_PKG_VERSION"),
         usize::BITS,
-        gateway.started.elapsed().as_secs()
+        gateway.started.elapsed().as_secs(),
+        keyspace_id(user)
     );
     let (awaited, awaited_by_groups) = user.waiters.count_keys();
     let clients = format!(
@@ -63,6 +65,12 @@ fn sections(user: &User) -> Vec<(&'static str, String)> {
         ("Cluster", format!("cluster_enabled:0\nsynod_cluster_up:{}\n", u8::from(problem.is_none()))),
         ("Keyspace", keyspace(user)),
     ]
+}
+
+/// Equal at all gateways that serve the user's keys. It is empty while the cluster is unknown.
+fn keyspace_id(user: &User) -> String {
+    let root = xxh3_64(user.root.as_bytes());
+    user.client.cluster().map(|cluster| format!("{cluster:032x}{root:016x}")).unwrap_or_default()
 }
 
 fn keyspace(user: &User) -> String {

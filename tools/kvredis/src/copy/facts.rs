@@ -23,6 +23,8 @@ pub(super) struct Facts {
     pub(super) evicted_keys: u64,
     /// Identifies the server's process. It is empty for a gateway, which has no data of its own.
     pub(super) run_id: String,
+    /// Identifies a gateway's cluster and root. Gateways of 0.5.0 have none.
+    keyspace_id: String,
     /// Identifies the history of a replica's data.
     replication_id: String,
     has_keyspace: bool,
@@ -48,6 +50,16 @@ impl Facts {
     /// Whether `keys` has all databases with keys. A gateway's numbers may be outdated.
     pub(super) fn lists_databases(&self) -> bool {
         self.has_keyspace && !self.is_gateway
+    }
+
+    /// Whether both have the same `run_id`. A hosted service may show zeros for all of its servers.
+    pub(super) fn is_same_process(&self, other: &Facts) -> bool {
+        !self.run_id.trim_start_matches('0').is_empty() && self.run_id == other.run_id
+    }
+
+    /// Whether both are gateways of the same cluster and root.
+    pub(super) fn is_same_keyspace(&self, other: &Facts) -> bool {
+        !self.keyspace_id.is_empty() && self.keyspace_id == other.keyspace_id
     }
 
     /// Returns why the server may lack keys that its users have written.
@@ -88,6 +100,7 @@ impl Facts {
                 }
                 "evicted_keys" => facts.evicted_keys = value.parse().unwrap_or(0),
                 "run_id" => value.clone_into(&mut facts.run_id),
+                "synod_keyspace_id" => value.clone_into(&mut facts.keyspace_id),
                 "role" => facts.is_replica = matches!(value, "slave" | "replica"),
                 "master_replid" => value.clone_into(&mut facts.replication_id),
                 "master_link_status" => facts.is_link_down = value != "up",

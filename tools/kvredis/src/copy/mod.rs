@@ -66,7 +66,7 @@ impl Side {
 
 pub(crate) fn run(args: &CopyArgs, flags: &Flags, format: Format) -> Result<(), Failure> {
     let [from, to] = args.endpoints(flags)?;
-    check_sides(&from, &to)?;
+    check_sides(&from, &to, args)?;
     let pairs = databases::choose(&from, &to, args).map_err(Error::into_failure)?;
     let estimate = pairs.iter().filter_map(|pair| from.facts.keys.get(&pair.from.number())).sum();
     let report = Report::new(format, estimate);
@@ -87,7 +87,7 @@ pub(crate) fn run(args: &CopyArgs, flags: &Flags, format: Format) -> Result<(), 
     report.finish(args, ended)
 }
 
-fn check_sides(from: &Endpoint, to: &Endpoint) -> Result<(), Failure> {
+fn check_sides(from: &Endpoint, to: &Endpoint, args: &CopyArgs) -> Result<(), Failure> {
     if to.facts.is_cluster {
         return Err(Failure::usage(format!("{to} is a node of a Redis Cluster, which can't be a target")));
     }
@@ -98,6 +98,14 @@ fn check_sides(from: &Endpoint, to: &Endpoint) -> Result<(), Failure> {
     }
     if from.database.is_none() && to.database.is_some() {
         return Err(Failure::usage("TO names a database, so FROM must name one, too").hint("add /0 to FROM"));
+    }
+    // A key that an application changes meanwhile would seem to differ, and get its old content back.
+    let is_same_database = to.database.is_none() || to.database == from.database;
+    if !args.compare && is_same_database && from.has_keys_of(to) {
+        let hint = "name another server or database as TO";
+        return Err(
+            Failure::usage("FROM and TO have the same keys, so the run could only undo writes").hint(hint)
+        );
     }
     Ok(())
 }

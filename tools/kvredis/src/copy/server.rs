@@ -33,7 +33,7 @@ macro_rules! command {
 }
 pub(super) use command;
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub(super) struct Login {
     pub(super) user: Option<String>,
     pub(super) password: Option<String>,
@@ -118,6 +118,12 @@ impl Endpoint {
                 Err(Error::fatal(Exit::Limit, "FULL", self.describe(&reason)))
             }
         }
+    }
+
+    /// Whether both are known to lead to the same keys. A server may have other keys for each login.
+    pub(super) fn has_keys_of(&self, other: &Endpoint) -> bool {
+        self.facts.is_same_keyspace(&other.facts)
+            || self.facts.is_same_process(&other.facts) && self.login == other.login
     }
 
     pub(super) fn select(&self, database: u32) -> Endpoint {
