@@ -14,6 +14,7 @@ mod since_0_2;
 mod since_0_3;
 mod since_0_4;
 mod since_0_5;
+mod since_0_6;
 mod state_machine;
 mod test_cluster;
 
