@@ -57,6 +57,7 @@ macro_rules! flat_messages {
 
 flat_messages!(service: Calls, Command, Results, StatusRequest, Value);
 flat_messages!(v2: DisconnectRequest, DisconnectResponse, SetHoldRequest, StatusRequest, StatusResponse, Upgrade);
+flat_messages!(v2: WaitRequest, WaitResponse);
 
 /// Whether an encoded message has more fields than its type allows. Stops counting at that number.
 pub fn has_too_many<T: Counted>(message: &[u8]) -> bool {

@@ -20,8 +20,8 @@ impl ServiceGenerator for ByKind {
     fn generate(&mut self, service: Service, code: &mut String) {
         let has_stream =
             service.methods.iter().any(|method| method.client_streaming || method.server_streaming);
-        // `Kv` and `Groups` have streaming calls, but most of their traffic is unary.
-        if has_stream && !matches!(service.name.as_str(), "Kv" | "Groups") {
+        // `Kv` and `Groups` have streaming calls, but most of their traffic is unary. `Locks` has many small streams.
+        if has_stream && !matches!(service.name.as_str(), "Kv" | "Groups" | "Locks") {
             &mut self.streams
         } else {
             &mut self.plain

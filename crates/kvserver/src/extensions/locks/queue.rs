@@ -1,0 +1,253 @@
+//! The waiters of one lock, and the choice of the next turn. It does no I/O and reads no clock.
+//!
+//! A turn is only the advice to claim the key now, so no mistake here can create a second holder (P13). The first
+//! waiter gets a turn whenever the key is absent (P23).
+//!
+//! Clients of release 0.5.0 and plain gRPC clients don't queue. These *outsiders* read the key, and claim it when it is
+//! absent. A busy queue would always be faster, so it leaves them a *gap* now and then.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use wire::v2::WaitResponse;
+
+/// Maximum time for which a free lock waits for the claim of one waiter. A slower one can still claim it.
+const TURN: Duration = Duration::from_millis(500);
+/// Maximum time for which a lock stays free for outsiders. Released clients look at least twice a second.
+const GAP: Duration = Duration::from_millis(600);
+/// Time for which outsiders must have looked at the key before a gap. It doubles after each unused gap, because some
+/// clients only read the key.
+const PATIENCE_MIN: Duration = Duration::from_secs(1);
+const PATIENCE_MAX: Duration = Duration::from_secs(16);
+/// Time for which an empty queue remembers its outsiders. The queue of a busy lock may be empty for a moment.
+const LINGER: Duration = Duration::from_secs(5);
+
+/// The position of a waiter. The lowest one is first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    /// The start of its wait, in µs since the queue was created. It is negative if it has waited elsewhere before.
+    since_us: i128,
+    number: u64,
+}
+
+/// The waiters of one lock.
+pub(super) struct Queue {
+    created: Instant,
+    joined: u64,
+    waiters: BTreeMap<Rank, mpsc::Sender<WaitResponse>>,
+    /// The waiters that haven't got their first response.
+    newcomers: Vec<Rank>,
+    offer: Offer,
+    /// The first and the last call of outsiders since the last gap.
+    outsiders: Option<(Instant, Instant)>,
+    patience: Duration,
+    last_departure: Instant,
+}
+
+/// The clients for which a free lock is waiting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Offer {
+    None,
+    Turn { rank: Rank, until: Instant },
+    Gap { until: Instant },
+}
+
+impl Queue {
+    pub(super) fn new(now: Instant) -> Queue {
+        Queue {
+            created: now,
+            joined: 0,
+            waiters: BTreeMap::new(),
+            newcomers: Vec::new(),
+            offer: Offer::None,
+            outsiders: None,
+            patience: PATIENCE_MIN,
+            last_departure: now,
+        }
+    }
+
+    /// Adds a waiter behind all that have waited longer. Its responses end when it has missed its turn.
+    pub(super) fn join(&mut self, waited: Duration, now: Instant) -> (Rank, mpsc::Receiver<WaitResponse>) {
+        self.joined += 1;
+        let since_us = (now - self.created).as_micros() as i128 - waited.as_micros() as i128;
+        let rank = Rank { since_us, number: self.joined };
+        // There is room for the first response and for a turn.
+        let (sender, responses) = mpsc::channel(2);
+        self.waiters.insert(rank, sender);
+        self.newcomers.push(rank);
+        (rank, responses)
+    }
+
+    pub(super) fn leave(&mut self, rank: Rank, now: Instant) {
+        self.waiters.remove(&rank);
+        self.last_departure = now;
+    }
+
+    /// Notes a claim. Without a turn, it comes from an outsider.
+    pub(super) fn on_claim(&mut self, now: Instant) {
+        if !matches!(self.offer, Offer::Turn { .. }) {
+            self.on_outsider(now);
+        }
+    }
+
+    pub(super) fn on_outsider(&mut self, now: Instant) {
+        let first = self.outsiders.map_or(now, |(first, _)| first);
+        self.outsiders = Some((first, now));
+    }
+
+    /// Takes the current version of the key, or `None` if it is absent. Sends the responses that follow from it.
+    pub(super) fn on_version(&mut self, version: Option<u64>, now: Instant) {
+        if version.is_some() {
+            self.on_taken();
+        } else {
+            self.end_unused_offer(now);
+            self.offer_if_none(now);
+        }
+        for rank in std::mem::take(&mut self.newcomers) {
+            self.send(rank, WaitResponse { turn: false, version: version.unwrap_or(0) });
+        }
+    }
+
+    /// The time at which [`Queue::on_version`] is due even if nothing changes.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        match self.offer {
+            Offer::Turn { until, .. } | Offer::Gap { until } => Some(until),
+            Offer::None => self.waiters.is_empty().then(|| self.last_departure + LINGER),
+        }
+    }
+
+    pub(super) fn is_unused(&self, now: Instant) -> bool {
+        self.waiters.is_empty() && (self.outsiders.is_none() || now >= self.last_departure + LINGER)
+    }
+
+    /// Ends the responses of all waiters.
+    pub(super) fn close(&mut self) {
+        self.waiters.clear();
+    }
+
+    fn on_taken(&mut self) {
+        if matches!(self.offer, Offer::Gap { .. }) {
+            self.end_gap(PATIENCE_MIN);
+        }
+        self.offer = Offer::None;
+    }
+
+    fn end_unused_offer(&mut self, now: Instant) {
+        match self.offer {
+            Offer::Turn { rank, until } if now >= until || !self.waiters.contains_key(&rank) => {
+                self.leave(rank, now);
+                self.offer = Offer::None;
+            }
+            Offer::Gap { until } if now >= until => self.end_gap((2 * self.patience).min(PATIENCE_MAX)),
+            Offer::None | Offer::Turn { .. } | Offer::Gap { .. } => {}
+        }
+    }
+
+    fn end_gap(&mut self, patience: Duration) {
+        self.patience = patience;
+        self.outsiders = None;
+        self.offer = Offer::None;
+    }
+
+    fn offer_if_none(&mut self, now: Instant) {
+        let Some(&rank) = self.waiters.keys().next().filter(|_| self.offer == Offer::None) else { return };
+        if self.outsiders.is_some_and(|(first, last)| last - first >= self.patience) {
+            self.offer = Offer::Gap { until: now + GAP };
+            return;
+        }
+        self.offer = Offer::Turn { rank, until: now + TURN };
+        self.newcomers.retain(|newcomer| *newcomer != rank);
+        self.send(rank, WaitResponse { turn: true, version: 0 });
+    }
+
+    fn send(&self, rank: Rank, response: WaitResponse) {
+        if let Some(waiter) = self.waiters.get(&rank) {
+            // A waiter that doesn't read misses its turn.
+            let _unread = waiter.try_send(response);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HELD: Option<u64> = Some(7);
+    const QUEUED: WaitResponse = WaitResponse { turn: false, version: 7 };
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn has_turn(responses: &mut mpsc::Receiver<WaitResponse>) -> bool {
+        std::iter::from_fn(|| responses.try_recv().ok()).any(|response| response.turn)
+    }
+
+    #[test]
+    fn the_first_response_for_a_free_lock_is_the_turn() {
+        let now = Instant::now();
+        let mut queue = Queue::new(now);
+        let (_, mut first) = queue.join(Duration::ZERO, now);
+        let (_, mut second) = queue.join(Duration::ZERO, now);
+        queue.on_version(None, now);
+        assert!(first.try_recv().unwrap().turn);
+        assert!(!second.try_recv().unwrap().turn);
+    }
+
+    #[test]
+    fn the_longest_wait_gets_the_turn() {
+        let now = Instant::now();
+        let mut queue = Queue::new(now);
+        let (_, mut newcomer) = queue.join(Duration::ZERO, now);
+        let (_, mut returning) = queue.join(Duration::from_millis(u64::MAX), now + SECOND);
+        queue.on_version(HELD, now + SECOND);
+        assert_eq!(returning.try_recv(), Ok(QUEUED));
+        queue.on_version(None, now + SECOND);
+        assert!(has_turn(&mut returning));
+        assert!(!has_turn(&mut newcomer));
+    }
+
+    #[test]
+    fn a_turn_passes_on_when_its_waiter_leaves_or_stays_silent() {
+        let now = Instant::now();
+        let mut queue = Queue::new(now);
+        let [(leaving, _), (_, silent), (_, mut last)] = [(); 3].map(|()| queue.join(Duration::ZERO, now));
+        queue.on_version(None, now);
+        queue.leave(leaving, now);
+        queue.on_version(None, now);
+        assert_eq!(queue.deadline(), Some(now + TURN));
+        assert!(!has_turn(&mut last));
+        queue.on_version(None, now + TURN);
+        assert!(silent.is_closed());
+        assert!(has_turn(&mut last));
+    }
+
+    #[test]
+    fn unused_gaps_become_rare() {
+        let mut now = Instant::now();
+        let mut queue = Queue::new(now);
+        let (_, mut waiter) = queue.join(Duration::ZERO, now);
+        let mut gaps = Vec::new();
+        for second in 0..60 {
+            queue.on_version(HELD, now);
+            queue.on_outsider(now);
+            queue.on_version(None, now);
+            if !has_turn(&mut waiter) {
+                gaps.push(second);
+                queue.on_version(None, now + GAP);
+                assert!(has_turn(&mut waiter));
+            }
+            now += SECOND;
+        }
+        assert_eq!(gaps, [1, 4, 9, 18, 35, 52]);
+    }
+
+    #[test]
+    fn an_empty_queue_remembers_outsiders_for_a_while() {
+        let now = Instant::now();
+        let mut queue = Queue::new(now);
+        assert!(queue.is_unused(now));
+        queue.on_claim(now);
+        assert!(!queue.is_unused(now));
+        assert!(queue.is_unused(queue.deadline().unwrap()));
+    }
+}

@@ -1,0 +1,240 @@
+//! The queues of locks, in virtual time (P23).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use client::{ClaimOptions, Client, Consistency, ErrorKind};
+use kvstore::key::shard_of;
+use parking_lot::Mutex;
+use testcluster::{Mode, TestCluster};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Code, Status, Streaming};
+use wire::v2::locks_client::LocksClient;
+use wire::v2::{WaitRequest, WaitResponse};
+
+const LOCK: &[u8] = b"lock";
+const SHARDS: u16 = 4;
+const EMPTY_NODE: u32 = 4;
+const SECOND: Duration = Duration::from_secs(1);
+const ONCE: ClaimOptions = ClaimOptions { ttl: Duration::from_secs(12), wait: Duration::ZERO };
+
+/// Starts two groups on three nodes, and a node without a replica. The lock is in g1.
+async fn start() -> Result<TestCluster> {
+    let builder = TestCluster::builder().mode(Mode::Sim).seed(1).groups(2).shards(SHARDS);
+    let cluster = builder.spares(1).start().await?;
+    move_lock(&cluster, 1).await?;
+    sleep(2 * SECOND).await;
+    Ok(cluster)
+}
+
+async fn move_lock(cluster: &TestCluster, group: u32) -> Result<()> {
+    cluster.move_shards(&[shard_of(LOCK, SHARDS).0.into()], group).await?;
+    Ok(cluster.wait().settled().await?)
+}
+
+/// Clients that each take the lock once.
+#[derive(Default)]
+struct Waiters {
+    tasks: JoinSet<()>,
+    order: Arc<Mutex<Vec<usize>>>,
+}
+
+impl Waiters {
+    async fn add(&mut self, client: &Client) {
+        let number = self.tasks.len();
+        let (client, order) = (client.clone(), self.order.clone());
+        self.tasks.spawn(async move {
+            let claim = client.lock(LOCK, ClaimOptions::default()).await.unwrap();
+            order.lock().push(number);
+            claim.release().await.unwrap();
+        });
+        sleep(SECOND / 20).await;
+    }
+
+    async fn of_new_clients(cluster: &TestCluster, count: usize) -> Result<Waiters> {
+        let mut waiters = Waiters::default();
+        for _ in 0..count {
+            waiters.add(&cluster.client().await?).await;
+        }
+        Ok(waiters)
+    }
+
+    async fn finish_in_order(self, within: Duration) -> Result<()> {
+        let count = self.tasks.len();
+        timeout(within, self.tasks.join_all()).await?;
+        assert_eq!(*self.order.lock(), Vec::from_iter(0..count));
+        Ok(())
+    }
+}
+
+async fn connect(cluster: &TestCluster, node: u32) -> Result<LocksClient<client::Channel>> {
+    let address = &cluster.configs()[node as usize - 1].listen.client;
+    Ok(LocksClient::new(cluster.access().channel(address, 10 * SECOND).await?))
+}
+
+async fn join(node: &mut LocksClient<client::Channel>) -> Result<Streaming<WaitResponse>, Status> {
+    Ok(node.wait(WaitRequest { name: LOCK.into(), waited_ms: 0 }).await?.into_inner())
+}
+
+/// Starts clients that take the lock again and again.
+async fn keep_busy(cluster: &TestCluster, hold: Duration) -> Result<JoinSet<()>> {
+    let mut tasks = JoinSet::new();
+    for _ in 0..3 {
+        let client = cluster.client().await?;
+        tasks.spawn(async move {
+            while let Ok(claim) = client.lock(LOCK, ClaimOptions::default()).await {
+                sleep(hold).await;
+                claim.release().await.unwrap();
+            }
+        });
+    }
+    Ok(tasks)
+}
+
+/// Returns the number of calls and frames on the network for each handover.
+async fn traffic_per_handover(waiters: u64) -> Result<(u64, u64)> {
+    let cluster = start().await?;
+    let client = cluster.client().await?;
+    let claim = client.lock(LOCK, ONCE).await?;
+    let mut queued = Waiters::default();
+    for _ in 0..waiters {
+        queued.add(&client).await;
+    }
+    let world = cluster.world().expect("it is simulated");
+    let before = world.traffic();
+    claim.release().await?;
+    queued.finish_in_order(60 * SECOND).await?;
+    let after = world.traffic();
+    Ok(((after.calls - before.calls) / waiters, (after.sent - before.sent) / waiters))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handover_among_a_thousand_waiters_costs_no_more_than_among_twenty() -> Result<()> {
+    let (calls_of_few, frames_of_few) = traffic_per_handover(20).await?;
+    let (calls, frames) = traffic_per_handover(1_000).await?;
+    println!("{calls_of_few} calls and {frames_of_few} frames among 20, {calls} and {frames} among 1,000");
+    assert!(calls <= calls_of_few + 1);
+    // Heartbeats add a few frames.
+    assert!(frames <= frames_of_few * 3 / 2);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_keep_their_order_through_a_crash_a_pause_and_a_move() -> Result<()> {
+    let cluster = start().await?;
+    let claim = cluster.client().await?.lock(LOCK, ClaimOptions { ttl: 600 * SECOND, ..ONCE }).await?;
+    let mut waiters = Waiters::of_new_clients(&cluster, 8).await?;
+    let crash = cluster.crash(cluster.wait().leader(1).await?).await?;
+    waiters.add(&cluster.client().await?).await;
+    sleep(5 * SECOND).await;
+    crash.heal().await?;
+    move_lock(&cluster, 2).await?;
+    waiters.add(&cluster.client().await?).await;
+    sleep(5 * SECOND).await;
+    let _pause = cluster.pause(cluster.wait().leader(2).await?).await?;
+    sleep(10 * SECOND).await;
+    claim.release().await?;
+    waiters.finish_in_order(2 * SECOND).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_nodes_lead_to_the_same_queue() -> Result<()> {
+    let cluster = start().await?;
+    let claim = cluster.client().await?.lock(LOCK, ONCE).await?;
+    let mut places = Vec::new();
+    for node in (1..=EMPTY_NODE).rev() {
+        let mut place = join(&mut connect(&cluster, node).await?).await?;
+        assert_eq!(place.message().await?, Some(WaitResponse { turn: false, version: claim.token() }));
+        places.push(place);
+    }
+    claim.release().await?;
+    for mut place in places {
+        assert!(timeout(SECOND / 10, place.message()).await??.is_some_and(|response| response.turn));
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_that_give_up_delay_nobody_and_a_silent_one_only_briefly() -> Result<()> {
+    let cluster = start().await?;
+    let client = cluster.client().await?;
+    let claim = client.lock(LOCK, ONCE).await?;
+    for _ in 0..20 {
+        let error = client.lock(LOCK, ClaimOptions { wait: SECOND, ..ONCE }).await.unwrap_err();
+        assert_eq!(error.kind, ErrorKind::Mismatch { version: claim.token() });
+        timeout(SECOND, client.lock(LOCK, ClaimOptions::default())).await.unwrap_err();
+    }
+    let _silent = join(&mut connect(&cluster, EMPTY_NODE).await?).await?;
+    let waiters = Waiters::of_new_clients(&cluster, 2).await?;
+    claim.release().await?;
+    waiters.finish_in_order(SECOND).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_expiry_of_a_lock_wakes_a_waiter_after_a_long_wait() -> Result<()> {
+    let cluster = start().await?;
+    drop(cluster.client().await?.lock(LOCK, ClaimOptions { ttl: 400 * SECOND, ..ONCE }).await?);
+    Waiters::of_new_clients(&cluster, 3).await?.finish_in_order(402 * SECOND).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_queue_does_not_starve_a_client_that_polls() -> Result<()> {
+    for hold in [SECOND / 200, 2 * SECOND] {
+        let cluster = start().await?;
+        let _busy = keep_busy(&cluster, hold).await?;
+        let outsider = cluster.client().await?;
+        for _ in 0..3 {
+            let began = Instant::now();
+            let claim = loop {
+                sleep(SECOND / 2).await;
+                assert!(began.elapsed() < 3 * SECOND + 2 * hold);
+                if outsider.get(LOCK, Consistency::Linearizable).await?.is_none()
+                    && let Ok(claim) = outsider.lock(LOCK, ONCE).await
+                {
+                    break claim;
+                }
+            };
+            claim.release().await?;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn past_the_bound_a_waiter_gets_the_lock_without_a_place() -> Result<()> {
+    let cluster = start().await?;
+    let client = cluster.client().await?;
+    let claim = client.lock(LOCK, ONCE).await?;
+    let mut leader = connect(&cluster, cluster.wait().leader(1).await?).await?;
+    let mut joining = JoinSet::new();
+    for _ in 0..16_384 {
+        let mut leader = leader.clone();
+        joining.spawn(async move { join(&mut leader).await.unwrap() });
+    }
+    let places = joining.join_all().await;
+    assert_eq!(join(&mut leader).await.unwrap_err().code(), Code::ResourceExhausted);
+    let mut waiters = Waiters::default();
+    waiters.add(&client).await;
+    claim.release().await?;
+    waiters.finish_in_order(2 * SECOND).await?;
+    drop(places);
+    sleep(SECOND).await;
+    join(&mut leader).await?;
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn closing_a_client_ends_its_wait() -> Result<()> {
+    let cluster = start().await?;
+    let _claim = cluster.client().await?.lock(LOCK, ONCE).await?;
+    let client = cluster.client().await?;
+    let close = async {
+        sleep(SECOND).await;
+        client.clone().close().await;
+    };
+    let (result, ()) = tokio::join!(timeout(2 * SECOND, client.lock(LOCK, ClaimOptions::default())), close);
+    assert_eq!(result?.unwrap_err().kind, ErrorKind::Cancelled);
+    Ok(())
+}
