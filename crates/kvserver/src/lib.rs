@@ -73,7 +73,7 @@ use crate::cluster::leaders::LeaderBalancer;
 use crate::cluster::members::MemberChanges;
 use crate::cluster::placement::ReplicaPlacer;
 use crate::cluster::saved_routing::SavedRouting;
-use crate::extensions::ChangelogTrimmer;
+use crate::extensions::{ChangelogTrimmer, ForwardedWaits};
 use crate::groups::duties::Duties;
 use crate::ops::pages;
 use crate::ops::readiness::ReadinessProbe;
@@ -188,6 +188,7 @@ async fn start_node(
     let Starting { client_addr, http_addr, .. } = starting;
     let env = starting.env.clone();
     let (between, relayed) = (InterGroupService::default(), RelayedCalls::default());
+    let waits = ForwardedWaits::default();
     let on_peer_port = Routes::new(
         KeepRoom.around(
             GroupsServer::new(between.clone())
@@ -195,7 +196,8 @@ async fn start_node(
                 .max_encoding_message_size(wire::MESSAGE_BYTES_MAX),
         ),
     )
-    .add_service(relayed.clone());
+    .add_service(relayed.clone())
+    .add_service(waits.server());
     let genesis = genesis(&config)?;
     let (empty, waiting) = (genesis.encode(), genesis.awaiting_backup().encode());
     // `awaits_backup` may be removed after the restore. But a node that has it must never serve an empty cluster.
@@ -212,6 +214,7 @@ async fn start_node(
     );
     hosting.restore().await;
     between.begin(parts.peer_handlers());
+    waits.begin(parts.gate.locks.clone());
 
     let probe = ReadinessProbe::new(parts.context.clone(), &config);
     let hosts = AllowedHosts::of(&config, http_addr.ip());

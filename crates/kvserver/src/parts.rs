@@ -35,7 +35,10 @@ use crate::clients::ticket::Gate;
 use crate::clients::unary::Unary;
 use crate::cluster::balance::Balancer;
 use crate::cluster::shardmaster::ShardmasterService;
-use crate::extensions::{Feeds, Limiter, PrimaryCheck, SnapshotService, StampLimit, WATCHERS_MAX};
+use crate::extensions::{
+    Feeds, Limiter, LockQueues, LockService, PrimaryCheck, SnapshotService, StampLimit, WAITERS_MAX,
+    WATCHERS_MAX,
+};
 use crate::groups::answer::Responder;
 use crate::groups::client::GroupClient;
 use crate::groups::failpoints::Crash;
@@ -67,6 +70,7 @@ pub(crate) const SERVICE_NAMES: &[&str] = &[
     v1::shardmaster_server::SERVICE_NAME,
     v1::snapshots_server::SERVICE_NAME,
     v2::admin_server::SERVICE_NAME,
+    v2::locks_server::SERVICE_NAME,
 ];
 
 /// The parts that several services or background tasks share.
@@ -105,8 +109,12 @@ impl Parts {
         };
         let groups = GroupClient::new(responder.clone(), reporter.clone());
         let balancer = Balancer::new(groups.clone());
-        let gate =
-            Gate { groups: groups.clone(), stats: stats.clone(), stamps: StampLimit::new(groups.clone()) };
+        let gate = Gate {
+            groups: groups.clone(),
+            stats: stats.clone(),
+            stamps: StampLimit::new(groups.clone()),
+            locks: LockQueues::new(context.clone()),
+        };
         let executor = Arc::new(Executor::new(gate.clone()));
         let backlog = Backlog::new(answer_bytes, ports.connections.clone());
         let large = Arc::new(LargeAnswers::new(context.clone(), stats.clone(), backlog));
@@ -180,12 +188,13 @@ impl Parts {
             .add_service(relay.around(admin_v2));
         relayed.begin(context.clone(), ports.connections.clone(), per_node.clone());
         let all = per_node.add_service(shardmaster).add_service(snapshots).add_service(unary.clone());
+        let all = all.add_service(PrimaryCheck(context.clone()).around(self.locks().into_server()));
         Services {
             unary,
             all,
             is_stream,
             is_parallel,
-            streams_max: WATCHERS_MAX as u32,
+            streams_max: (WATCHERS_MAX + WAITERS_MAX) as u32,
             rule: rules::of_call,
         }
     }
@@ -193,6 +202,15 @@ impl Parts {
     pub(crate) fn unary(&self) -> Unary {
         let forwarder = Forwarder::new(self.groups.clone(), self.executor.clone());
         Unary::new(forwarder, self.feeds.clone(), self.stats.clone(), self.large.clone(), self.lender.clone())
+    }
+
+    fn locks(&self) -> LockService {
+        LockService {
+            queues: self.gate.locks.clone(),
+            groups: self.groups.clone(),
+            forwarder: Forwarder::new(self.groups.clone(), self.executor.clone()),
+            relay: self.relay.clone(),
+        }
     }
 
     /// Returns the task that frees the node's leftovers without any request (P22).
@@ -220,7 +238,8 @@ impl Parts {
 
 /// Whether the call with this path has an endless stream of answers.
 fn is_stream(path: &str) -> bool {
-    service_of(path) == v1::client_server::SERVICE_NAME || path == WATCH
+    [v1::client_server::SERVICE_NAME, v2::locks_server::SERVICE_NAME].contains(&service_of(path))
+        || path == WATCH
 }
 
 /// Whether the call with this path may run on a client thread. Watches and administration share state with background

@@ -11,7 +11,8 @@ pub(crate) fn of_call(path: &str) -> Rule {
         ("synod.v1.Client", "Connect")
         | ("synod.v1.Kv", "Get" | "GetChunks" | "Ttl" | "ReadKeys" | "Scan" | "Watch" | "Txn" | "Batch")
         | ("synod.v1.Kv", "Put" | "Append" | "Delete" | "Cas" | "Incr" | "Expire")
-        | ("synod.v1.Kv", "BorrowSession" | "ReturnSession") => Audience::Users,
+        | ("synod.v1.Kv", "BorrowSession" | "ReturnSession")
+        | ("synod.v2.Locks", "Wait") => Audience::Users,
         ("synod.v1.Admin", "GetRouting" | "WhoAmI")
         | ("grpc.reflection.v1.ServerReflection", "ServerReflectionInfo")
         | ("grpc.reflection.v1alpha.ServerReflection", "ServerReflectionInfo") => Audience::Users,
@@ -30,7 +31,7 @@ pub(crate) fn of_call(path: &str) -> Rule {
         | ("synod.v1.Snapshots", "Take") => Audience::Admins,
         _ => Audience::AdminTools,
     };
-    Rule { audience, is_endless: matches!(call.1, "Connect" | "Watch" | "Trace" | "Spans") }
+    Rule { audience, is_endless: matches!(call.1, "Connect" | "Watch" | "Wait" | "Trace" | "Spans") }
 }
 
 /// Returns the rule for a page of the HTTP port.

@@ -199,7 +199,7 @@ impl ClusterTime {
 }
 
 /// Returns the query with which a node reads the log time of a shard's group.
-pub(super) fn probe(shard: ShardId) -> Query {
+pub(crate) fn probe(shard: ShardId) -> Query {
     let shards = vec![ShardCursor { shard, after: None }];
     Query::Scan { shards, prefix: PROBE_PREFIX.to_vec(), limit: 1, keys_only: true }
 }

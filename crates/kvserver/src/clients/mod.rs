@@ -3,7 +3,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod answers;
-mod cluster_time;
+pub(crate) mod cluster_time;
 pub(crate) mod executor;
 pub(crate) mod faults;
 pub(crate) mod forward;

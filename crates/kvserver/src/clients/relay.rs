@@ -108,7 +108,7 @@ impl Relay {
     }
 
     /// Returns `None` if the node's address is unknown.
-    fn channel(&self, node: NodeId) -> Option<Channel> {
+    pub(crate) fn channel(&self, node: NodeId) -> Option<Channel> {
         let address = self.context.node.address_of(node)?;
         let tuned = |endpoint: Endpoint| {
             endpoint

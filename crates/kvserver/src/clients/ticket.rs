@@ -11,7 +11,7 @@ use security::caller::Caller;
 
 use crate::clients::admission::{Admitted, is_probe};
 use crate::clients::cluster_time::batch_time;
-use crate::extensions::{self, Payment, QuotaRefusal, StampLimit};
+use crate::extensions::{self, LockQueues, Payment, QuotaRefusal, StampLimit};
 use crate::groups::client::GroupClient;
 use crate::stats::Stats;
 use crate::stats::calls::ResultCode;
@@ -26,6 +26,7 @@ pub(crate) struct Gate {
     pub(crate) groups: Arc<GroupClient>,
     pub(crate) stats: Arc<Stats>,
     pub(crate) stamps: Arc<StampLimit>,
+    pub(crate) locks: Arc<LockQueues>,
 }
 
 /// The reason why a call on a stream isn't queued.
@@ -82,6 +83,9 @@ impl Gate {
             cost::visit_keys(call, |key, _| {
                 sampled.get_or_insert_with(|| Box::new(SampledKey::new(key, shard)));
             });
+        }
+        if cost.lock.is_none() {
+            self.locks.note_call(call);
         }
         let payment = extensions::charge_rates(self.groups.limiter(), group, call, cost)?;
         Ok(Ticket { cost, sampled, payment })

@@ -2,6 +2,7 @@
 //! it holds. The core imports nothing else from this folder, or from the extensions of `kvstore`.
 
 mod cluster_snapshots;
+mod locks;
 mod mirror;
 mod roles;
 mod tenants;
@@ -20,6 +21,10 @@ pub(crate) use watch::changelogs::ChangelogTrimmer;
 pub(crate) use watch::feeds::{Feeds, WATCHERS_MAX};
 pub(crate) use watch::long_poll::await_changes;
 pub(crate) use watch::{Responses, begin as begin_watch, check_cluster_of as check_watch_cursor};
+
+// The waiters for a lock queue at the leader of its group.
+pub(crate) use locks::service::{ForwardedWaits, LockService};
+pub(crate) use locks::{LockQueues, WAITERS_MAX};
 
 // Cluster snapshots and backups have a gRPC service of their own.
 pub(crate) use cluster_snapshots::service::SnapshotService;

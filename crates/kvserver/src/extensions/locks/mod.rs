@@ -32,9 +32,13 @@ use crate::node::context::NodeContext;
 pub(crate) const WAITERS_MAX: usize = 16_384;
 /// Maximum number of queues at a node. A queue counts once more for each KiB of its name.
 const QUEUES_MAX: usize = 16_384;
-/// Pause between two reads of a key for each queue of the node. So all queues together read 10,000 keys a second at
-/// most, apart from arrivals and departures.
+/// Pause between two reads of a key, for each queue of the node. So the queues of locks that are held for long, such as
+/// those of elections, together read at most 10,000 keys a second.
 const PAUSE_PER_QUEUE: Duration = Duration::from_micros(100);
+/// Minimum ratio of the time since a queue's last turn to its pause. So other queues hardly slow down a busy lock.
+const IDLE_TIME_PER_PAUSE: u32 = 8;
+/// Minimum pause. Timers would round a shorter one up.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// The queues of a node.
 pub(crate) struct LockQueues {
@@ -140,9 +144,11 @@ impl LockQueues {
                 return;
             }
             let deadline = shared.queue.lock().deadline();
-            let pause = PAUSE_PER_QUEUE * self.count.load(Ordering::Relaxed) as u32;
+            let pause = self.pause_of(&shared);
             let updated = async {
-                sleep(pause).await;
+                if pause >= PAUSE_MIN {
+                    sleep(pause).await;
+                }
                 // If the node has stopped, the next read fails.
                 let _stopped = updates.changed().await;
             };
@@ -153,6 +159,12 @@ impl LockQueues {
                 () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {}
             }
         }
+    }
+
+    fn pause_of(&self, shared: &SharedQueue) -> Duration {
+        let idle_time = shared.queue.lock().idle_time(Instant::now());
+        let queues = self.count.load(Ordering::Relaxed) as u32;
+        (PAUSE_PER_QUEUE * queues).min(idle_time / IDLE_TIME_PER_PAUSE)
     }
 
     /// Passes the result of a read to a queue. Returns `false` if the queue has been removed.

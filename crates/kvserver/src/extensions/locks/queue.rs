@@ -4,7 +4,8 @@
 //! waiter gets a turn whenever the key is absent (P23).
 //!
 //! Clients of release 0.5.0 and plain gRPC clients don't queue. These *outsiders* read the key, and claim it when it is
-//! absent. A busy queue would always be faster, so it leaves them a *gap* now and then.
+//! absent. A busy queue would always be faster, so it leaves them a *gap* now and then. A turn lies between
+//! any two gaps, so gaps can't starve the queue.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,18 +41,41 @@ pub(super) struct Queue {
     /// The waiters that haven't got their first response.
     newcomers: Vec<Rank>,
     offer: Offer,
-    /// The first and the last call of outsiders since the last gap.
-    outsiders: Option<(Instant, Instant)>,
+    outsiders: Outsiders,
     patience: Duration,
+    last_turn: Instant,
     last_departure: Instant,
 }
 
 /// The clients for which a free lock is waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Offer {
+    /// The lock is held, or its key hasn't been read yet.
     None,
-    Turn { rank: Rank, until: Instant },
-    Gap { until: Instant },
+    /// The queue is empty.
+    Anyone,
+    Turn {
+        rank: Rank,
+        until: Instant,
+    },
+    Gap {
+        until: Instant,
+    },
+}
+
+/// The calls of outsiders since their last chance to take the lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outsiders {
+    None,
+    Seen {
+        since: Instant,
+    },
+    /// A waiter has had a turn since their first call.
+    Passed {
+        since: Instant,
+    },
+    /// They have called again after that, and after the queue's patience. The next offer is a gap.
+    Starving,
 }
 
 impl Queue {
@@ -62,8 +86,9 @@ impl Queue {
             waiters: BTreeMap::new(),
             newcomers: Vec::new(),
             offer: Offer::None,
-            outsiders: None,
+            outsiders: Outsiders::None,
             patience: PATIENCE_MIN,
+            last_turn: now,
             last_departure: now,
         }
     }
@@ -93,8 +118,12 @@ impl Queue {
     }
 
     pub(super) fn on_outsider(&mut self, now: Instant) {
-        let first = self.outsiders.map_or(now, |(first, _)| first);
-        self.outsiders = Some((first, now));
+        self.outsiders = match self.outsiders {
+            _ if self.offer == Offer::Anyone => Outsiders::None,
+            Outsiders::None => Outsiders::Seen { since: now },
+            Outsiders::Passed { since } if now >= since + self.patience => Outsiders::Starving,
+            Outsiders::Seen { .. } | Outsiders::Passed { .. } | Outsiders::Starving => self.outsiders,
+        };
     }
 
     /// Takes the current version of the key, or `None` if it is absent. Sends the responses that follow from it.
@@ -114,12 +143,17 @@ impl Queue {
     pub(super) fn deadline(&self) -> Option<Instant> {
         match self.offer {
             Offer::Turn { until, .. } | Offer::Gap { until } => Some(until),
-            Offer::None => self.waiters.is_empty().then(|| self.last_departure + LINGER),
+            Offer::None | Offer::Anyone => self.waiters.is_empty().then(|| self.last_departure + LINGER),
         }
     }
 
+    /// The time since the last turn, or since the queue was created.
+    pub(super) fn idle_time(&self, now: Instant) -> Duration {
+        now - self.last_turn
+    }
+
     pub(super) fn is_unused(&self, now: Instant) -> bool {
-        self.waiters.is_empty() && (self.outsiders.is_none() || now >= self.last_departure + LINGER)
+        self.waiters.is_empty() && (self.outsiders == Outsiders::None || now >= self.last_departure + LINGER)
     }
 
     /// Ends the responses of all waiters.
@@ -141,23 +175,34 @@ impl Queue {
                 self.offer = Offer::None;
             }
             Offer::Gap { until } if now >= until => self.end_gap((2 * self.patience).min(PATIENCE_MAX)),
-            Offer::None | Offer::Turn { .. } | Offer::Gap { .. } => {}
+            Offer::None | Offer::Anyone | Offer::Turn { .. } | Offer::Gap { .. } => {}
         }
     }
 
     fn end_gap(&mut self, patience: Duration) {
         self.patience = patience;
-        self.outsiders = None;
+        self.outsiders = Outsiders::None;
         self.offer = Offer::None;
     }
 
     fn offer_if_none(&mut self, now: Instant) {
-        let Some(&rank) = self.waiters.keys().next().filter(|_| self.offer == Offer::None) else { return };
-        if self.outsiders.is_some_and(|(first, last)| last - first >= self.patience) {
-            self.offer = Offer::Gap { until: now + GAP };
+        if !matches!(self.offer, Offer::None | Offer::Anyone) {
             return;
         }
+        let Some(&rank) = self.waiters.keys().next() else {
+            self.offer = Offer::Anyone;
+            return;
+        };
+        match self.outsiders {
+            Outsiders::None | Outsiders::Passed { .. } => {}
+            Outsiders::Seen { since } => self.outsiders = Outsiders::Passed { since },
+            Outsiders::Starving => {
+                self.offer = Offer::Gap { until: now + GAP };
+                return;
+            }
+        }
         self.offer = Offer::Turn { rank, until: now + TURN };
+        self.last_turn = now;
         self.newcomers.retain(|newcomer| *newcomer != rank);
         self.send(rank, WaitResponse { turn: true, version: 0 });
     }
@@ -239,6 +284,39 @@ mod tests {
             now += SECOND;
         }
         assert_eq!(gaps, [1, 4, 9, 18, 35, 52]);
+    }
+
+    #[test]
+    fn outsiders_that_use_each_gap_leave_every_second_handover_to_the_queue() {
+        let mut now = Instant::now();
+        let mut queue = Queue::new(now);
+        let (_, mut waiter) = queue.join(Duration::ZERO, now);
+        for handover in 0..6 {
+            queue.on_version(HELD, now);
+            for _ in 0..60 {
+                now += SECOND;
+                queue.on_outsider(now);
+            }
+            queue.on_version(None, now);
+            assert_eq!(has_turn(&mut waiter), handover % 2 == 0);
+        }
+    }
+
+    #[test]
+    fn a_reader_that_finds_the_lock_free_causes_no_gap() {
+        let mut now = Instant::now();
+        let mut queue = Queue::new(now);
+        for _ in 0..5 {
+            let (rank, mut waiter) = queue.join(Duration::ZERO, now);
+            queue.on_version(None, now);
+            assert!(has_turn(&mut waiter));
+            queue.on_version(HELD, now);
+            queue.leave(rank, now);
+            queue.on_outsider(now);
+            queue.on_version(None, now);
+            now += SECOND;
+            queue.on_outsider(now);
+        }
     }
 
     #[test]

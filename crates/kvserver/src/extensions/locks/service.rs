@@ -15,7 +15,7 @@ use kvstore::limits::KEY_BYTES_MAX;
 use paxos::ids::NodeId;
 use runtime::api::ReadConsistency;
 use security::policy::Right;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 use wire::relay::CLUSTER_KEY;
@@ -67,12 +67,15 @@ impl LockService {
 
     /// Tries the known leader, and searches for the leader only if that fails.
     async fn join_at_leader(&self, request: &WaitRequest) -> Result<Responses, Status> {
+        let began = Instant::now();
         match self.join_at_known_leader(request).await {
             Err(status) if status.code() == Code::Unavailable => {}
             joined => return joined,
         }
         self.find_leader(request).await?;
-        self.join_at_known_leader(request).await
+        // The search takes longer for some waiters than for others, which must not change their order.
+        let waited_ms = request.waited_ms.saturating_add(began.elapsed().as_millis() as u64);
+        self.join_at_known_leader(&WaitRequest { name: request.name.clone(), waited_ms }).await
     }
 
     async fn join_at_known_leader(&self, request: &WaitRequest) -> Result<Responses, Status> {
