@@ -35,7 +35,8 @@ pub(crate) const SNAPSHOT: Backoff =
 /// For reconnecting.
 pub(crate) const CONNECT: Backoff =
     Backoff { first: Duration::from_millis(10), most: Duration::from_millis(200) };
-/// For taking a lock that was just released, so that its waiters don't all try at once. Doesn't grow.
+/// For the waiters of a lock that was just released or has lost its queue, so that they don't all call at once. Doesn't
+/// grow.
 pub(crate) const RELEASED: Backoff =
     Backoff { first: Duration::from_millis(100), most: Duration::from_millis(100) };
 /// For checking that the key of a held lock still exists. Doesn't grow.

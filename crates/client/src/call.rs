@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use crate::access::probe::Observer;
 use crate::engine::{Engine, Event, Key, Kind, LockCall, RequestStamp, Response, Signal, Target};
 use crate::error::{Error, ErrorKind, Outcome};
+use crate::link_channels::LinkChannels;
 use crate::options::Consistency;
 use crate::{overtime, trace};
 
@@ -35,11 +36,12 @@ const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) struct Shared {
     engine: Mutex<Engine>,
     observer: Option<Box<dyn Observer>>,
+    pub(crate) link_channels: LinkChannels,
 }
 
 impl Shared {
     pub(crate) fn new(engine: Engine, observer: Option<Box<dyn Observer>>) -> Shared {
-        Shared { engine: Mutex::new(engine), observer }
+        Shared { engine: Mutex::new(engine), observer, link_channels: LinkChannels::default() }
     }
 
     /// The observer of the calls, in a test cluster.

@@ -3,6 +3,7 @@
 
 mod claim;
 mod lock_key;
+mod waiter;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -299,6 +300,7 @@ impl Client {
 
     /// Takes a lock, and waits while another client has it. `name` is a key. No other client can have the lock until
     /// it is [released](Claim::release), or until its holder has vanished for as long as the time to live.
+    /// Waiters get the lock in their order of arrival.
     ///
     /// ```no_run
     /// # async fn example(client: client::Client) -> Result<(), client::Error> {

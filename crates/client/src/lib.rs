@@ -133,6 +133,7 @@ mod contention;
 mod engine;
 mod error;
 mod expiry;
+mod link_channels;
 mod metadata;
 mod options;
 mod overtime;

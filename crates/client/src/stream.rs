@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::Stream;
 use tonic::Status;
 use tonic::transport::Endpoint;
+use wire::channel::Channel;
 use wire::v1::client_client::ClientClient;
 use wire::v1::{self, ClientFrame, ServerFrame, answer};
 
@@ -84,6 +85,7 @@ struct Opened {
     hello: v1::Hello,
     log_time: LogTime,
     path: Path,
+    channel: Channel,
     answers: tonic::Streaming<ServerFrame>,
     /// Starts the sending side, with the number of the stream.
     start: oneshot::Sender<u64>,
@@ -145,7 +147,7 @@ impl Connector {
         let (start, started) = oneshot::channel();
         let calls =
             Calls { shared: self.shared.clone(), link: self.link, epoch: StreamNumber::Awaited(started) };
-        let response = timeout(HELLO_TIMEOUT, self.call(address, behind, calls))
+        let (channel, response) = timeout(HELLO_TIMEOUT, self.call(address, behind, calls))
             .await
             .map_err(|_| Ended::Failed(format!("{address} didn't answer in time")))??;
         let path = match behind {
@@ -166,7 +168,7 @@ impl Connector {
             self.shared.with(|engine| engine.on_role(self.link, &hello));
             return Err(Ended::Failed(format!("another node or cluster answers at {address}")));
         }
-        Ok(Opened { hello, log_time: LogTime(log_time), path, answers, start })
+        Ok(Opened { hello, log_time: LogTime(log_time), path, channel, answers, start })
     }
 
     async fn call(
@@ -174,26 +176,29 @@ impl Connector {
         address: &str,
         behind: Option<NodeId>,
         calls: Calls,
-    ) -> Result<tonic::Response<tonic::Streaming<ServerFrame>>, Ended> {
+    ) -> Result<(Channel, tonic::Response<tonic::Streaming<ServerFrame>>), Ended> {
         let connected = self.access.connect(address, None, prepared).await;
         let channel = connected.map_err(|error| match error.refused() {
             Some(why) => Ended::Refused(format!("{address}: {why}")),
             None => Ended::Failed(format!("{address}: {}", error.describe())),
         })?;
-        let channel = match behind {
-            Some(node) => wire::relay::through(channel, node.0),
-            None => channel,
+        let to_node = match behind {
+            Some(node) => wire::relay::through(channel.clone(), node.0),
+            None => channel.clone(),
         };
-        let mut node = ClientClient::new(self.access.authorize(channel))
+        let mut node = ClientClient::new(self.access.authorize(to_node))
             .max_decoding_message_size(wire::MESSAGE_BYTES_MAX)
             .max_encoding_message_size(wire::MESSAGE_BYTES_MAX);
-        node.connect(calls).await.map_err(|status| Ended::early(&self.access, address, &status))
+        let response =
+            node.connect(calls).await.map_err(|status| Ended::early(&self.access, address, &status))?;
+        Ok((channel, response))
     }
 }
 
 /// Makes a stream the one of its link, and passes its answers to the engine until it ends.
 async fn serve(shared: &Shared, link: LinkId, opened: Opened) -> Result<Infallible, Ended> {
-    let Opened { hello, log_time, path, mut answers, start } = opened;
+    let Opened { hello, log_time, path, channel, mut answers, start } = opened;
+    let _listing = shared.link_channels.add(NodeId(hello.node), channel);
     // On another thread, a node of another cluster may have been accepted first.
     let epoch = shared.with(|engine| match engine.cluster.screen_hello(link, &hello, path) {
         Verdict::Accepted => {

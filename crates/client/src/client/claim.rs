@@ -9,20 +9,20 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvstore::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvstore::query::WatchedKeys;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use wire::ordered_watch;
 
 use super::Client;
 use super::lock_key::LockKey;
+use super::waiter::{NotJoined, Waiter};
 use crate::backoff;
 use crate::boot_time::BootTime;
 use crate::error::{Error, ErrorKind, Outcome};
-use crate::expiry::Ttl;
+use crate::expiry::{Ttl, millis};
 use crate::options::Consistency;
 use crate::transaction::Transaction;
 use crate::watch::WatchOptions;
@@ -38,8 +38,8 @@ const RETRY: Duration = Duration::from_millis(100);
 pub struct ClaimOptions {
     /// How long others have to wait after the holder has vanished, at least 9 seconds.
     pub ttl: Duration,
-    /// Maximum time to wait while another client is the holder. [`Duration::ZERO`] tries once, and
-    /// [`Duration::MAX`] waits as long as it takes.
+    /// Maximum time to wait while another client is the holder. [`Duration::ZERO`] tries once, even if others
+    /// are waiting, and [`Duration::MAX`] waits as long as it takes.
     pub wait: Duration,
 }
 
@@ -204,24 +204,30 @@ pub(super) async fn obtain(
     if ttl < TTL_MIN {
         return Err(Error::not_executed(ErrorKind::Invalid, "a lock needs a time to live of at least 9 s"));
     }
-    let began = Instant::now();
+    // An invalid request must not wait for its turn.
+    millis(ttl)?;
+    let waiter = Waiter::new(client, name, value, wait)?;
     loop {
-        let error = match attempt(client, name, value, ttl).await {
-            Ok(claim) => return Ok(claim),
-            Err(error) => error,
+        let (error, not_joined) = match waiter.await_turn().await {
+            Ok(turn) => match attempt(client, name, value, ttl).await {
+                Ok(claim) => return Ok(claim),
+                Err(error) => (error, turn.err()),
+            },
+            Err(error) => (error, Some(NotJoined::Unavailable)),
         };
         // A request within the limits is too large only while a node has no memory left, or the tenant is full.
-        let is_full = error.kind == ErrorKind::TooLarge
-            && name.len() <= KEY_BYTES_MAX
-            && value.len() <= VALUE_BYTES_MAX;
+        let is_full = error.kind == ErrorKind::TooLarge;
         let error = if is_full { mismatch_if_taken(client, name).await.unwrap_or(error) } else { error };
-        let left = wait.saturating_sub(began.elapsed());
+        let left = waiter.time_left();
         let is_taken = matches!(error.kind, ErrorKind::Mismatch { .. });
         if !(is_taken || is_full || error.is_temporary()) || left.is_zero() {
             return Err(error);
         }
+        if is_taken && not_joined.is_none() {
+            continue;
+        }
         let next_chance = async move {
-            if is_taken {
+            if is_taken && not_joined == Some(NotJoined::Refused) {
                 return watch_until_free(client, name).await;
             }
             // A claim that is sent during an outage may succeed unnoticed, and block the lock.
@@ -275,7 +281,7 @@ async fn take(client: Client, name: Vec<u8>, value: &[u8], ttl: Duration) -> Res
     Ok(Claim::new(key, token, since))
 }
 
-/// Waits until the key seems to be free. It is polled only as long as no node accepts a watch.
+/// Waits outside the queue until the key seems to be free. It is polled only as long as no node accepts a watch.
 async fn watch_until_free(client: &Client, name: &[u8]) -> Result<(), Error> {
     let mut watch = tokio::select! {
         biased;

@@ -40,10 +40,7 @@ impl LockKey {
     pub(super) async fn take(&self, value: &[u8]) -> Result<u64, Error> {
         Error::check_size(value, VALUE_BYTES_MAX, "the value")?;
         match self.write(0, Op::Claim { key: &self.name, value, ttl_ms: millis(self.ttl)? }).await? {
-            Reply::Mismatch { version } => {
-                let message = format!("another client holds the lock, version {version}");
-                Err(Error { kind: ErrorKind::Mismatch { version }, outcome: Outcome::Executed, message })
-            }
+            Reply::Mismatch { version } => Err(taken(version)),
             reply => Ok(written(reply)?.version),
         }
     }
@@ -90,6 +87,12 @@ impl LockKey {
         next.0 += 1;
         call::write_for(Some(lock), self.client.shared(), self.shard, &op).await
     }
+}
+
+/// The error of a claim that has found the key with this version.
+pub(super) fn taken(version: u64) -> Error {
+    let message = format!("another client holds the lock, version {version}");
+    Error { kind: ErrorKind::Mismatch { version }, outcome: Outcome::Executed, message }
 }
 
 impl Drop for LockKey {

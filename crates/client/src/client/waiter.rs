@@ -39,9 +39,11 @@ pub(super) struct Place {
 }
 
 /// The reason why a waiter has no place.
-enum NotJoined {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum NotJoined {
     /// The node is too old or full, or the user lacks the right. A claim gets its own error.
     Refused,
+    /// No leader answers in time, or the waiter doesn't wait. A later call may succeed.
     Unavailable,
 }
 
@@ -59,35 +61,32 @@ impl<'a> Waiter<'a> {
         self.wait.saturating_sub(self.began.elapsed())
     }
 
-    /// Waits for a turn, which lasts until the place is dropped. Returns `None` if there is no queue to wait in.
-    pub(super) async fn await_turn(&self) -> Result<Option<Place>, Error> {
+    /// Waits for a turn, which lasts until the place is dropped. Fails if the time is over, or the key can't be read.
+    pub(super) async fn await_turn(&self) -> Result<Result<Place, NotJoined>, Error> {
         if self.wait.is_zero() {
-            return Ok(None);
+            return Ok(Err(NotJoined::Unavailable));
         }
         loop {
-            let Some((mut place, first)) = self.join_at_leader().await? else { return Ok(None) };
+            let mut joined = self.join().await;
+            if matches!(joined, Err(NotJoined::Unavailable)) {
+                // A read waits for the leader, and connects to it.
+                self.client.ttl(self.name, Consistency::Lease).await?;
+                joined = self.join().await;
+            }
+            let (mut place, first) = match joined {
+                Ok(joined) => joined,
+                Err(reason) => return Ok(Err(reason)),
+            };
             if first.turn {
-                return Ok(Some(place));
+                return Ok(Ok(place));
             }
             let error = Error { outcome: Outcome::NotExecuted, ..taken(first.version) };
             self.report_to_observer(&error);
             if timeout(self.time_left(), place.reaches_turn()).await.map_err(|_| error)? {
-                return Ok(Some(place));
+                return Ok(Ok(place));
             }
             drop(place);
             sleep(self.client.pause(backoff::RELEASED)).await;
-        }
-    }
-
-    async fn join_at_leader(&self) -> Result<Option<(Place, WaitResponse)>, Error> {
-        match self.join().await {
-            Ok(joined) => Ok(Some(joined)),
-            Err(NotJoined::Refused) => Ok(None),
-            Err(NotJoined::Unavailable) => {
-                // A read waits for the leader, and connects to it.
-                self.client.ttl(self.name, Consistency::Lease).await?;
-                Ok(self.join().await.ok())
-            }
         }
     }
 

@@ -337,7 +337,9 @@ impl Candidate<'_> {
     /// Tries once, so that it can say why it waits, and then for the rest of the time.
     async fn campaign(&mut self, client: &Client, value: &[u8], ttl: Duration) -> Result<Claim, Failure> {
         let is_taken = |error: &client::Error| matches!(error.kind, ErrorKind::Mismatch { .. });
-        match client.campaign(self.name, value, ClaimOptions { ttl, wait: Duration::ZERO }).await {
+        // Any wait above zero keeps the first try from overtaking the queue.
+        let wait = self.wait.unwrap_or_default().min(Duration::from_nanos(1));
+        match client.campaign(self.name, value, ClaimOptions { ttl, wait }).await {
             Ok(claim) => return Ok(claim),
             // The second attempt waits if the cluster is full, and fails at once if the name or the value is too long.
             Err(error) if error.kind == ErrorKind::TooLarge && self.wait.is_some() => {
