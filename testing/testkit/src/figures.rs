@@ -57,6 +57,8 @@ pub struct Figures {
     pub locks: u64,
     /// Number of writes of paused holders that their token stopped.
     pub fenced: u64,
+    /// Number of waiters for a lock whose order was checked.
+    pub ordered_waiters: u64,
     /// Number of watches that were opened.
     pub watches: u64,
     /// Number of those that resumed from a cursor.
@@ -181,6 +183,7 @@ impl Figures {
         self.expired += other.expired;
         self.locks += other.locks;
         self.fenced += other.fenced;
+        self.ordered_waiters += other.ordered_waiters;
         self.watches += other.watches;
         self.resumed += other.resumed;
         self.watch_events += other.watch_events;
@@ -231,9 +234,12 @@ impl fmt::Display for Figures {
             f,
             "{shared} bundles ran several members, {losers} members lost beside a winner, {deferred} were deferred"
         )?;
-        let Figures { member_changes, jumps, expired, locks, fenced, .. } = self;
+        let Figures { member_changes, jumps, expired, locks, fenced, ordered_waiters, .. } = self;
         writeln!(f, "{member_changes} changes of members, {jumps} clock jumps, {expired} keys expired")?;
-        writeln!(f, "{locks} locks taken, {fenced} writes of late holders refused")?;
+        writeln!(
+            f,
+            "{locks} locks taken, {ordered_waiters} waiters in order, {fenced} writes of late holders refused"
+        )?;
         let Figures { watches, resumed, watch_events, .. } = self;
         writeln!(
             f,

@@ -4,8 +4,8 @@
 //! - [`plan`] describes a run as data. A plan has a text form, or is generated from a seed.
 //! - [`run`] carries out a plan.
 //! - [`observer`] receives the events of all nodes, [`observation`] defines what the checkers get.
-//! - [`checkers`] check the properties P0 to P12, P14, P16, P18, P19 and P22. The clients that take locks check P13, and a
-//!   run with two clusters checks P15.
+//! - [`checkers`] check the properties P0 to P12, P14, P16, P18, P19 and P22. The clients that take locks check P13 and
+//!   P23, and a run with two clusters checks P15.
 //! - [`figures`] and [`features`] count what has happened in runs.
 //! - [`minimize`] removes everything from a plan that its failure doesn't need.
 

@@ -22,6 +22,7 @@ use super::large;
 use super::snapshots::{Backup, Snapshots};
 use super::tenants;
 use super::upgrade;
+use super::waiters;
 use super::watchers::Watchers;
 use crate::observation::CallRecord;
 use crate::plan::{CallOp, Plan, Step};
@@ -260,6 +261,9 @@ pub(super) async fn check_calm_guarantees(plan: &Plan, cluster: &Cluster) {
     }
     if plan.rate.is_some() && plan.has_step(|step| matches!(step, Step::Hold(..))) {
         holders::check_removal(cluster).await;
+    }
+    if plan.has_step(|step| matches!(step, Step::Hold(..) | Step::Nap(..))) {
+        waiters::check_order(cluster).await;
     }
 }
 

@@ -20,6 +20,7 @@ mod retry_window;
 mod snapshots;
 mod tenants;
 mod upgrade;
+mod waiters;
 mod watchers;
 
 use std::sync::Arc;

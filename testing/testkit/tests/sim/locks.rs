@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use client::{ClaimOptions, Client, Consistency, ErrorKind};
+use client::{ClaimOptions, Client, Consistency, ErrorKind, Transaction};
 use kvstore::key::shard_of;
 use parking_lot::Mutex;
 use testcluster::{Mode, TestCluster};
@@ -15,6 +15,7 @@ use wire::v2::locks_client::LocksClient;
 use wire::v2::{WaitRequest, WaitResponse};
 
 const LOCK: &[u8] = b"lock";
+const OTHER_KEY: &[u8] = b"report";
 const SHARDS: u16 = 4;
 const EMPTY_NODE: u32 = 4;
 const SECOND: Duration = Duration::from_secs(1);
@@ -140,6 +141,71 @@ async fn waiters_keep_their_order_through_a_crash_a_pause_and_a_move() -> Result
 }
 
 #[tokio::test(start_paused = true)]
+async fn busy_clients_take_strict_turns() -> Result<()> {
+    const CLIENTS: usize = 4;
+    let cluster = start().await?;
+    let claim = cluster.client().await?.lock(LOCK, ONCE).await?;
+    let mut waiters = Waiters::default();
+    for number in 0..CLIENTS {
+        let client = cluster.client().await?;
+        let order = waiters.order.clone();
+        waiters.tasks.spawn(async move {
+            for _ in 0..100 {
+                let claim = client.lock(LOCK, ClaimOptions::default()).await.unwrap();
+                order.lock().push(number);
+                // The other key is in another group, so this transaction locks the key of the lock.
+                let write = claim.guard(Transaction::new().put(OTHER_KEY, "value"));
+                assert!(client.transact(write).await.unwrap().held);
+                claim.release().await.unwrap();
+            }
+        });
+        sleep(SECOND / 20).await;
+    }
+    assert_ne!(shard_of(OTHER_KEY, SHARDS), shard_of(LOCK, SHARDS));
+    cluster.move_shards(&[shard_of(OTHER_KEY, SHARDS).0.into()], 2).await?;
+    cluster.wait().settled().await?;
+    claim.release().await?;
+    timeout(30 * SECOND, waiters.tasks.join_all()).await?;
+    assert_eq!(*waiters.order.lock(), Vec::from_iter(0..CLIENTS).repeat(100));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_keep_their_order_through_a_long_outage() -> Result<()> {
+    let cluster = start().await?;
+    let claim = cluster.client().await?.lock(LOCK, ClaimOptions { ttl: 600 * SECOND, ..ONCE }).await?;
+    let waiters = Waiters::of_new_clients(&cluster, 8).await?;
+    let mut crashes = Vec::new();
+    for node in 1..EMPTY_NODE {
+        crashes.push(cluster.crash(node).await?);
+    }
+    sleep(60 * SECOND).await;
+    for crash in crashes {
+        crash.heal().await?;
+    }
+    sleep(10 * SECOND).await;
+    claim.release().await?;
+    waiters.finish_in_order(2 * SECOND).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_other_queues_do_not_slow_down_a_busy_lock() -> Result<()> {
+    let cluster = start().await?;
+    let client = cluster.client().await?;
+    let mut leader = connect(&cluster, cluster.wait().leader(1).await?).await?;
+    let names = (0..).map(|number| format!("other-{number}"));
+    let mut places = Vec::new();
+    for name in names.filter(|name| shard_of(name.as_bytes(), SHARDS) == shard_of(LOCK, SHARDS)).take(1_000) {
+        client.put(name.as_bytes(), b"held").await?;
+        places.push(leader.wait(WaitRequest { name: name.into(), waited_ms: 0 }).await?);
+    }
+    let claim = client.lock(LOCK, ONCE).await?;
+    let waiters = Waiters::of_new_clients(&cluster, 50).await?;
+    claim.release().await?;
+    waiters.finish_in_order(2 * SECOND).await
+}
+
+#[tokio::test(start_paused = true)]
 async fn all_nodes_lead_to_the_same_queue() -> Result<()> {
     let cluster = start().await?;
     let claim = cluster.client().await?.lock(LOCK, ONCE).await?;
@@ -209,9 +275,10 @@ async fn past_the_bound_a_waiter_gets_the_lock_without_a_place() -> Result<()> {
     let claim = client.lock(LOCK, ONCE).await?;
     let mut leader = connect(&cluster, cluster.wait().leader(1).await?).await?;
     let mut joining = JoinSet::new();
-    for _ in 0..16_384 {
-        let mut leader = leader.clone();
-        joining.spawn(async move { join(&mut leader).await.unwrap() });
+    let forwarder = connect(&cluster, EMPTY_NODE).await?;
+    for number in 0..16_384 {
+        let mut node = if number < 1_000 { forwarder.clone() } else { leader.clone() };
+        joining.spawn(async move { join(&mut node).await.unwrap() });
     }
     let places = joining.join_all().await;
     assert_eq!(join(&mut leader).await.unwrap_err().code(), Code::ResourceExhausted);
