@@ -101,13 +101,15 @@ class Relay(grpc.GenericRpcHandler):
         method = path.rpartition("/")[2]
         self.calls.append((method, context.peer()))
         fault = self.broken.get(method)
-        if method not in ("Check", "Get"):
+        if method not in ("Check", "Get", "Wait"):
             self.writes.append(request)
             fault = self.faults.popleft() if self.faults else fault
         call: grpc.UnaryStreamMultiCallable[bytes, bytes] = self.channel.unary_stream(path)
         if not fault:
             try:
-                yield from call(request)
+                passed: Any = call(request)
+                context.add_callback(passed.cancel)
+                yield from passed
             except grpc.RpcError as error:
                 details: Any = error.trailing_metadata()
                 context.set_trailing_metadata(details)

@@ -13,7 +13,7 @@ from grpc import StatusCode
 from support import TIMEOUT_S, Fault, Relay, program, until
 
 import synod
-from synod import Client, _sessions
+from synod import Client, _sessions, _waiter
 from synod._clock import now
 from synod.generated import synod_pb2 as pb
 from synod.testing import Cluster
@@ -200,3 +200,68 @@ def test_a_lock_keeps_the_session_that_took_it(relay: Relay, key: bytes) -> None
     session = pb.CasRequest.FromString(take).session.client
     assert pb.TxnRequest.FromString(release).session.client == session
     assert pb.IncrRequest.FromString(increment).session.client != session
+
+
+def count_queued() -> int:
+    return sum(place.is_queued for place in _waiter._places.copy())
+
+
+@pytest.fixture
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A slow machine doesn't make a waiter leave its queue."""
+    monkeypatch.setattr("synod._waiter.JOIN_S", TIMEOUT_S)
+    monkeypatch.setattr("synod._waiter.SILENCE_S", TIMEOUT_S)
+
+
+@pytest.mark.usefixtures("patient")
+def test_threads_and_tasks_wait_in_one_queue_without_reading_the_key(relay: Relay, client: Client, key: bytes) -> None:
+    def block(waiter: Client) -> int:
+        with waiter.lock(key, ttl=TTL_S) as lock:
+            return lock.token
+
+    async def wait() -> int:
+        async with synod.aio.Client(relay.address, timeout=TIMEOUT_S) as waiter, waiter.lock(key, ttl=TTL_S) as lock:
+            return lock.token
+
+    with ThreadPoolExecutor(4) as pool, Client(relay.address, timeout=TIMEOUT_S) as waiter:
+        with client.lock(key, ttl=TTL_S, wait=0):
+            tokens = []
+            for number in range(4):
+                tokens.append(pool.submit(asyncio.run, wait()) if number % 2 else pool.submit(block, waiter))
+                until(lambda: count_queued() == len(tokens))
+            assert (relay.count("Wait"), relay.count("Get"), relay.count("Cas")) == (4, 0, 0)
+        assert len({token.result() for token in tokens}) == 4
+
+
+@pytest.mark.usefixtures("patient")
+def test_a_waiter_that_gives_up_leaves_the_queue(client: Client, shared: Cluster, key: bytes) -> None:
+    async def cancel() -> None:
+        async with synod.aio.Client(shared.endpoints, timeout=TIMEOUT_S) as waiter:
+            task = asyncio.create_task(waiter.lock(key, ttl=TTL_S))
+            await asyncio.to_thread(until, count_queued)
+            task.cancel()
+            await asyncio.to_thread(until, lambda: not _waiter._places)
+
+    with client.lock(key, ttl=TTL_S, wait=0):
+        asyncio.run(cancel())
+        with pytest.raises(synod.LockHeldError):
+            client.lock(key, wait=0.01)
+        until(lambda: not _waiter._places)
+
+
+@pytest.mark.parametrize(
+    "refusal",
+    [
+        Fault(StatusCode.UNIMPLEMENTED, "UNIMPLEMENTED"),
+        Fault(StatusCode.PERMISSION_DENIED, "NOT_ALLOWED"),
+        Fault(StatusCode.RESOURCE_EXHAUSTED, "BUSY"),
+        Fault(hangs=True),
+    ],
+)
+def test_a_waiter_without_a_queue_polls(relay: Relay, client: Client, key: bytes, refusal: Fault) -> None:
+    relay.broken["Wait"] = refusal
+    with ThreadPoolExecutor() as pool, Client(relay.address, timeout=TIMEOUT_S) as waiter:
+        with client.lock(key, ttl=TTL_S):
+            waiting = pool.submit(waiter.lock, key, ttl=TTL_S)
+            until(lambda: relay.count("Get"))
+        assert waiting.result().release()

@@ -202,6 +202,8 @@ def all_calls() -> list[tuple[str, Any, set[str]]]:
     calls += [(f"/grpc.reflection.{v}.ServerReflection/ServerReflectionInfo", None, USERS) for v in ["v1", "v1alpha"]]
     calls += [("/synod.v2.Admin/Status", None, MONITORS), ("/synod.v2.Admin/SetHold", None, {"admin"})]
     calls += [("/synod.v2.Admin/Disconnect", None, {"admin"})]
+    # A `GetRequest` has the same first field as a `WaitRequest`.
+    calls += [("/synod.v2.Locks/Wait", pb.GetRequest(key=key), WRITERS[key]) for key in READERS]
     return [*calls, ("/synod.v1.Relayed/synod.v1.Admin/Status", None, {"admin"})]
 
 

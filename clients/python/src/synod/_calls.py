@@ -13,7 +13,7 @@ from ._clock import backoff, now
 from ._errors import Error, LimitError, Outcome
 from ._retries import Retries
 from ._routes import Connection, Lane, Node, Route
-from ._threads import Result
+from ._threads import Result, Signal
 from ._transport import MESSAGE_BYTES_MAX, Transport
 from .generated import synod_pb2 as pb
 
@@ -81,6 +81,9 @@ class Caller:
     async def sleep(self, seconds: float) -> None:
         """Ends early if the client is closed."""
         self.transport.closed.wait(seconds)
+
+    def make_signal(self) -> Signal:
+        return Signal()
 
     async def offload(self, work: Callable[[], Result], deadline: float) -> Result:
         """Runs an attempt, which blocks. Raises an `Error` if that can't begin by the deadline."""

@@ -145,7 +145,8 @@ class Client:
         """Acquires a lock, and renews it in the background. It isn't reentrant.
 
         It waits while another client has it, and while the cluster is unavailable or full. No attempt begins later
-        than `wait`. If the holder vanishes, or nothing references the lock, others have to wait for `ttl`.
+        than `wait`. If the holder vanishes, or nothing references the lock, others have to wait for `ttl`. Waiters get
+        the lock in their order of arrival, but a `wait` of 0 doesn't queue.
         """
         return run(acquire(Lock, self._caller, encode(name), to_seconds(ttl, "ttl"), to_seconds(wait, "wait")))
 

@@ -25,6 +25,7 @@ from ._sessions import Pin
 from ._threads import Flag, is_exiting, start
 from ._txn import Txn, execute
 from ._values import Seconds, to_ms, to_seconds
+from ._waiter import Waiter, held_error
 from .generated import synod_pb2 as pb
 
 # Minimum time to live. Its last quarter covers errors of the clocks.
@@ -187,12 +188,17 @@ async def acquire(kind: type[AnyLock], caller: Caller, name: bytes, ttl: float, 
     pin = Pin()
     caller = replace(caller, pin=pin)
     deadline = now() + wait
+    waiter = Waiter(caller, name, wait)
     pauses = backoff()
     is_reported = False
+    # After a claim that may have succeeded, only a read of the key shows whether this waiter is the holder.
+    may_hold = False
     try:
         while True:
+            has_turn = False
             try:
-                lock = await _claim(kind, caller, name, holder, ttl)
+                has_turn = not may_hold and await waiter.await_turn()
+                lock = await _claim(kind, caller, name, holder, ttl, has_turn=has_turn)
                 pin.fix()
                 return lock
             except Error as error:
@@ -201,6 +207,11 @@ async def acquire(kind: type[AnyLock], caller: Caller, name: bytes, ttl: float, 
                 if error.code in _TEMPORARY and not is_reported:
                     _log.warning("waiting for the lock %r: %s", name, error)
                     is_reported = True
+                may_hold = pin.has_written() and not isinstance(error, LockHeldError)
+                if has_turn and isinstance(error, LockHeldError):
+                    continue
+            finally:
+                waiter.leave()
             await caller.sleep(min(next(pauses), deadline - now()))
     except GeneratorExit:
         # The event loop has ended, so no call is possible.
@@ -246,8 +257,10 @@ async def _remove(caller: Caller, removal: Txn) -> bool:
     return True
 
 
-async def _claim(kind: type[AnyLock], caller: Caller, name: bytes, holder: bytes, ttl: float) -> AnyLock:
-    token, since = await _take(caller, name, holder, ttl)
+async def _claim(
+    kind: type[AnyLock], caller: Caller, name: bytes, holder: bytes, ttl: float, *, has_turn: bool
+) -> AnyLock:
+    token, since = await _take(caller, name, holder, ttl, has_turn=has_turn)
     lock = kind(replace(caller, lock_token=token), name, token, ttl, since)
     try:
         lock._start_renewals()
@@ -258,10 +271,10 @@ async def _claim(kind: type[AnyLock], caller: Caller, name: bytes, holder: bytes
     return lock
 
 
-async def _take(caller: Caller, name: bytes, holder: bytes, ttl: float) -> tuple[int, float]:
+async def _take(caller: Caller, name: bytes, holder: bytes, ttl: float, *, has_turn: bool) -> tuple[int, float]:
     """Returns the token, and the time from which the key lives for `ttl`."""
-    taken = LockHeldError("LOCK_HELD", f"another client holds the lock {name!r}")
-    found = await _read(caller, name)
+    taken = held_error(name)
+    found = pb.GetResponse() if has_turn else await _read(caller, name)
     token = found.version
     since = -math.inf
     if not found.found:

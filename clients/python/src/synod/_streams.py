@@ -16,10 +16,15 @@ Metadata = tuple[tuple[str, str | bytes], ...]
 
 @contextmanager
 def stream(
-    channel: grpc.Channel, method: str, request: bytes, timeout: float | None, metadata: Metadata
+    channel: grpc.Channel,
+    method: str,
+    request: bytes,
+    timeout: float | None,
+    metadata: Metadata,
+    service: str = "synod.v1.Kv",
 ) -> Iterator[Any]:
-    """Provides a call of the service `Kv`, which yields encoded responses. Any thread may cancel it."""
-    begin: grpc.UnaryStreamMultiCallable[bytes, bytes] = _unwrap(channel).unary_stream(f"/synod.v1.Kv/{method}")
+    """Provides a call, which yields encoded responses. Any thread may cancel it."""
+    begin: grpc.UnaryStreamMultiCallable[bytes, bytes] = _unwrap(channel).unary_stream(f"/{service}/{method}")
     call: Any = begin(request, timeout, metadata)
     try:
         yield call

@@ -54,6 +54,21 @@ class Flag:
                 self._waiters.remove(waiter)
 
 
+class Signal:
+    """Lets a thread wake one waiter. A waiter that checks its state after each wait misses no change."""
+
+    def __init__(self) -> None:
+        self._flag = Flag()
+
+    def announce(self) -> None:
+        self._flag.set()
+
+    async def wait(self, timeout: float) -> None:
+        """It blocks, unlike its subclass for asyncio."""
+        self._flag.wait(timeout)
+        self._flag = Flag()
+
+
 def try_start(name: str, work: Callable[[], object]) -> bool:
     """Starts a thread. Returns `False` if the process can't."""
     handled = sys.exc_info()[1]

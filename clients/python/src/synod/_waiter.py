@@ -50,8 +50,7 @@ class Waiter:
         """Waits for a turn, which lasts until `leave`. Returns `False` if there is no queue to wait in."""
         if now() < self._next_join or len(_places) >= _PLACES_MAX:
             return False
-        # The queue may be new after an election or a move. This time restores the order.
-        place = self._place = _Place(self._caller, _encode(self._name, now() - self._began))
+        place = self._place = _Place(self._caller, self._name, self._began)
         if not try_start("synod-waiter", place.run):
             return False
         while not (place.has_turn or place.has_ended) and now() < place.expires_at:
@@ -68,15 +67,11 @@ class Waiter:
             self._place.leave()
             self._place = None
 
-    def stay_outside(self) -> None:
-        """If a claim may have succeeded, only a read of the key shows whether this waiter is the holder."""
-        self._next_join = math.inf
-
 
 class _Place:
     """A call of `synod.v2.Locks.Wait`. Its thread reads the responses."""
 
-    def __init__(self, caller: Caller, request: bytes) -> None:
+    def __init__(self, caller: Caller, name: bytes, began: float) -> None:
         self.news = caller.make_signal()
         self.expires_at = now() + JOIN_S
         self.is_queued = False
@@ -85,7 +80,8 @@ class _Place:
         self.is_refused = False
         self._transport = caller.transport
         self._node = caller.transport.nodes.choose()
-        self._request = request
+        self._name = name
+        self._began = began
         self._call: Any = None
         self._left = Flag()
 
@@ -108,8 +104,10 @@ class _Place:
             shield(call.cancel)
 
     def _follow(self, connection: Connection, _timeout: float) -> None:
+        # The queue may be new after an election or a move. This time restores the order.
+        request = _encode(self._name, now() - self._began)
         metadata = self._transport.metadata
-        with stream(connection.channel, "Wait", self._request, None, metadata, "synod.v2.Locks") as call:
+        with stream(connection.channel, "Wait", request, None, metadata, "synod.v2.Locks") as call:
             self._call = call
             try:
                 if not self._left.is_set():
@@ -138,4 +136,5 @@ def _encode(name: bytes, waited_s: float) -> bytes:
     The first fields of the request and the response are those of `BytesValue` and `BoolValue`.
     """
     second_field_of_64_bits = 2 << 3 | 1
-    return BytesValue(value=name).SerializeToString() + struct.pack("<BQ", second_field_of_64_bits, int(waited_s * 1000))
+    waited = struct.pack("<BQ", second_field_of_64_bits, int(waited_s * 1000))
+    return BytesValue(value=name).SerializeToString() + waited

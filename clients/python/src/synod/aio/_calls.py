@@ -14,10 +14,11 @@ from .._calls import Caller, Response, Write
 from .._clock import now
 from .._errors import Error, UnavailableError
 from .._routes import Route
-from .._threads import Result
+from .._threads import Result, Signal
 from ..generated import synod_pb2 as pb
 from ._admission import Admission
 from ._gather import Call, Gatherer
+from ._news import News
 from ._threads import in_thread, settle
 
 # Maximum number of concurrent attempts that have a thread of their own, such as scans. More would only compete for
@@ -89,6 +90,9 @@ class AsyncCaller(Caller):
             await asyncio.sleep(min(end - now(), _TICK_S))
             if now() >= end or self.transport.closed.is_set():
                 return
+
+    def make_signal(self) -> Signal:
+        return News()
 
     async def offload(self, work: Callable[[], Result], deadline: float) -> Result:
         return await self._find_state().offload(work, deadline)

@@ -2,10 +2,11 @@
 
 import asyncio
 
+from .._threads import Signal
 from ._threads import call_in, settle
 
 
-class News:
+class News(Signal):
     """A signal that stays until a wait has ended. So a task that checks its state after each wait misses no change."""
 
     def __init__(self) -> None:
