@@ -305,3 +305,18 @@ async fn closing_a_client_ends_its_wait() -> Result<()> {
     assert_eq!(result?.unwrap_err().kind, ErrorKind::Cancelled);
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn many_silent_waiters_delay_a_free_lock_only_briefly() -> Result<()> {
+    let cluster = start().await?;
+    let claim = cluster.client().await?.lock(LOCK, ONCE).await?;
+    let mut node = connect(&cluster, EMPTY_NODE).await?;
+    let mut silent = Vec::new();
+    for _ in 0..200 {
+        silent.push(join(&mut node).await?);
+    }
+    let waiters = Waiters::of_new_clients(&cluster, 4).await?;
+    claim.release().await?;
+    timeout(3 * SECOND, waiters.tasks.join_all()).await?;
+    Ok(())
+}

@@ -16,6 +16,8 @@ use wire::v2::WaitResponse;
 
 /// Maximum time for which a free lock waits for the claim of one waiter. A slower one can still claim it.
 const TURN: Duration = Duration::from_millis(500);
+/// Minimum length of a turn. Each missed turn halves the next one, because a paused process may have many waiters.
+const TURN_MIN: Duration = Duration::from_millis(4);
 /// Maximum time for which a lock stays free for outsiders. Released clients look at least twice a second.
 const GAP: Duration = Duration::from_millis(600);
 /// Time for which outsiders must have looked at the key before a gap. It doubles after each unused gap, because some
@@ -57,6 +59,7 @@ enum Offer {
     Turn {
         rank: Rank,
         until: Instant,
+        length: Duration,
     },
     Gap {
         until: Instant,
@@ -131,8 +134,9 @@ impl Queue {
         if version.is_some() {
             self.on_taken();
         } else {
+            let turn_length = self.next_turn_length(now);
             self.end_unused_offer(now);
-            self.offer_if_none(now);
+            self.offer_if_none(turn_length, now);
         }
         for rank in std::mem::take(&mut self.newcomers) {
             self.send(rank, WaitResponse { turn: false, version: version.unwrap_or(0) });
@@ -168,9 +172,16 @@ impl Queue {
         self.offer = Offer::None;
     }
 
+    fn next_turn_length(&self, now: Instant) -> Duration {
+        match self.offer {
+            Offer::Turn { until, length, .. } if now >= until => (length / 2).max(TURN_MIN),
+            Offer::None | Offer::Anyone | Offer::Turn { .. } | Offer::Gap { .. } => TURN,
+        }
+    }
+
     fn end_unused_offer(&mut self, now: Instant) {
         match self.offer {
-            Offer::Turn { rank, until } if now >= until || !self.waiters.contains_key(&rank) => {
+            Offer::Turn { rank, until, .. } if now >= until || !self.waiters.contains_key(&rank) => {
                 self.leave(rank, now);
                 self.offer = Offer::None;
             }
@@ -185,7 +196,7 @@ impl Queue {
         self.offer = Offer::None;
     }
 
-    fn offer_if_none(&mut self, now: Instant) {
+    fn offer_if_none(&mut self, turn_length: Duration, now: Instant) {
         if !matches!(self.offer, Offer::None | Offer::Anyone) {
             return;
         }
@@ -201,7 +212,7 @@ impl Queue {
                 return;
             }
         }
-        self.offer = Offer::Turn { rank, until: now + TURN };
+        self.offer = Offer::Turn { rank, until: now + turn_length, length: turn_length };
         self.last_turn = now;
         self.newcomers.retain(|newcomer| *newcomer != rank);
         self.send(rank, WaitResponse { turn: true, version: 0 });
@@ -264,6 +275,24 @@ mod tests {
         queue.on_version(None, now + TURN);
         assert!(silent.is_closed());
         assert!(has_turn(&mut last));
+    }
+
+    #[test]
+    fn missed_turns_get_shorter_until_the_lock_is_taken() {
+        let mut now = Instant::now();
+        let mut queue = Queue::new(now);
+        let _silent = [(); 10].map(|()| queue.join(Duration::ZERO, now));
+        let mut lengths = Vec::new();
+        for _ in 0..9 {
+            queue.on_version(None, now);
+            let until = queue.deadline().unwrap();
+            lengths.push((until - now).as_millis());
+            now = until;
+        }
+        assert_eq!(lengths, [500, 250, 125, 62, 31, 15, 7, 4, 4]);
+        queue.on_version(HELD, now);
+        queue.on_version(None, now);
+        assert_eq!(queue.deadline(), Some(now + TURN));
     }
 
     #[test]
