@@ -22,6 +22,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time between two responses. Nodes send one every two seconds.
 const SILENCE: Duration = Duration::from_secs(5);
 
+type Joined = Result<Place, NotJoined>;
+
 /// One call of [`Client::campaign`].
 pub(super) struct Waiter<'a> {
     client: &'a Client,
@@ -34,6 +36,7 @@ pub(super) struct Waiter<'a> {
 /// A place in the queue. The waiter leaves when this is dropped.
 pub(super) struct Place {
     responses: Streaming<WaitResponse>,
+    last: WaitResponse,
     /// Closes when the link to the node goes down.
     link: ordered_watch::Receiver<()>,
 }
@@ -62,35 +65,53 @@ impl<'a> Waiter<'a> {
     }
 
     /// Waits for a turn, which lasts until the place is dropped. Fails if the time is over, or the key can't be read.
-    pub(super) async fn await_turn(&self) -> Result<Result<Place, NotJoined>, Error> {
+    pub(super) async fn await_turn(&self) -> Result<Joined, Error> {
         if self.wait.is_zero() {
             return Ok(Err(NotJoined::Unavailable));
         }
-        loop {
-            let mut joined = self.join().await;
-            if matches!(joined, Err(NotJoined::Unavailable)) {
-                // A read waits for the leader, and connects to it.
-                self.client.ttl(self.name, Consistency::Lease).await?;
-                joined = self.join().await;
-            }
-            let (mut place, first) = match joined {
-                Ok(joined) => joined,
+        let place = match self.join_at_leader().await? {
+            Ok(place) if !place.last.turn => place,
+            joined => return Ok(joined),
+        };
+        let error = taken(place.last.version);
+        self.report_to_observer(&error);
+        timeout(self.time_left(), self.stay_until_turn(place)).await.unwrap_or(Err(error))
+    }
+
+    /// Joins again whenever the place is lost.
+    async fn stay_until_turn(&self, mut place: Place) -> Result<Joined, Error> {
+        while !place.reaches_turn().await {
+            drop(place);
+            place = match self.rejoin().await? {
+                Ok(place) => place,
                 Err(reason) => return Ok(Err(reason)),
             };
-            if first.turn {
-                return Ok(Ok(place));
+        }
+        Ok(Ok(place))
+    }
+
+    /// Retries for as long as the cluster is unavailable.
+    async fn rejoin(&self) -> Result<Joined, Error> {
+        sleep(self.client.pause(backoff::RELEASED)).await;
+        loop {
+            match self.join_at_leader().await {
+                Err(error) if error.is_temporary() => sleep(self.client.pause(backoff::CLAIM)).await,
+                joined => return joined,
             }
-            let error = Error { outcome: Outcome::NotExecuted, ..taken(first.version) };
-            self.report_to_observer(&error);
-            if timeout(self.time_left(), place.reaches_turn()).await.map_err(|_| error)? {
-                return Ok(Ok(place));
-            }
-            drop(place);
-            sleep(self.client.pause(backoff::RELEASED)).await;
         }
     }
 
-    async fn join(&self) -> Result<(Place, WaitResponse), NotJoined> {
+    async fn join_at_leader(&self) -> Result<Joined, Error> {
+        let joined = self.join().await;
+        if !matches!(joined, Err(NotJoined::Unavailable)) {
+            return Ok(joined);
+        }
+        // A read waits for the leader, and connects to it.
+        self.client.ttl(self.name, Consistency::Lease).await?;
+        Ok(self.join().await)
+    }
+
+    async fn join(&self) -> Joined {
         let shared = self.client.shared();
         let (leader, bearer) = shared.with(|engine| {
             let router = &engine.cluster.router;
@@ -105,10 +126,10 @@ impl<'a> Waiter<'a> {
             let mut responses =
                 LocksClient::with_interceptor(channel, bearer).wait(request).await?.into_inner();
             let first = responses.message().await?;
-            Ok::<_, tonic::Status>(first.map(|first| (Place { responses, link }, first)))
+            Ok::<_, tonic::Status>(first.map(|last| Place { responses, last, link }))
         };
         match timeout(JOIN_TIMEOUT, call).await {
-            Ok(Ok(Some(joined))) => Ok(joined),
+            Ok(Ok(Some(place))) => Ok(place),
             Ok(Err(status)) if is_refusal(status.code()) => Err(NotJoined::Refused),
             Ok(Ok(None) | Err(_)) | Err(_) => Err(NotJoined::Unavailable),
         }
@@ -120,7 +141,7 @@ impl<'a> Waiter<'a> {
         if let Some(observer) = self.client.shared().observer()
             && let Some(number) = observer.on_write(&claim)
         {
-            observer.on_write_end(number, &Err(error.clone()));
+            observer.on_write_end(number, &Err(Error { outcome: Outcome::NotExecuted, ..error.clone() }));
         }
     }
 }
@@ -128,17 +149,16 @@ impl<'a> Waiter<'a> {
 impl Place {
     /// Returns `false` if the queue or the connection ends before the turn.
     async fn reaches_turn(&mut self) -> bool {
-        loop {
+        while !self.last.turn {
             let response = tokio::select! {
                 biased;
                 response = timeout(SILENCE, self.responses.message()) => response,
                 _ = self.link.changed() => return false,
             };
             let Ok(Ok(Some(response))) = response else { return false };
-            if response.turn {
-                return true;
-            }
+            self.last = response;
         }
+        true
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use client::{ClaimOptions, Client, Consistency, ErrorKind, Transaction};
+use client::{ClaimOptions, Client, Consistency, ErrorKind, Outcome, Transaction};
 use kvstore::key::shard_of;
 use parking_lot::Mutex;
 use testcluster::{Mode, TestCluster};
@@ -318,5 +318,26 @@ async fn many_silent_waiters_delay_a_free_lock_only_briefly() -> Result<()> {
     let waiters = Waiters::of_new_clients(&cluster, 4).await?;
     claim.release().await?;
     timeout(3 * SECOND, waiters.tasks.join_all()).await?;
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_ends_on_time_during_an_outage() -> Result<()> {
+    for wait in [2 * SECOND, 30 * SECOND] {
+        let cluster = start().await?;
+        let client = cluster.client().await?;
+        let claim = client.lock(LOCK, ONCE).await?;
+        let outage = async {
+            sleep(SECOND).await;
+            for node in 1..EMPTY_NODE {
+                cluster.crash(node).await.unwrap().keep();
+            }
+        };
+        let lock = timeout(wait + SECOND / 10, client.lock(LOCK, ClaimOptions { wait, ..ONCE }));
+        let (result, ()) = tokio::join!(lock, outage);
+        let error = result?.unwrap_err();
+        assert_eq!(error.kind, ErrorKind::Mismatch { version: claim.token() });
+        assert_eq!(error.outcome, Outcome::Executed);
+    }
     Ok(())
 }
