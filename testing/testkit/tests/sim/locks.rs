@@ -341,3 +341,21 @@ async fn a_wait_ends_on_time_during_an_outage() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn readers_do_not_delay_the_only_user_of_a_lock() -> Result<()> {
+    let cluster = start().await?;
+    let client = cluster.client().await?;
+    // A waiter that gives up leaves a queue that has seen a reader.
+    let mut claim = client.lock(LOCK, ONCE).await?;
+    let place = join(&mut connect(&cluster, EMPTY_NODE).await?).await?;
+    client.get(LOCK, Consistency::Linearizable).await?;
+    drop(place);
+    for _ in 0..10 {
+        sleep(SECOND / 2).await;
+        client.get(LOCK, Consistency::Linearizable).await?;
+        claim.release().await?;
+        claim = client.lock(LOCK, ClaimOptions { wait: SECOND / 10, ..ONCE }).await?;
+    }
+    Ok(())
+}

@@ -5,7 +5,8 @@
 //!
 //! Clients of release 0.5.0 and plain gRPC clients don't queue. These *outsiders* read the key, and claim it when it is
 //! absent. A busy queue would always be faster, so it leaves them a *gap* now and then. A turn lies between
-//! any two gaps, so gaps can't starve the queue.
+//! any two gaps, so gaps can't starve the queue. An outsider may be a mere reader, so a waiter that finds the lock
+//! free and is first never waits for a gap.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -77,7 +78,7 @@ enum Outsiders {
     Passed {
         since: Instant,
     },
-    /// They have called again after that, and after the queue's patience. The next offer is a gap.
+    /// They have called again after that, and after the queue's patience. The next handover is a gap.
     Starving,
 }
 
@@ -186,8 +187,14 @@ impl Queue {
                 self.offer = Offer::None;
             }
             Offer::Gap { until } if now >= until => self.end_gap((2 * self.patience).min(PATIENCE_MAX)),
+            Offer::Gap { .. } if !self.has_first_waited() => self.offer = Offer::None,
             Offer::None | Offer::Anyone | Offer::Turn { .. } | Offer::Gap { .. } => {}
         }
+    }
+
+    /// Whether there is a first waiter, and it has been asked to wait.
+    fn has_first_waited(&self) -> bool {
+        self.waiters.keys().next().is_some_and(|first| !self.newcomers.contains(first))
     }
 
     fn end_gap(&mut self, patience: Duration) {
@@ -205,12 +212,12 @@ impl Queue {
             return;
         };
         match self.outsiders {
-            Outsiders::None | Outsiders::Passed { .. } => {}
-            Outsiders::Seen { since } => self.outsiders = Outsiders::Passed { since },
-            Outsiders::Starving => {
+            Outsiders::Starving if self.has_first_waited() => {
                 self.offer = Offer::Gap { until: now + GAP };
                 return;
             }
+            Outsiders::Seen { since } => self.outsiders = Outsiders::Passed { since },
+            Outsiders::None | Outsiders::Passed { .. } | Outsiders::Starving => {}
         }
         self.offer = Offer::Turn { rank, until: now + turn_length, length: turn_length };
         self.last_turn = now;
@@ -346,6 +353,21 @@ mod tests {
             now += SECOND;
             queue.on_outsider(now);
         }
+    }
+
+    #[test]
+    fn a_gap_ends_when_its_waiters_have_left() {
+        let now = Instant::now();
+        let mut queue = Queue::new(now);
+        let (rank, mut waiter) = queue.join(Duration::ZERO, now);
+        queue.on_version(HELD, now);
+        queue.outsiders = Outsiders::Starving;
+        queue.on_version(None, now);
+        assert!(!has_turn(&mut waiter));
+        queue.leave(rank, now);
+        let (_, mut newcomer) = queue.join(Duration::ZERO, now);
+        queue.on_version(None, now);
+        assert!(has_turn(&mut newcomer));
     }
 
     #[test]
