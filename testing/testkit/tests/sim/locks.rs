@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use client::{ClaimOptions, Client, Consistency, ErrorKind, Outcome, Transaction};
+use client::{ClaimOptions, Client, Consistency, ErrorKind, Outcome, SnapshotOptions, Transaction};
 use kvstore::key::shard_of;
 use parking_lot::Mutex;
 use testcluster::{Mode, TestCluster};
@@ -358,4 +358,77 @@ async fn readers_do_not_delay_the_only_user_of_a_lock() -> Result<()> {
         claim = client.lock(LOCK, ClaimOptions { wait: SECOND / 10, ..ONCE }).await?;
     }
     Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_keep_their_order_during_cluster_snapshots() -> Result<()> {
+    let cluster = start().await?;
+    let client = cluster.client().await?;
+    let claim = client.lock(LOCK, ONCE).await?;
+    let waiters = Waiters::of_new_clients(&cluster, 50).await?;
+    claim.release().await?;
+    for _ in 0..3 {
+        client.snapshot(SnapshotOptions::default()).await?;
+    }
+    waiters.finish_in_order(5 * SECOND).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_that_is_cut_off_is_passed_and_gets_the_lock_later() -> Result<()> {
+    let cluster = start().await?;
+    let claim = cluster.client().await?.lock(LOCK, ONCE).await?;
+    let client = cluster.client().await?;
+    let mut waiters = Waiters::default();
+    waiters.add(&client).await;
+    waiters.add(&cluster.client().await?).await;
+    let cut = cluster.cut_off(&client).await?;
+    claim.release().await?;
+    sleep(SECOND).await;
+    assert_eq!(*waiters.order.lock(), [1]);
+    sleep(30 * SECOND).await;
+    cut.heal().await?;
+    timeout(5 * SECOND, waiters.tasks.join_all()).await?;
+    cluster.check().all().await?;
+    Ok(())
+}
+
+/// Takes the lock ten times, and checks that its tokens grow.
+async fn take_often(client: &Client, last_token: &Mutex<u64>) {
+    for _ in 0..10 {
+        let claim = client.lock(LOCK, ClaimOptions::default()).await.unwrap();
+        let earlier = std::mem::replace(&mut *last_token.lock(), claim.token());
+        assert!(earlier < claim.token());
+        sleep(SECOND / 2).await;
+        let _may_expire = claim.release().await;
+    }
+}
+
+/// Each of these seeds runs twice, and both runs must be equal.
+#[test]
+fn all_waiters_get_the_lock_after_faults_of_nodes_and_clients() {
+    let result = TestCluster::builder().shards(SHARDS).seeds(0..2).run(async |cluster| {
+        let one = cluster.client().await?;
+        let other = cluster.client().await?;
+        let faults = async {
+            let mut rng = cluster.rng("faults");
+            for round in 0..6 {
+                let _of_client = match round % 3 {
+                    0 => cluster.cut_off(&one).await?,
+                    1 => cluster.drop_replies(&one).await?,
+                    _ => cluster.delay_requests(&one, 2 * SECOND).await?,
+                };
+                let _of_node = cluster.any_fault(&mut rng).await?;
+                sleep(3 * SECOND).await;
+            }
+            cluster.heal().await
+        };
+        let token = Mutex::new(0);
+        let take = |client| take_often(client, &token);
+        let ((), (), (), (), healed) =
+            tokio::join!(take(&one), take(&one), take(&other), take(&other), faults);
+        healed?;
+        cluster.check().all().await?;
+        Ok(())
+    });
+    result.unwrap();
 }
