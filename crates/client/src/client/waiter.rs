@@ -14,7 +14,7 @@ use wire::v2::{WaitRequest, WaitResponse};
 use super::Client;
 use super::lock_key::taken;
 use crate::backoff;
-use crate::error::{Error, Outcome};
+use crate::error::{Error, ErrorKind};
 use crate::options::Consistency;
 
 /// Timeout of the first response. By then, the client's other calls would try another node.
@@ -73,8 +73,8 @@ impl<'a> Waiter<'a> {
             Ok(place) if !place.last.turn => place,
             joined => return Ok(joined),
         };
+        self.report_to_observer();
         let error = taken(place.last.version);
-        self.report_to_observer(&error);
         timeout(self.time_left(), self.stay_until_turn(place)).await.unwrap_or(Err(error))
     }
 
@@ -135,13 +135,15 @@ impl<'a> Waiter<'a> {
         }
     }
 
-    /// Shows the wait as a refused claim, so that a test cluster can name the waiters of a deadlock.
-    fn report_to_observer(&self, error: &Error) {
+    /// Shows the wait as a claim that wasn't executed, so that a test cluster can name the waiters of a deadlock. A
+    /// mismatch would enter the history as proof that the key exists now.
+    fn report_to_observer(&self) {
         let claim = Op::Claim { key: self.name, value: &[], ttl_ms: 1 };
         if let Some(observer) = self.client.shared().observer()
             && let Some(number) = observer.on_write(&claim)
         {
-            observer.on_write_end(number, &Err(Error { outcome: Outcome::NotExecuted, ..error.clone() }));
+            let error = Error::not_executed(ErrorKind::Busy, "the client waits for its turn");
+            observer.on_write_end(number, &Err(error));
         }
     }
 }
