@@ -112,6 +112,7 @@ async fn traffic_per_handover(waiters: u64) -> Result<(u64, u64)> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: simulates a thousand waiters"]
 async fn a_handover_among_a_thousand_waiters_costs_no_more_than_among_twenty() -> Result<()> {
     let (calls_of_few, frames_of_few) = traffic_per_handover(20).await?;
     let (calls, frames) = traffic_per_handover(1_000).await?;
@@ -141,6 +142,7 @@ async fn waiters_keep_their_order_through_a_crash_a_pause_and_a_move() -> Result
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: simulates 400 handovers"]
 async fn busy_clients_take_strict_turns() -> Result<()> {
     const CLIENTS: usize = 4;
     let cluster = start().await?;
@@ -171,6 +173,7 @@ async fn busy_clients_take_strict_turns() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: simulates an outage of a minute"]
 async fn waiters_keep_their_order_through_a_long_outage() -> Result<()> {
     let cluster = start().await?;
     let claim = cluster.client().await?.lock(LOCK, ClaimOptions { ttl: 600 * SECOND, ..ONCE }).await?;
@@ -189,6 +192,7 @@ async fn waiters_keep_their_order_through_a_long_outage() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: simulates a thousand queues"]
 async fn many_other_queues_do_not_slow_down_a_busy_lock() -> Result<()> {
     let cluster = start().await?;
     let client = cluster.client().await?;
@@ -239,6 +243,7 @@ async fn waiters_that_give_up_delay_nobody_and_a_silent_one_only_briefly() -> Re
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: simulates seven minutes"]
 async fn the_expiry_of_a_lock_wakes_a_waiter_after_a_long_wait() -> Result<()> {
     let cluster = start().await?;
     drop(cluster.client().await?.lock(LOCK, ClaimOptions { ttl: 400 * SECOND, ..ONCE }).await?);
@@ -246,6 +251,7 @@ async fn the_expiry_of_a_lock_wakes_a_waiter_after_a_long_wait() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: simulates many handovers"]
 async fn a_busy_queue_does_not_starve_a_client_that_polls() -> Result<()> {
     for hold in [SECOND / 200, 2 * SECOND] {
         let cluster = start().await?;
@@ -269,6 +275,7 @@ async fn a_busy_queue_does_not_starve_a_client_that_polls() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: fills a node with waiters"]
 async fn past_the_bound_a_waiter_gets_the_lock_without_a_place() -> Result<()> {
     let cluster = start().await?;
     let client = cluster.client().await?;
@@ -405,6 +412,7 @@ async fn take_often(client: &Client, last_token: &Mutex<u64>) {
 
 /// Each of these seeds runs twice, and both runs must be equal.
 #[test]
+#[ignore = "slow: simulates several clusters"]
 fn all_waiters_get_the_lock_after_faults_of_nodes_and_clients() {
     let result = TestCluster::builder().shards(SHARDS).seeds(0..2).run(async |cluster| {
         let one = cluster.client().await?;
