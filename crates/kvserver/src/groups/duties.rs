@@ -37,6 +37,7 @@ use crate::groups::client::{GroupClient, TakeAnswers};
 use crate::groups::failpoints::{Crash, Point};
 use crate::groups::moves::Moves;
 use crate::groups::outbox::OutboundMessage;
+use crate::groups::responses::{HOLD_MAX, Responses, RoundId};
 use crate::groups::votes::take_large;
 use crate::node::context::NodeContext;
 
@@ -48,6 +49,8 @@ const RETRY: Duration = Duration::from_millis(60);
 /// How long it may take until an answer is applied from the group's own log. If the duty still exists
 /// afterwards, the answer was lost.
 const LOGGED: Duration = Duration::from_millis(250);
+// A held answer must have time to reach the log, or its message would be sent again.
+const _: () = assert!(2 * (HOLD_MAX.as_millis() + POLL_INTERVAL.as_millis()) <= LOGGED.as_millis());
 /// Maximum time for which acknowledgements wait to share a batch with other commands. No client or lock waits for them.
 const ACK_DELAY: Duration = Duration::from_millis(5);
 /// Delay before a duty that isn't urgent is performed, and before a group that got the answer `Waiting` sends its
@@ -102,6 +105,8 @@ pub(crate) struct Duties {
     /// Maximum time that an attempt of a transaction waits for its votes.
     prepare_timeout: Duration,
     tasks: Mutex<HashMap<Task, RetryState>>,
+    /// Votes and acknowledgements that wait for those of the other participants.
+    responses: Mutex<Responses>,
     /// Acknowledgements that aren't submitted yet. A group is listed while a timer runs for it.
     acks: Mutex<BTreeMap<GroupRef, Vec<TxnCommand>>>,
     /// Notified when a move can continue.
@@ -125,6 +130,7 @@ impl Duties {
             prepare_timeout: Duration::from_micros(serving.prepare_timeout_us),
             groups,
             tasks: Mutex::default(),
+            responses: Mutex::default(),
             acks: Mutex::default(),
             wake: Notify::new(),
             nobody: Arc::new(NullSink),
@@ -200,7 +206,9 @@ impl Duties {
         }
         let expired = self.expired(&messages, now);
         self.send_due(messages, now);
-        self.log(expired);
+        let mut commands = self.responses.lock().release(&expired, now);
+        commands.extend(expired);
+        self.log(commands);
         self.forget(began, &led, &read, next);
         let stores = led.iter().filter(|group| **group != SHARDMASTER).count();
         is_complete && read.len() == stores && self.tasks.lock().is_empty()
@@ -264,6 +272,8 @@ impl Duties {
         for message in &messages {
             self.crash.reached(Point::before_send(&message.duty.command));
         }
+        let rounds = messages.iter().filter_map(|it| RoundId::of_message(it.by, &it.duty.command));
+        self.responses.lock().on_sent(rounds);
         let duties = self.clone();
         let take: TakeAnswers = Arc::new(move |answered| duties.take_answers(answered));
         self.start_bundles(&messages);
@@ -300,13 +310,14 @@ impl Duties {
     /// an answer is sent again soon.
     fn take_answers(self: &Arc<Duties>, answered: Vec<(OutboundMessage, Option<TxnAnswer>)>) {
         let now = Instant::now();
-        let mut commands = Vec::new();
+        let (mut commands, mut ended) = (Vec::new(), Vec::new());
         let mut tasks = self.tasks.lock();
         for (OutboundMessage { by, duty }, answer) in answered {
             if let Some(state) = tasks.get_mut(&task_of(by, &duty)) {
                 let pause = state.pause_after(answer.as_ref());
                 state.due = Some(now + pause);
             }
+            ended.extend(RoundId::of_message(by, &duty.command));
             let Some(answer) = answer else { continue };
             self.crash.reached(Point::after_response(&duty.command, &answer));
             commands.extend(duty.take(answer).map(|command| (by, command)));
@@ -316,7 +327,8 @@ impl Duties {
             let duties = self.clone();
             self.context.env.spawn(async move { duties.log(votes.checked(&duties.context).await) });
         }
-        self.log(commands);
+        let ready = self.responses.lock().on_answers(&ended, commands, now);
+        self.log(ready);
     }
 
     /// Submits commands to the groups' own logs.

@@ -10,5 +10,6 @@ pub(crate) mod failpoints;
 pub(crate) mod members;
 mod moves;
 mod outbox;
+mod responses;
 mod search;
 mod votes;
