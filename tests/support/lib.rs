@@ -20,6 +20,7 @@ pub mod proxy;
 pub mod released;
 pub mod replacement;
 pub mod root;
+pub mod scaling;
 pub mod work;
 
 /// Returns a command that runs cargo without the variables that cargo sets for this test. With them, build

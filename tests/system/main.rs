@@ -41,6 +41,7 @@ mod retries;
 mod roles;
 mod rotation;
 mod salvage;
+mod scaling;
 mod security;
 mod sharded;
 mod short_terms;

@@ -22,6 +22,10 @@ use crate::mode::{BINARY_VARIABLE, MODE_VARIABLE, Mode};
 
 /// Maximum number of attempts to start the cluster. Another program may take one of the chosen ports.
 const TRIES: u32 = 3;
+/// Maximum number of nodes with real ports and files.
+const NODES_MAX: u32 = 15;
+/// Maximum number of simulated nodes. It is the largest cluster that the measurements of scaling start.
+const SIMULATED_NODES_MAX: u32 = 48;
 const POLL: Duration = Duration::from_millis(20);
 /// The start of the addresses in [`simulated_configs`]. Simulated clusters of earlier releases had them too.
 const PRIVATE_NETWORK: &str = "10.0.0.";
@@ -87,7 +91,8 @@ impl Builder {
     }
 
     /// Number of nodes over which the groups are spread. The shardmaster and group 1 have the first nodes, and each further
-    /// group has the next ones. So `nodes(9).groups(3)` puts group 2 on the nodes 4, 5 and 6.
+    /// group has the next ones. So `nodes(9).groups(3)` puts group 2 on the nodes 4, 5 and 6. The maximum is 15, or
+    /// 48 in a simulation.
     pub fn nodes(mut self, nodes: u32) -> Builder {
         self.nodes = Some(nodes);
         self
@@ -201,9 +206,10 @@ impl Builder {
             return Err(Error::Invalid(format!("{} replicas: from 1 to 15 are possible", self.replicas)));
         }
         let layout = self.layout();
-        if !(self.replicas..=15).contains(&layout.nodes) {
+        let nodes_max = if mode == Mode::Sim { SIMULATED_NODES_MAX } else { NODES_MAX };
+        if !(self.replicas..=nodes_max).contains(&layout.nodes) {
             return Err(Error::Invalid(format!(
-                "{} nodes: from {} to 15 are possible",
+                "{} nodes: from {} to {nodes_max} are possible",
                 layout.nodes, self.replicas
             )));
         }
@@ -213,8 +219,9 @@ impl Builder {
                 format!("{} replicas: on more nodes, at most {VOTERS_MAX} are possible", self.replicas);
             return Err(Error::Invalid(message));
         }
-        if self.spares > 15 - layout.nodes {
-            return Err(Error::Invalid(format!("{} spares: a cluster has at most 15 nodes", self.spares)));
+        if self.spares > nodes_max - layout.nodes {
+            let message = format!("{} spares: a cluster has at most {nodes_max} nodes", self.spares);
+            return Err(Error::Invalid(message));
         }
         if mode == Mode::Live {
             files::make_room(layout.nodes + self.spares)?;
