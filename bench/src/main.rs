@@ -16,6 +16,7 @@ mod plot;
 mod rates;
 mod report;
 mod sample;
+mod scale;
 mod spread;
 mod store;
 mod transfers;
@@ -52,6 +53,8 @@ enum Command {
     Compare(compare::CompareArgs),
     /// Measure Synod while one parameter grows
     Grow(grow::GrowArgs),
+    /// Measure the CPU time of the busiest node while the cluster grows
+    Scale(scale::ScaleArgs),
     /// Measure the speed of checkpoints, snapshots and shard moves
     Rates(rates::RatesArgs),
     /// Compare imports, deletes of a prefix and shard moves with another build and with etcd
@@ -85,6 +88,7 @@ async fn main() -> Result<()> {
         match &arguments.command {
             Command::Compare(args) => compare::run(args, &place, &arguments.out).await,
             Command::Grow(args) => grow::run(args, &place, &arguments.out).await,
+            Command::Scale(args) => scale::run(args, &place, &arguments.out).await,
             Command::Rates(args) => rates::run(args, &place, &arguments.out).await,
             Command::Bulk(args) => bulk::run(args, &place, &arguments.out).await,
             Command::Core(_) => unreachable!("it needs no nodes"),

@@ -3,6 +3,7 @@
 mod etcd;
 mod nodes;
 mod plain;
+pub(crate) mod sharded;
 mod synod;
 mod zookeeper;
 
