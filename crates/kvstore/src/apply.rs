@@ -387,23 +387,16 @@ impl StateMachine for Store {
         }
     }
 
+    fn query_if_short(&self, query: &Query) -> Option<Answer> {
+        scan::scan_if_short(self, query)
+    }
+
     fn query(&self, query: &Query) -> Answer {
         match query {
             Query::Get { shard, key } => scan::get(self, *shard, key),
             Query::Ttl { shard, key } => scan::ttl(self, *shard, key),
             Query::Keys(_) | Query::KeysAndRevisions(..) => read_keys::read(self, query),
-            Query::Scan { shards, prefix, limit, keys_only } => {
-                match scan::scan(self, shards, prefix, *limit, *keys_only) {
-                    Ok((pages, _)) => Answer::Page(pages),
-                    Err(refused) => refused,
-                }
-            }
-            Query::ScanTtls { shards, prefix, limit } => {
-                match scan::scan(self, shards, prefix, *limit, false) {
-                    Ok((pages, ttls)) => Answer::PageWithTtls { pages, ttls },
-                    Err(refused) => refused,
-                }
-            }
+            Query::Scan { .. } | Query::ScanTtls { .. } => scan::scan(self, query),
             Query::Pull { shard, epoch, at } => {
                 let state = self.shard_state(*shard);
                 state.map_or(Answer::Invalid, |state| {

@@ -292,6 +292,16 @@ impl StateMachine for Machine {
         }
     }
 
+    /// A scan reads the visible state, as in [`Store::query_visible`] (P14).
+    fn query_if_short(&self, query: &Query) -> Option<Answer> {
+        let (Machine::Store(store), Query::Store(query) | Query::SizeLimited(query)) = (self, query) else {
+            return None;
+        };
+        let answer = store.visible()?.query_if_short(query)?;
+        debug_assert_eq!(answer, store.query_visible(query), "P7: both ways to scan give the same answer");
+        Some(Answer::Store(answer))
+    }
+
     fn prefetch(&self, queries: &mut dyn Iterator<Item = &Query>) {
         if let Machine::Store(store) = self {
             store.prefetch(&mut queries.filter_map(|query| match query {

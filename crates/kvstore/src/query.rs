@@ -17,6 +17,12 @@ use crate::txn::{TxnDuty, TxnStatus};
 pub const SCAN_PAIRS_MAX: u32 = 1000;
 /// Maximum size of the keys and values in one page of a scan, in bytes. A page may always hold one pair.
 pub const SCAN_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of pairs in a short page. Copying them takes about as long as handing the scan to another thread.
+pub const SHORT_SCAN_PAIRS_MAX: u32 = 100;
+/// Maximum size of the keys and values in a short page, in bytes: that of the largest value that a get copies at once.
+pub const SHORT_SCAN_BYTES_MAX: usize = LARGE_BYTES;
+/// Maximum number of shards of a short scan, each of which costs a search. A cluster has this many by default.
+pub const SHORT_SCAN_SHARDS_MAX: usize = 256;
 /// Values larger than this, in bytes, aren't copied until there is room for them in the client's reply
 /// stream.
 pub const LARGE_BYTES: usize = 64 << 10;
@@ -133,6 +139,16 @@ pub enum Values {
 }
 
 impl Query {
+    /// Whether this is a scan whose page may well be short. A scan that continues with a high limit has filled a page
+    /// before. The result affects only the cost of a scan, and never its answer.
+    pub fn may_be_short_scan(&self) -> bool {
+        let (Query::Scan { shards, limit, .. } | Query::ScanTtls { shards, limit, .. }) = self else {
+            return false;
+        };
+        let continues = shards.first().is_some_and(|cursor| cursor.after.is_some());
+        shards.len() <= SHORT_SCAN_SHARDS_MAX && (*limit <= SHORT_SCAN_PAIRS_MAX || !continues)
+    }
+
     /// The number of cursors in an encoded scan, without decoding them. `None` for any other query.
     pub fn peek_cursor_count(encoded: &[u8]) -> Option<u64> {
         /// The positions of `Scan` and `ScanTtls` in the enum. Both begin with their cursors.

@@ -1,6 +1,7 @@
 //! Reads of keys. A scan merges its shards by key and stops at the first pair that doesn't fit. So all pairs
 //! that it leaves out are above those that it returns, and a client can merge pages and continue. In each
-//! shard, it reads only the returned pairs and one path from the root.
+//! shard, it reads only the returned pairs and one path from the root. It chooses all pairs before it copies any, so
+//! it can tell cheaply whether its page is short (ADR 75).
 //!
 //! A page also ends before the first key that a transaction is about to change, whether the key exists yet or
 //! not. If this leaves no pairs, the scan waits, as a read of one key does. Its page may then be a single
@@ -11,10 +12,13 @@ use std::collections::{BTreeSet, BinaryHeap};
 
 use shardmaster::ids::ShardId;
 
-use crate::btree::Value;
+use crate::btree::{Value, first_keys};
 use crate::key::{first_after, has_prefix};
 use crate::limits::KEY_BYTES_MAX;
-use crate::query::{Answer, Pair, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, ShardCursor, ShardPage, Ttl, WatchedKeys};
+use crate::query::{
+    Answer, Pair, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, SHORT_SCAN_BYTES_MAX, SHORT_SCAN_PAIRS_MAX,
+    ShardCursor, ShardPage, Ttl, WatchedKeys,
+};
 use crate::shard::Shard;
 use crate::store::Store;
 
@@ -60,71 +64,153 @@ pub(crate) fn ttl_ms(store: &Store, shard: &Shard, value: Value<'_>) -> Option<u
     Some(value.deadline()?.saturating_sub(shard.time_ms(store.led_time.ms)))
 }
 
-/// The pages of a scan, and the time in ms until each of its keys expires that does.
-type Scanned = (Vec<ShardPage>, Vec<(Vec<u8>, u64)>);
-
-/// The next pairs of several shards. Returns another answer if the scan is refused.
-pub(crate) fn scan(
-    store: &Store,
-    cursors: &[ShardCursor],
-    prefix: &[u8],
+/// The arguments of [`Query::Scan`] and [`Query::ScanTtls`].
+#[derive(Clone, Copy)]
+struct Scan<'a> {
+    cursors: &'a [ShardCursor],
+    prefix: &'a [u8],
     limit: u32,
     keys_only: bool,
-) -> Result<Scanned, Answer> {
-    let ids: BTreeSet<ShardId> = cursors.iter().map(|cursor| cursor.shard).collect();
-    let longest = cursors.iter().filter_map(|c| c.after.as_ref()).map(Vec::len).max().unwrap_or(0);
-    if ids.len() != cursors.len() || longest.max(prefix.len()) > KEY_BYTES_MAX {
-        return Err(Answer::Invalid);
-    }
-    if let Some(answer) = ids.into_iter().find_map(|id| Some(store.shard(id).err()?.answer(id))) {
-        return Err(answer);
-    }
-    let mut rest: Vec<_> = cursors
-        .iter()
-        .filter_map(|cursor| {
-            Some(pairs_after(store.shard(cursor.shard).ok()?, prefix, cursor.after.as_deref()))
-        })
-        .collect();
-    let mut pages: Vec<ShardPage> =
-        cursors.iter().map(|c| ShardPage { shard: c.shard, pairs: Vec::new(), end: false }).collect();
+    with_ttls: bool,
+}
 
-    let locked = cursors.iter().filter_map(|cursor| {
-        let (key, _) = written(store, cursor.shard, prefix, cursor.after.as_deref()).next()?;
-        Some(key)
-    });
-    let locked = locked.min();
+/// The pairs of a page, before they are copied. Shards are named by the position of their cursor.
+struct Selection<'a> {
+    shards: Vec<&'a Shard>,
+    /// The pairs in key order, each with its shard.
+    pairs: Vec<(usize, Found<'a>)>,
+    /// The shards that have further pairs.
+    unfinished: Vec<usize>,
+}
 
-    // The next pair of each shard, lowest key first.
-    let mut next: BinaryHeap<_> = rest
-        .iter_mut()
-        .enumerate()
-        .filter_map(|(at, pairs)| pairs.next().map(|p| Reverse((p, at))))
-        .collect();
-    let mut room = Room::new(limit);
-    let (mut last, mut ttls) = (None, Vec::new());
-    while let Some(Reverse((pair, at))) = next.peek()
-        && (last.is_none() || locked.is_none_or(|locked| pair.key < locked))
-        && room.take(pair, keys_only)
-    {
-        let at = *at;
-        last = Some(pair.key);
-        pages[at].pairs.push(pair.to_pair(keys_only));
-        if let Ok(shard) = store.shard(cursors[at].shard)
-            && let Some(ttl_ms) = ttl_ms(store, shard, pair.value)
-        {
-            ttls.push((pair.key.to_vec(), ttl_ms));
+/// Answers a scan with the next pairs of its shards.
+pub(crate) fn scan(store: &Store, query: &Query) -> Answer {
+    let Some(scan) = Scan::of(query) else { return Answer::Invalid };
+    match scan.select(store) {
+        Ok(selection) => scan.copy(store, &selection),
+        Err(refusal) => refusal,
+    }
+}
+
+/// The same answer as that of [`scan`], if the query is a scan with a short page.
+pub(crate) fn scan_if_short(store: &Store, query: &Query) -> Option<Answer> {
+    let scan = Scan::of(query).filter(|_| query.may_be_short_scan())?;
+    // A short page doesn't reach this limit, so it equals the page of any higher one.
+    let limit = scan.limit.min(SHORT_SCAN_PAIRS_MAX + 1);
+    let selection = match (Scan { limit, ..scan }).select(store) {
+        Ok(selection) => selection,
+        Err(refusal) => return Some(refusal),
+    };
+    let bytes: usize = selection.pairs.iter().map(|(_, pair)| pair.bytes(scan.keys_only)).sum();
+    let is_short = selection.pairs.len() <= SHORT_SCAN_PAIRS_MAX as usize && bytes <= SHORT_SCAN_BYTES_MAX;
+    is_short.then(|| scan.copy(store, &selection))
+}
+
+impl<'a> Scan<'a> {
+    fn of(query: &'a Query) -> Option<Scan<'a>> {
+        match *query {
+            Query::Scan { ref shards, ref prefix, limit, keys_only } => {
+                Some(Scan { cursors: shards, prefix, limit, keys_only, with_ttls: false })
+            }
+            Query::ScanTtls { ref shards, ref prefix, limit } => {
+                Some(Scan { cursors: shards, prefix, limit, keys_only: false, with_ttls: true })
+            }
+            _ => None,
         }
-        next.pop();
-        next.extend(rest[at].next().map(|pair| Reverse((pair, at))));
     }
-    let unfinished: BTreeSet<usize> = next.iter().map(|Reverse((_, at))| *at).collect();
-    for (at, page) in pages.iter_mut().enumerate() {
+
+    /// The shard of each cursor. Returns another answer if the scan is refused, which names the lowest shard that isn't
+    /// served.
+    fn shards(&self, store: &'a Store) -> Result<Vec<&'a Shard>, Answer> {
+        let ids = || self.cursors.iter().map(|cursor| cursor.shard);
+        let are_distinct =
+            ids().is_sorted_by(|a, b| a < b) || ids().collect::<BTreeSet<_>>().len() == self.cursors.len();
+        let longest = self.cursors.iter().filter_map(|c| c.after.as_ref()).map(Vec::len).max().unwrap_or(0);
+        if !are_distinct || longest.max(self.prefix.len()) > KEY_BYTES_MAX {
+            return Err(Answer::Invalid);
+        }
+        let mut shards = Vec::with_capacity(self.cursors.len());
+        let mut unserved = Vec::new();
+        for id in ids() {
+            match store.shard(id) {
+                Ok(shard) => shards.push(shard),
+                Err(not_serving) => unserved.push((id, not_serving)),
+            }
+        }
+        match unserved.into_iter().min_by_key(|(id, _)| *id) {
+            Some((id, not_serving)) => Err(not_serving.answer(id)),
+            None => Ok(shards),
+        }
+    }
+
+    /// Chooses the pairs of the page. Returns another answer if the scan is refused.
+    fn select(&self, store: &'a Store) -> Result<Selection<'a>, Answer> {
+        let shards = self.shards(store)?;
+        let after = |at: usize| self.cursors[at].after.as_deref();
+        let first_locked = |(at, shard): (usize, &&'a Shard)| written(shard, self.prefix, after(at)).next();
+        let locked = with_locks(&shards).filter_map(first_locked).map(|(key, _)| key).min();
+
+        // The next key of each shard, lowest first. Most shards of a short listing have none, so a shard gets its
+        // iterator only when its first key is taken.
+        let starts = shards.iter().enumerate();
+        let starts: Vec<_> =
+            starts.map(|(at, s)| (&s.data().pairs, first_after(self.prefix, after(at)))).collect();
+        let mut next = BinaryHeap::new();
+        for (at, key) in first_keys(&starts).into_iter().enumerate() {
+            if let Some(key) = key.filter(|key| has_prefix(key, self.prefix)) {
+                next.push(Reverse((key, at, None)));
+            }
+        }
+        let mut iterators = Vec::new();
+        let mut pairs = Vec::new();
+        let mut room = Room::new(self.limit);
+        while let Some(&Reverse((key, at, iterator))) = next.peek()
+            && (pairs.is_empty() || locked.is_none_or(|locked| key < locked))
+        {
+            let iterator = iterator.unwrap_or_else(|| {
+                iterators.push(pairs_after(shards[at], self.prefix, after(at)).peekable());
+                iterators.len() - 1
+            });
+            let rest = &mut iterators[iterator];
+            let Some(pair) = rest.next_if(|pair| room.take(pair, self.keys_only)) else { break };
+            debug_assert_eq!(pair.key, key, "both searches find the same key");
+            pairs.push((at, pair));
+            next.pop();
+            next.extend(rest.peek().map(|pair| Reverse((pair.key, at, Some(iterator)))));
+        }
+
+        let mut unfinished: Vec<usize> = next.into_iter().map(|Reverse((_, at, _))| at).collect();
         // A locked key above the last pair may exist by the time the next page is read.
-        let may_come =
-            last.is_some_and(|last| written(store, page.shard, prefix, Some(last)).next().is_some());
-        page.end = !unfinished.contains(&at) && !may_come;
+        if let Some((_, last)) = pairs.last() {
+            let may_come = |shard| written(shard, self.prefix, Some(last.key)).next().is_some();
+            unfinished.extend(with_locks(&shards).filter(|(_, shard)| may_come(shard)).map(|(at, _)| at));
+        }
+        Ok(Selection { shards, pairs, unfinished })
     }
-    Ok((pages, ttls))
+
+    /// Copies the pairs into an answer.
+    fn copy(&self, store: &Store, selection: &Selection<'_>) -> Answer {
+        let empty = |cursor: &ShardCursor| ShardPage { shard: cursor.shard, pairs: Vec::new(), end: true };
+        let mut pages: Vec<ShardPage> = self.cursors.iter().map(empty).collect();
+        for (at, pair) in &selection.pairs {
+            pages[*at].pairs.push(pair.to_pair(self.keys_only));
+        }
+        for at in &selection.unfinished {
+            pages[*at].end = false;
+        }
+        if !self.with_ttls {
+            return Answer::Page(pages);
+        }
+        let ttl = |(at, pair): &(usize, Found<'_>)| {
+            ttl_ms(store, selection.shards[*at], pair.value).map(|ttl_ms| (pair.key.to_vec(), ttl_ms))
+        };
+        Answer::PageWithTtls { pages, ttls: selection.pairs.iter().filter_map(ttl).collect() }
+    }
+}
+
+/// The shards that have locks, with their positions.
+fn with_locks<'a, 'b>(shards: &'b [&'a Shard]) -> impl Iterator<Item = (usize, &'b &'a Shard)> {
+    shards.iter().enumerate().filter(|(_, shard)| !shard.txns().locks().is_empty())
 }
 
 /// The next pairs of one shard, with its revision.
@@ -148,13 +234,11 @@ pub(crate) fn state(store: &Store, id: ShardId, keys: &WatchedKeys, after: Optio
 
 /// The keys that transactions are about to change in the rest of a shard's scan, with their locks.
 fn written<'a>(
-    store: &'a Store,
-    shard: ShardId,
+    shard: &'a Shard,
     prefix: &'a [u8],
     after: Option<&'a [u8]>,
 ) -> impl Iterator<Item = (&'a [u8], u64)> {
-    let shard = store.shard(shard).ok();
-    shard.into_iter().flat_map(move |shard| shard.txns().locks().written(prefix, after))
+    shard.txns().locks().written(prefix, after)
 }
 
 /// Whether a scan has to wait, because its first pair, or a key before it, is locked. Only locks for which
@@ -167,7 +251,7 @@ pub(crate) fn is_blocked(
 ) -> bool {
     let first_locked = |cursor: &ShardCursor| {
         let after = cursor.after.as_deref();
-        let mut all = written(store, cursor.shard, prefix, after);
+        let mut all = written(store.shard(cursor.shard).ok()?, prefix, after);
         all.find(|(_, lock)| counts(cursor.shard, *lock)).map(|(key, _)| key.to_vec())
     };
     // A scan with more cursors than there are shards is refused.
@@ -195,7 +279,7 @@ impl Room {
 
     /// Takes the space for a pair, if there is enough. The first pair always fits.
     fn take(&mut self, pair: &Found<'_>, keys_only: bool) -> bool {
-        let bytes = pair.key.len() + if keys_only { 0 } else { pair.value.as_bytes().len() };
+        let bytes = pair.bytes(keys_only);
         let fits = self.pairs > 0 && (self.empty || bytes <= self.bytes);
         if fits {
             self.pairs -= 1;
@@ -206,36 +290,21 @@ impl Room {
     }
 }
 
-/// A pair found in a shard. Ordered by key.
+/// A pair found in a shard.
 struct Found<'a> {
     key: &'a [u8],
     value: Value<'a>,
 }
 
 impl Found<'_> {
+    /// The size that the pair takes in a page.
+    fn bytes(&self, keys_only: bool) -> usize {
+        self.key.len() + if keys_only { 0 } else { self.value.as_bytes().len() }
+    }
+
     fn to_pair(&self, keys_only: bool) -> Pair {
         let value = if keys_only { Vec::new() } else { self.value.as_bytes().to_vec() };
         Pair { key: self.key.to_vec(), value, version: self.value.version() }
-    }
-}
-
-impl PartialEq for Found<'_> {
-    fn eq(&self, other: &Self) -> bool {
-        self.key == other.key
-    }
-}
-
-impl Eq for Found<'_> {}
-
-impl PartialOrd for Found<'_> {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Found<'_> {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        self.key.cmp(other.key)
     }
 }
 

@@ -216,6 +216,12 @@ impl Leaf {
         }
     }
 
+    /// Prefetches the beginning of a key.
+    #[inline]
+    pub(super) fn prefetch_key(&self, at: usize) {
+        prefetch_index(&*self.0, self.start(at));
+    }
+
     /// The first pair whose tag matches the key. Most likely it is the key's pair.
     pub(super) fn likely_pair(&self, key: &[u8]) -> Option<&[u8]> {
         Some(&self.0[self.range(memchr(tag(key), self.tags())?)])

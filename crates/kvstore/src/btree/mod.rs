@@ -9,6 +9,7 @@
 mod block;
 mod deadlines;
 mod leaf;
+mod seek;
 mod siblings;
 
 use std::fmt;
@@ -25,6 +26,7 @@ use crate::usage::Usage;
 
 pub(crate) use crate::btree::block::allocated_in_process;
 pub(crate) use crate::btree::leaf::{Entry, HAS_DEADLINE, Value, are_parts, pair_bytes};
+pub(crate) use crate::btree::seek::first_keys;
 
 /// An ordered map of keys to values with versions. The caller must keep keys within
 /// [`KEY_BYTES_MAX`](crate::limits::KEY_BYTES_MAX) and values within

@@ -169,6 +169,7 @@ proptest! {
                 assert_changes(old, &pairs, from);
             }
         }
+        assert_first_keys(&clones, &probe);
         for (pairs, model) in &clones {
             assert_same(pairs, model);
             assert_sound(pairs);
@@ -183,6 +184,29 @@ proptest! {
             }
         }
     }
+}
+
+/// Searches all maps together, from the probe and from each of their keys.
+fn assert_first_keys(maps: &[(Pairs, Model)], probe: &[u8]) {
+    let mut searches = Vec::new();
+    let mut expected = Vec::new();
+    for (pairs, model) in maps {
+        let keys = model.keys().map(Vec::as_slice).chain([probe]);
+        let bounds = keys.flat_map(|key| [Bound::Included(key), Bound::Excluded(key)]);
+        for from in bounds.chain([Bound::Unbounded]) {
+            searches.push((pairs, from));
+            expected.push(model.range::<[u8], _>((from, Bound::Unbounded)).next().map(|(key, _)| &key[..]));
+        }
+    }
+    assert!(first_keys(&searches) == expected);
+}
+
+#[test]
+fn first_keys_are_found_across_branches_and_beside_an_empty_map() {
+    let (mut pairs, mut model) = (Pairs::default(), Model::new());
+    run(&mut pairs, &mut model, 1, &Step::Fill(vec![1], 20_000));
+    assert!(pairs.branches.children.len() > 1);
+    assert_first_keys(&[(Pairs::default(), Model::new()), (pairs, model)], &[0]);
 }
 
 fn assert_changes(old: &Pairs, new: &Pairs, from: Bound<&[u8]>) {

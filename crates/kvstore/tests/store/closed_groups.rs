@@ -27,7 +27,11 @@ fn read(store: &Store) -> [machine::Answer; 5] {
         }),
         machine::Query::Store(Query::ScanTtls { shards: shards(), prefix: Vec::new(), limit: 9 }),
     ];
-    queries.map(|query| replica.query(&query))
+    queries.map(|query| {
+        let answer = replica.query(&query);
+        assert!(replica.query_if_short(&query).is_none_or(|short| short == answer));
+        answer
+    })
 }
 
 #[test]

@@ -24,6 +24,7 @@ mod read_keys;
 mod room;
 mod salvage;
 mod scan;
+mod scan_reference;
 mod snapshots;
 mod transactions;
 mod watching;

@@ -232,6 +232,10 @@ impl<S: StateMachine> StateMachine for BatchedStateMachine<S> {
         S::is_long(query)
     }
 
+    fn query_if_short(&self, query: &S::Query) -> Option<S::Answer> {
+        self.machine.query_if_short(query)
+    }
+
     fn prefetch(&self, queries: &mut dyn Iterator<Item = &S::Query>) {
         self.machine.prefetch(queries);
     }

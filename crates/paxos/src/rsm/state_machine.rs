@@ -175,6 +175,12 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
         false
     }
 
+    /// Answers a query that [may take long](StateMachine::is_long), if it turns out to be short. That saves the clone and
+    /// the other thread. The answer must equal that of [`StateMachine::query`], and giving up must be quick, too.
+    fn query_if_short(&self, _query: &Self::Query) -> Option<Self::Answer> {
+        None
+    }
+
     /// Announces the next queries, so that their data can be loaded into the CPU cache together. Doesn't
     /// change the state.
     fn prefetch(&self, _queries: &mut dyn Iterator<Item = &Self::Query>) {}
