@@ -359,7 +359,7 @@ mod tests {
     use crate::checkpoint::tests::Machine;
     use crate::node::api::{Sink, WriteFlags};
     use crate::node::calls::queue::Queued;
-    use crate::node::calls::reads::PendingRead;
+    use crate::node::calls::reads::{PendingRead, SHORT_TRIES_MAX};
 
     const ME: NodeId = NodeId(1);
 
@@ -477,6 +477,14 @@ mod tests {
 
         fn query(&self, (): &()) {}
 
+        fn is_long((): &()) -> bool {
+            true
+        }
+
+        fn query_if_short(&self, (): &()) -> Option<()> {
+            Some(())
+        }
+
         fn is_blocked(&self, (): &(), waits_already: bool) -> bool {
             self.is_locked && !waits_already
         }
@@ -571,6 +579,29 @@ mod tests {
 
         hosted.install(locked(), MonotonicTime(0));
         assert_eq!(hosted.read_handler().serve_unblocked(), 0);
+    }
+
+    /// Counts the answers that one thread gives.
+    struct AnswersOf(std::thread::ThreadId, Mutex<usize>);
+
+    impl Sink<Times> for AnswersOf {
+        fn answer(&self, _call: u64, _result: CallResult<Times>, _log_time: u64) {
+            *self.1.lock() += usize::from(std::thread::current().id() == self.0);
+        }
+    }
+
+    #[tokio::test]
+    async fn the_nodes_thread_answers_only_a_limited_number_of_short_queries_at_once() {
+        let mut hosted = leader::<Times>();
+        let sink = Arc::new(AnswersOf(std::thread::current().id(), Mutex::default()));
+        for number in 0..SHORT_TRIES_MAX as u64 + 5 {
+            let caller = Caller { sink: sink.clone(), number };
+            assert!(hosted.reads.push(PendingRead { query: (), caller }, usize::MAX).is_ok());
+        }
+        let round = hosted.begin_round().unwrap();
+        hosted.read_handler().end_round(round, Slot(0));
+        hosted.read_handler().serve_confirmed(1, &Default::default());
+        assert_eq!(*sink.1.lock(), SHORT_TRIES_MAX);
     }
 
     fn id(sequence: u64) -> RequestId {

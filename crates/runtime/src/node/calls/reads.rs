@@ -31,6 +31,9 @@ use crate::node::clock::Clock;
 /// Maximum number of rounds of heartbeats in progress. With a second round, a new read needn't wait for the end of the
 /// first. More rounds would only split the same reads over more messages.
 const ROUNDS_MAX: usize = 2;
+/// Maximum number of long queries that the node's thread tries itself, among the reads that become ready together. A round
+/// may confirm thousands of scans, which must not delay heartbeats and writes.
+pub(crate) const SHORT_TRIES_MAX: usize = 128;
 
 /// A read that hasn't been answered yet.
 pub(crate) struct PendingRead<S: StateMachine> {
@@ -149,18 +152,13 @@ impl<S: StateMachine> ReadHandler<'_, S> {
         if self.machine.is_blocked(&read.query, false) {
             return Err(read);
         }
-        let is_long = S::is_long(&read.query);
-        let found = (!is_long).then(|| self.machine.query(&read.query));
+        let found = self.query_here(&read.query);
         if self.env.now() >= until {
             return Err(read);
         }
         match found {
-            Some(mut found) => {
-                S::age(&mut found, self.unapplied_ms());
-                read.caller.answer(CallResult::Found(found), self.machine.log_time());
-            }
-            // The read uses a clone of the current state.
-            None => self.answer(read),
+            Some(found) => self.deliver(found, &read.caller),
+            None => self.answer_from_clone(read),
         }
         Ok(())
     }
@@ -193,10 +191,11 @@ impl<S: StateMachine> ReadHandler<'_, S> {
         for (_, mut reads) in self.reads.confirmed.extract_if(.., |(needs, _)| *needs <= end) {
             ready.append(&mut reads);
         }
+        let mut tries_left = SHORT_TRIES_MAX;
         for read in ready {
             if !self.machine.is_blocked(&read.query, false) {
                 Counters::add(counter, 1);
-                self.answer(read);
+                self.answer_one_of_many(read, &mut tries_left);
             } else if self.reads.blocked.len() < blocked_max {
                 self.reads.blocked.push(read);
             } else {
@@ -213,21 +212,46 @@ impl<S: StateMachine> ReadHandler<'_, S> {
         let is_free = |read: &mut PendingRead<S>| !self.machine.is_blocked(&read.query, true);
         let free: Vec<_> = self.reads.blocked.extract_if(.., is_free).collect();
         let answered = free.len() as u64;
+        let mut tries_left = SHORT_TRIES_MAX;
         for read in free {
-            self.answer(read);
+            self.answer_one_of_many(read, &mut tries_left);
         }
         answered
     }
 
     /// Answers from the current state, either immediately or from a clone on another thread. Ignores locks.
     pub(crate) fn answer(&self, read: PendingRead<S>) {
-        let unapplied_ms = self.unapplied_ms();
-        if S::is_long(&read.query) {
-            let machine = self.machine.machine().clone();
-            self.env.spawn_blocking(move || answer_from(&machine, &read, unapplied_ms));
-        } else {
-            answer_from(self.machine.machine(), &read, unapplied_ms);
+        match self.query_here(&read.query) {
+            Some(found) => self.deliver(found, &read.caller),
+            None => self.answer_from_clone(read),
         }
+    }
+
+    /// Like [`ReadHandler::answer`], but a long query is tried on this thread only while tries are left.
+    fn answer_one_of_many(&self, read: PendingRead<S>, tries_left: &mut usize) {
+        if S::is_long(&read.query) {
+            if *tries_left == 0 {
+                return self.answer_from_clone(read);
+            }
+            *tries_left -= 1;
+        }
+        self.answer(read);
+    }
+
+    /// The answer to a query, unless it would take this thread too long.
+    fn query_here(&self, query: &S::Query) -> Option<S::Answer> {
+        if S::is_long(query) { self.machine.query_if_short(query) } else { Some(self.machine.query(query)) }
+    }
+
+    fn deliver(&self, mut found: S::Answer, caller: &Caller<S>) {
+        S::age(&mut found, self.unapplied_ms());
+        caller.answer(CallResult::Found(found), self.machine.log_time());
+    }
+
+    fn answer_from_clone(&self, read: PendingRead<S>) {
+        let unapplied_ms = self.unapplied_ms();
+        let machine = self.machine.machine().clone();
+        self.env.spawn_blocking(move || answer_from(&machine, &read, unapplied_ms));
     }
 
     fn unapplied_ms(&self) -> u64 {
