@@ -210,6 +210,7 @@ impl Scan {
 struct Merge {
     prefix: Vec<u8>,
     start: Option<Vec<u8>>,
+    /// In ascending order.
     shards: Vec<ShardProgress>,
     fetched: VecDeque<Pair>,
     last: Option<Vec<u8>>,
@@ -272,9 +273,8 @@ impl Merge {
         let highest = pages.iter().filter_map(|page| page.pairs.last()).map(|pair| pair.key.clone()).max();
         let mut on = false;
         for page in pages {
-            let Some(place) = self.shards.iter_mut().find(|place| place.shard == page.shard) else {
-                continue;
-            };
+            let Ok(at) = self.shards.binary_search_by_key(&page.shard, |place| place.shard) else { continue };
+            let place = &mut self.shards[at];
             if place.end {
                 continue;
             }
