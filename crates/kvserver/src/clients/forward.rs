@@ -238,8 +238,9 @@ pub(crate) struct Forwarder {
     groups: Arc<GroupClient>,
     pub(super) executor: Arc<Executor>,
     context: Arc<NodeContext>,
-    /// Writes have messages of their own, or their answers would wait behind large values.
+    /// Each kind of call has messages of its own, or small answers would wait behind large values and pages.
     reads: Arc<ForwardQueue>,
+    scans: Arc<ForwardQueue>,
     writes: Arc<ForwardQueue>,
     /// Number of searches among the members of a group. Each begins at another member, because a silent one may take all
     /// the time of a call.
@@ -253,6 +254,7 @@ impl Forwarder {
             groups,
             executor,
             reads: ForwardQueue::shared(),
+            scans: ForwardQueue::shared(),
             writes: ForwardQueue::shared(),
             searches: Arc::default(),
         }
@@ -533,15 +535,19 @@ impl Forwarder {
         Ok(self.tried(group, result))
     }
 
-    /// `None` if a unary call must go alone: it is large, its answer is a whole page, or its trace needs a header.
+    /// `None` if a unary call must go alone: it is large, its answer is probably a whole page, or its trace needs a header.
     fn shared_queue(&self, admitted: &Admitted, call: &v1::ForwardedCall) -> Option<&Arc<ForwardQueue>> {
-        if message_bytes(call) > SHARED_BYTES_MAX
-            || admitted.op == Operation::Scan
-            || CallSpan::current().is_some()
-        {
+        if message_bytes(call) > SHARED_BYTES_MAX || CallSpan::current().is_some() {
             return None;
         }
-        Some(if is_write(&admitted.call) { &self.writes } else { &self.reads })
+        match &admitted.call {
+            Call::Write { .. } => Some(&self.writes),
+            Call::Read { .. } if admitted.op != Operation::Scan => Some(&self.reads),
+            Call::Read { query, .. } => {
+                matches!(query, machine::Query::Store(scan) if scan.may_be_short_scan())
+                    .then_some(&self.scans)
+            }
+        }
     }
 
     async fn forward_alone(&self, node: NodeId, group: GroupId, call: v1::ForwardedCall) -> Forwarded {

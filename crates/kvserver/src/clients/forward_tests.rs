@@ -105,6 +105,21 @@ async fn small_calls_that_arrive_together_share_messages() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn short_scans_of_all_groups_share_a_message_and_long_ones_go_alone() {
+    let _clock = hold_clock();
+    let pair = Pair::start();
+    let page = |_: &_| CallResult::Found(machine::Answer::Store(Answer::Page(Vec::new())));
+    *pair.leader.respond.lock() = Some(Box::new(page));
+    for (after, messages) in [("", 1), ("a full page ended here", 20)] {
+        let scan = |_| {
+            pair.follower.scan(Request::new(v1::ScanRequest { after: after.into(), ..Default::default() }))
+        };
+        assert!(join_all((0..10).map(scan)).await.iter().all(Result::is_ok));
+        assert_eq!(pair.take_counts(), [20, messages], "each scan reads two groups");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn each_call_of_a_message_keeps_its_deadline() {
     let _clock = hold_clock();
     let pair = Pair::start();

@@ -15,6 +15,7 @@ use daemon::ports::access::{caller_of, restricted_caller};
 use daemon::ports::backlog::{BacklogPermit, Unfinished};
 use daemon::ports::connections::Connection;
 use daemon::refusal::{Rejected, refusal_of, retry_after, status, status_denied, status_invalid, status_of};
+use futures_util::future::join_all;
 use kvstore::command::{BusyReason, Op, Refusal, Reply, Request as Write, ShardId};
 use kvstore::key::{shard_of, shard_of_prefix};
 use kvstore::machine;
@@ -22,7 +23,7 @@ use kvstore::query::{Answer, LARGE_BYTES, Pair, Query, SCAN_BYTES_MAX, SCAN_PAIR
 use kvstore::routing::SHARDS_MAX;
 use kvstore::txn::{Conflict, Txn, TxnReply};
 use paxos::codec;
-use paxos::ids::{ClientId, LogTime, Sequence};
+use paxos::ids::{ClientId, GroupId, LogTime, Sequence};
 use paxos::mutants::{self, Mutant};
 use rand::RngExt;
 use runtime::api::{CallResult, ReadConsistency};
@@ -66,6 +67,8 @@ const ACK_TIMEOUT: Duration = Duration::from_millis(100);
 const GRANT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of unary calls in progress. Further calls are refused as busy.
 const CALLS_MAX: usize = 4096;
+/// Maximum number of groups that a scan reads at the same time. Each may send a whole page.
+const SCANNED_GROUPS_MAX: usize = 8;
 
 /// The unary service.
 #[derive(Clone)]
@@ -423,7 +426,7 @@ impl Unary {
         scan: &v1::ScanRequest,
         after: Option<&[u8]>,
         limit: u32,
-        budget: &mut CallBudget,
+        budget: &CallBudget,
     ) -> Result<(Vec<Pair>, bool), Status> {
         loop {
             let moved = match self.merged(scan, after, limit, budget).await? {
@@ -443,7 +446,7 @@ impl Unary {
         scan: &v1::ScanRequest,
         after: Option<&[u8]>,
         limit: u32,
-        budget: &mut CallBudget,
+        budget: &CallBudget,
     ) -> Result<Result<Merge, Refusal>, Status> {
         let table = self.context.directory.table();
         if table.shards() == 0 {
@@ -455,37 +458,40 @@ impl Unary {
         );
         let tagged = shard_of_prefix(&scan.prefix, table.shards());
         let may_match = |shard: &ShardId| tagged.is_none_or(|tagged| tagged == *shard);
-        let (mut merge, mut has_paid) = (Merge::default(), false);
-        for group in table.groups.keys().copied() {
+        let shards_of = |group| table.shards_of(group).filter(may_match);
+        let groups: Vec<GroupId> =
+            table.groups.keys().copied().filter(|group| shards_of(*group).next().is_some()).collect();
+        let read = |group| {
             let cursor = |shard| ShardCursor { shard, after: after.map(<[u8]>::to_vec) };
-            let shards: Vec<ShardCursor> = table.shards_of(group).filter(may_match).map(cursor).collect();
-            if shards.is_empty() {
-                continue;
-            }
-            let (prefix, keys_only) = (scan.prefix.to_vec(), scan.keys_only);
-            let query = Query::Scan { shards, prefix, limit, keys_only };
-            let answer = loop {
-                match self
-                    .read(Destination::Group(group), query.clone(), scan.consistency, None, budget)
-                    .await
-                {
-                    Err(_) if !self.context.directory.table().groups.contains_key(&group) => {
+            let shards = shards_of(group).map(cursor).collect();
+            let query =
+                Query::Scan { shards, prefix: scan.prefix.to_vec(), limit, keys_only: scan.keys_only };
+            let mut budget = budget.clone();
+            async move { self.read(Destination::Group(group), query, scan.consistency, None, &mut budget).await }
+        };
+        let mut merge = Merge::default();
+        let mut has_paid = false;
+        for groups in groups.chunks(SCANNED_GROUPS_MAX) {
+            let results = join_all(groups.iter().copied().map(read)).await;
+            has_paid |= results.iter().any(Result::is_ok);
+            for (group, mut result) in groups.iter().zip(results) {
+                while let Err(status) = result {
+                    if !self.context.directory.table().groups.contains_key(group) {
                         return Ok(Err(Refusal::WrongGroup { owner: None }));
                     }
-                    // If the caller repeated the scan, its tenant would pay for the earlier groups again.
-                    Err(status) => match retry_after(&status) {
+                    // If the caller repeated the scan, its tenant would pay for the other groups again.
+                    match retry_after(&status) {
                         Some(pause) if has_paid && !budget.is_over_after(pause) => sleep(pause).await,
                         _ => return Err(status),
-                    },
-                    Ok((answer, _)) => break answer,
+                    }
+                    result = Box::pin(read(*group)).await;
                 }
-            };
-            has_paid = true;
-            match answer {
-                Answer::Page(shards) => merge.add(shards),
-                Answer::WrongGroup { .. } => return Ok(Err(Refusal::WrongGroup { owner: None })),
-                Answer::Awaiting { .. } => return Ok(Err(Refusal::Awaiting)),
-                _ => return Err(mismatched()),
+                match result?.0 {
+                    Answer::Page(shards) => merge.add(shards),
+                    Answer::WrongGroup { .. } => return Ok(Err(Refusal::WrongGroup { owner: None })),
+                    Answer::Awaiting { .. } => return Ok(Err(Refusal::Awaiting)),
+                    _ => return Err(mismatched()),
+                }
             }
         }
         Ok(Ok(merge))
@@ -810,13 +816,13 @@ impl Kv for Unary {
         require(request.extensions(), Right::Read(&request.get_ref().prefix), "scan")?;
         let held = self.large.room(SCAN_BYTES_MAX, connection_of(&request)).await?;
         let (head, scan) = Head::split(request);
-        let (_place, mut budget) = self.enter(&head)?;
+        let (_place, budget) = self.enter(&head)?;
         let limit = if scan.limit == 0 { SCAN_PAIRS_MAX } else { scan.limit.min(SCAN_PAIRS_MAX) };
         let after = (!scan.after.is_empty()).then_some(scan.after.as_ref());
-        let (mut pairs, mut done) = self.page(&scan, after, limit, &mut budget).await?;
+        let (mut pairs, mut done) = self.page(&scan, after, limit, &budget).await?;
         done &= fit_page(&mut pairs, scan.max_response_bytes);
         if !done && pairs.last().is_some_and(|last| last.key.is_empty()) {
-            let (next, is_last) = self.page(&scan, Some(b""), 1, &mut budget).await?;
+            let (next, is_last) = self.page(&scan, Some(b""), 1, &budget).await?;
             pairs.extend(next);
             done = is_last;
         }

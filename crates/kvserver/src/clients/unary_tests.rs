@@ -8,6 +8,7 @@ use paxos::ids::{GroupId, NodeId};
 use runtime::api::{Call, Refused, RefusedReason};
 
 use super::*;
+use crate::extensions::QuotaRefusal;
 use crate::fake::{FakeNode, run};
 use crate::node::Numbered;
 
@@ -282,6 +283,33 @@ fn a_scan_merges_the_groups() {
     let page = run(kv.scan(Request::new(scan))).unwrap().into_inner();
     let keys: Vec<_> = page.pairs.iter().map(|pair| pair.key.as_ref()).collect();
     assert!(keys == [b"b", b"c"] && page.done);
+}
+
+/// Scans two groups, of which the `throttled` ones refuse their first read. Returns the groups that were read, and
+/// whether the scan succeeded.
+async fn scan_throttled(throttled: &'static [u32]) -> (Vec<u32>, Result<(), Code>) {
+    let reads = Arc::new(Mutex::new(Vec::new()));
+    let seen = reads.clone();
+    let kv = service(move |(group, _, _)| {
+        let is_first = !seen.lock().contains(&group.0);
+        seen.lock().push(group.0);
+        if is_first && throttled.contains(&group.0) {
+            let reason = RefusalReason::Throttled { writes: false, rate: 1, retry_after_ms: 50 };
+            return replied(Reply::Refused(Refusal::Quota(
+                QuotaRefusal { tenant: "t".into(), reason }.into(),
+            )));
+        }
+        found(Answer::Page(Vec::new()))
+    });
+    let result = kv.scan(Request::new(v1::ScanRequest::default())).await;
+    (reads.lock().clone(), result.map(drop).map_err(|status| status.code()))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scan_keeps_the_pages_that_its_tenant_has_paid_for() {
+    assert_eq!(scan_throttled(&[1]).await, (vec![1, 2, 1], Ok(())));
+    assert_eq!(scan_throttled(&[2]).await, (vec![1, 2, 2], Ok(())));
+    assert_eq!(scan_throttled(&[1, 2]).await, (vec![1, 2], Err(Code::Unavailable)));
 }
 
 #[test]

@@ -122,6 +122,33 @@ async fn gets_and_watches_are_prompt_at_any_node() {
     }
 }
 
+/// The keys of a listing, and its duration on a connection that is in use.
+async fn list(cluster: &TestCluster, prefix: &'static str) -> (Vec<Vec<u8>>, Duration) {
+    let mut node = KvClient::new(channel(cluster, OUTSIDER).await);
+    let request = v1::ScanRequest { prefix: prefix.into(), ..Default::default() };
+    node.scan(request.clone()).await.unwrap();
+    let began = Instant::now();
+    let page = node.scan(request).await.unwrap().into_inner();
+    assert!(page.done);
+    (page.pairs.into_iter().map(|pair| pair.key.into()).collect(), began.elapsed())
+}
+
+#[tokio::test]
+async fn a_listing_of_three_groups_takes_as_long_as_a_get() {
+    let cluster = start().await;
+    let client = cluster.client().await.unwrap();
+    let mut keys = Vec::new();
+    for group in 1..=3 {
+        let key = key_in(&client, group).await.into_bytes();
+        client.put(&key, b"value").await.unwrap();
+        keys.push(key);
+    }
+    keys.sort();
+    let (listed, time) = list(&cluster, "key").await;
+    assert_eq!(listed, keys);
+    assert_eq!(time, time_of_get(&cluster, OUTSIDER, "key").await);
+}
+
 #[tokio::test]
 #[ignore = "slow: simulates half a minute of ten nodes"]
 async fn a_silent_group_delays_no_other_keys_locks_or_watches() {
