@@ -94,6 +94,8 @@ pub struct Figures {
     pub repeated_calls: u64,
     /// Number of checked scans.
     pub scans: u64,
+    /// Number of those with a page that was read from a clone.
+    pub long_scans: u64,
     /// Time that all clocks have skipped, in ms.
     pub skipped_ms: u64,
     /// Number of loads whose cost was checked.
@@ -203,6 +205,7 @@ impl Figures {
         self.unary_calls += other.unary_calls;
         self.repeated_calls += other.repeated_calls;
         self.scans += other.scans;
+        self.long_scans += other.long_scans;
         self.skipped_ms += other.skipped_ms;
         self.loads += other.loads;
         self.pairs.add(&other.pairs);
@@ -255,12 +258,10 @@ impl fmt::Display for Figures {
             f,
             "{quota_refusals} writes of full tenants refused, {throttled} attempts throttled, {batches} batches"
         )?;
-        let Figures { unary_calls, repeated_calls, scans, .. } = self;
+        let Figures { unary_calls, repeated_calls, scans, long_scans, .. } = self;
         if *unary_calls > 0 {
-            writeln!(
-                f,
-                "{unary_calls} unary calls, {repeated_calls} of them repeated writes, {scans} scans"
-            )?;
+            writeln!(f, "{unary_calls} unary calls, {repeated_calls} of them repeated writes")?;
+            writeln!(f, "{scans} scans, {long_scans} of them with a long page")?;
             writeln!(f, "{} quiet hours", self.skipped_ms / 3_600_000)?;
         }
         if self.large_transactions > 0 {

@@ -48,7 +48,7 @@ impl Caller {
 pub enum CallOp {
     /// One of the steps that [`Step::Together`] takes.
     Step(Step),
-    /// Reads all keys with a prefix, in pages of this size.
+    /// Reads all keys with a prefix, in pages of this size. The third page asks for all the rest.
     Scan(String, u32),
 }
 

@@ -86,7 +86,8 @@
 //!
 //! `call 900ms via 4 session again 50ms incr n0 1` is a unary gRPC call at this time, through node 4. The
 //! [caller](Caller) is `plain`, `session`, `stamped` or `unix-time`. With `again`, it misses the first answer, and
-//! retries after this time. The operation is one that `together` takes, or `scan P 2`: a prefix in pages of two keys.
+//! retries after this time. The operation is one that `together` takes, or `scan P 2`: a prefix in pages of two keys,
+//! of which the third asks for all the rest.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use client::{Channel, TxnReply, TxnResult};
 use history::{Operation, Outcome};
+use kvstore::query::SCAN_PAIRS_MAX;
 use parking_lot::Mutex;
 use paxos::ids::{ClientId, Sequence};
 use paxos::rsm::state_machine::RequestId;
@@ -28,6 +29,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of each try of the other callers.
 const TRY_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
+/// Number of pages of a scan that have the limit of its plan. The next page has the highest limit, so a leader reads it
+/// from a clone, although plans have few keys (ADR 75).
+const SHORT_PAGES: u32 = 2;
 const UNIX_TIME_MS: u64 = 1_750_000_000_001;
 
 /// The state that all callers share.
@@ -119,7 +123,12 @@ impl Callers {
         let invoked = self.recorder.now();
         let mut request = v1::ScanRequest { prefix: prefix.to_owned().into(), limit, ..Default::default() };
         let mut pairs = Vec::new();
+        let mut pages = 0;
         loop {
+            if pages == SHORT_PAGES {
+                request.limit = SCAN_PAIRS_MAX;
+            }
+            pages += 1;
             let send = |mut node: KvClient<Channel>, limit| {
                 let request = limited(request.clone(), limit);
                 async move { Ok(node.scan(request).await?.into_inner()) }
@@ -140,7 +149,10 @@ impl Callers {
             let read = Operation::get(self.recorder.new_client(), invoked, returned, key.as_bytes(), value);
             self.scanned.lock().push(read);
         }
-        self.cluster.observer.count(|figures| figures.scans += 1);
+        self.cluster.observer.count(|figures| {
+            figures.scans += 1;
+            figures.long_scans += u64::from(pages > SHORT_PAGES);
+        });
     }
 }
 

@@ -93,6 +93,14 @@ fn the_plans_that_once_failed_run_without_a_violation() {
 }
 
 #[test]
+fn scans_read_short_and_long_pages() {
+    let path = "tests/golden/sim/22_short_and_long_pages_of_scans.sim";
+    let figures = assert_right(path, &plans("golden/sim")[path]).figures;
+    assert_eq!(figures.scans, 4);
+    assert_eq!(figures.long_scans, 2);
+}
+
+#[test]
 fn the_stored_plans_can_be_read() {
     assert!(!plans("golden/sim").is_empty());
     assert!(!plans("fixtures/plans").is_empty());
