@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use client::{Authorized, ClaimOptions, Client, ClientOptions, Consistency, ErrorKind, Shardmaster};
 use testcluster::{Builder, Error, Mode, TestCluster};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Streaming;
 use wire::v1::kv_client::KvClient;
@@ -68,16 +69,21 @@ impl Watch {
         }
     }
 
-    /// The longest time from the answer to a put until its event. The puts come after pauses of different lengths.
+    /// The time from the answer to a put until its event.
+    async fn delay(&mut self, writer: &Client, key: &str) -> Duration {
+        let version = writer.put(key.as_bytes(), b"new").await.unwrap().version;
+        let written = Instant::now();
+        let events = timeout(30 * SECOND, self.next_events()).await.unwrap();
+        assert_eq!(events.iter().map(|event| event.version).collect::<Vec<_>>(), [version]);
+        written.elapsed()
+    }
+
+    /// The longest delay of several puts, which come after pauses of different lengths.
     async fn longest_delay(&mut self, writer: &Client, key: &str, puts: u32) -> Duration {
         let mut longest = Duration::ZERO;
         for number in 0..puts {
             sleep(Duration::from_millis(u64::from(number * 137 % 700))).await;
-            let version = writer.put(key.as_bytes(), b"new").await.unwrap().version;
-            let written = Instant::now();
-            let events = timeout(30 * SECOND, self.next_events()).await.unwrap();
-            assert_eq!(events.iter().map(|event| event.version).collect::<Vec<_>>(), [version]);
-            longest = longest.max(written.elapsed());
+            longest = longest.max(self.delay(writer, key).await);
         }
         longest
     }
@@ -119,6 +125,79 @@ async fn gets_and_watches_are_prompt_at_any_node() {
         let mut watch = Watch::begin(&cluster, node, Keys::Key(key.clone().into())).await;
         let delay = watch.longest_delay(&client, &key, 8).await;
         assert!(delay <= 10 * HOP, "{delay:?} at n{node}");
+    }
+}
+
+/// The leader of g2, a follower and a node without the group, each with the time by which an event follows the answer to
+/// its put. A follower waits for a heartbeat. The other node waits for the answer to its poll, and then reads the event.
+/// That call takes four hops, because each simulated call begins with a handshake.
+async fn watching_nodes(cluster: &TestCluster) -> [(u32, Duration); 3] {
+    let leader = cluster.wait().leader(2).await.unwrap();
+    let follower = if leader == 4 { 5 } else { 4 };
+    [(leader, Duration::ZERO), (follower, HOP), (OUTSIDER, 5 * HOP)]
+}
+
+#[tokio::test]
+async fn no_timer_delays_the_events_of_a_steady_writer() {
+    let cluster = start().await;
+    let client = cluster.client().await.unwrap();
+    let key = key_in(&client, 2).await;
+    for (node, expected) in watching_nodes(&cluster).await {
+        // The prefix has shards in all groups.
+        let mut watch = Watch::begin(&cluster, node, Keys::Prefix("key".into())).await;
+        sleep(SECOND).await;
+        for pause in 0..10 {
+            sleep(pause * HOP).await;
+            assert_eq!(watch.delay(&client, &key).await, expected, "at n{node}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn occasional_writes_to_other_shards_delay_no_event() {
+    let cluster = start().await;
+    let client = cluster.client().await.unwrap();
+    let key = key_in(&client, 2).await;
+    let routing = client.routing().await;
+    let watched = routing.locate(key.as_bytes()).unwrap();
+    let is_beside = |other: &String| {
+        let other = routing.locate(other.as_bytes()).unwrap();
+        other.group == watched.group && other.shard != watched.shard
+    };
+    let other = (0..1000).map(|number| format!("other{number}")).find(is_beside).unwrap();
+    for (node, expected) in watching_nodes(&cluster).await {
+        let mut watch = Watch::begin(&cluster, node, Keys::Key(key.clone().into())).await;
+        sleep(SECOND).await;
+        watch.delay(&client, &key).await;
+        for _ in 0..6 {
+            sleep(20 * HOP).await;
+            client.put(other.as_bytes(), b"value").await.unwrap();
+        }
+        assert_eq!(watch.delay(&client, &key).await, expected, "at n{node}");
+    }
+}
+
+#[tokio::test]
+async fn a_past_burst_in_another_group_delays_no_event() {
+    let cluster = start().await;
+    let client = cluster.client().await.unwrap();
+    let key = key_in(&client, 2).await;
+    let tag = key_in(&client, 3).await;
+    for (node, expected) in watching_nodes(&cluster).await {
+        let mut watch = Watch::begin(&cluster, node, Keys::Prefix("key".into())).await;
+        sleep(SECOND).await;
+        watch.delay(&client, &key).await;
+        let mut puts = JoinSet::new();
+        for number in 0..200 {
+            let client = client.clone();
+            let other = format!("{{{tag}}}{number}");
+            puts.spawn(async move { client.put(other.as_bytes(), b"value").await.unwrap() });
+        }
+        puts.join_all().await;
+        sleep(100 * HOP).await;
+        for _ in 0..2 {
+            assert_eq!(watch.delay(&client, &key).await, expected, "at n{node}");
+        }
     }
 }
 

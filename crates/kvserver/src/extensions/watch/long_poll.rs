@@ -8,7 +8,7 @@ use kvstore::command::ShardId;
 use kvstore::machine;
 use kvstore::query::{Answer, Query, ShardChanges};
 use paxos::ids::GroupId;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use wire::v1;
 use wire::v1::group_call::Kind;
 
@@ -16,7 +16,7 @@ use crate::groups::client::LONG_POLL_WAIT;
 use crate::node::context::NodeContext;
 
 /// First and longest pause between two checks. It doubles while only other shards change, which bounds the cost of a
-/// poll on a busy node.
+/// poll on a busy node. It ends when nothing has changed for the longest pause.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(8);
 
@@ -44,13 +44,15 @@ async fn await_news(context: &NodeContext, group: GroupId, query: &Query) {
         if has_moved || has_progress(shards, &by_shard) {
             return;
         }
-        if !pause.is_zero() {
-            sleep(pause).await;
-        }
-        pause = (pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
+        let checked_at = Instant::now();
         if updates.changed().await.is_err() {
             return;
         }
+        let quiet = checked_at.elapsed();
+        if quiet < pause {
+            sleep(pause - quiet).await;
+        }
+        pause = if quiet < PAUSE_MAX { (pause * 2).clamp(PAUSE_MIN, PAUSE_MAX) } else { Duration::ZERO };
     }
 }
 

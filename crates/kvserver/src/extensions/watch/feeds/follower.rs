@@ -7,13 +7,13 @@ use daemon::lifecycle::Phase;
 use kvstore::query::{Answer, Query, WatchedKeys};
 use shardmaster::ids::GroupRef;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{Feeds, KeysRead, REMOTE_TIMEOUT, TICK};
 use crate::extensions::watch::long_poll::has_progress;
 use crate::groups::client::LONG_POLL_WAIT;
 
-/// Minimum time between two reads of the changed keys. More changes are then read at once.
+/// Minimum time between two reads of the changed keys, on average. More changes are then read at once.
 pub(super) const PAUSE: Duration = Duration::from_millis(1);
 /// Each change of a watched shard, in any group, makes the next pause longer, up to a maximum. A read visits every watched shard,
 /// which takes time from the writers of a busy node.
@@ -42,6 +42,35 @@ enum Next {
     Tick,
 }
 
+/// Limits the rate of reads. The time since the previous read counts towards a pause, so only a busy node delays events.
+struct Pacer {
+    /// Number of changes in the watched shards at the previous read.
+    changes: u64,
+    read_at: Instant,
+    /// The end of all pauses so far.
+    due_at: Instant,
+}
+
+impl Pacer {
+    fn new(changes: u64) -> Pacer {
+        let now = Instant::now();
+        Pacer { changes, read_at: now, due_at: now }
+    }
+
+    /// Waits until the next read may begin. `changes` is the number of changes so far.
+    async fn pause(&mut self, changes: u64) {
+        let new_changes = u32::try_from(changes.wrapping_sub(self.changes)).unwrap_or(u32::MAX);
+        let pause = (PAUSE_PER_CHANGE * new_changes).clamp(PAUSE, PAUSE_MAX);
+        self.due_at = self.due_at.max(self.read_at) + pause;
+        self.changes = changes;
+        self.read_at = Instant::now();
+        // Even a timer that has expired would wait for the next millisecond.
+        if self.due_at > self.read_at {
+            sleep_until(self.due_at).await;
+        }
+    }
+}
+
 impl Follower {
     pub(super) fn new(feeds: Arc<Feeds>, owner: GroupRef, changed: Arc<Notify>) -> Follower {
         Follower { feeds, owner, changed, was_interrupted: false }
@@ -52,7 +81,7 @@ impl Follower {
         let context = self.feeds.context.clone();
         let mut updates = context.node.updates();
         let mut renewed_at = Instant::now();
-        let mut counted = self.feeds.state.lock().changes;
+        let mut pacer = Pacer::new(self.count_changes());
         while self.is_needed() && context.lifecycle.phase() <= Phase::Serving {
             if renewed_at.elapsed() >= TICK {
                 renewed_at = Instant::now();
@@ -65,7 +94,7 @@ impl Follower {
                 tokio::task::yield_now().await;
                 continue;
             }
-            sleep(self.pause(&mut counted)).await;
+            pacer.pause(self.count_changes()).await;
             let woken = async {
                 tokio::select! {
                     biased;
@@ -85,12 +114,8 @@ impl Follower {
         state.groups.get(&self.owner).is_some_and(|group| Arc::ptr_eq(&group.changed, &self.changed))
     }
 
-    /// The pause for the changes that weren't `counted` yet.
-    fn pause(&self, counted: &mut u64) -> Duration {
-        let total = self.feeds.state.lock().changes;
-        let changes = u32::try_from(total.wrapping_sub(*counted)).unwrap_or(u32::MAX);
-        *counted = total;
-        (PAUSE_PER_CHANGE * changes).clamp(PAUSE, PAUSE_MAX)
+    fn count_changes(&self) -> u64 {
+        self.feeds.state.lock().changes
     }
 
     /// Reads the keys that have changed since the last call, and marks their shards.
@@ -135,5 +160,40 @@ fn query_of(read: &KeysRead) -> Query {
         keys: WatchedKeys::Prefix(Vec::new()),
         previous: false,
         keys_only: Some(read.filter.clone()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    /// The time for 100 reads in a row, each of which finds this number of changes.
+    async fn time_of_reads(changes: u64) -> Duration {
+        let mut pacer = Pacer::new(0);
+        let began = Instant::now();
+        for read in 1..=100 {
+            pacer.pause(read * changes).await;
+        }
+        began.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn more_changes_make_reads_rarer() {
+        assert_eq!(time_of_reads(0).await, 100 * PAUSE);
+        assert_eq!(time_of_reads(100).await, 100 * 100 * PAUSE_PER_CHANGE);
+        assert_eq!(time_of_reads(100_000).await, 100 * PAUSE_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_quiet_time_saves_only_one_pause() {
+        let mut pacer = Pacer::new(0);
+        sleep(100 * PAUSE_MAX).await;
+        let began = Instant::now();
+        pacer.pause(100_000).await;
+        assert_eq!(began.elapsed(), Duration::ZERO);
+        pacer.pause(100_001).await;
+        assert_eq!(began.elapsed(), PAUSE);
     }
 }
