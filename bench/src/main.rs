@@ -8,6 +8,7 @@
 mod big;
 mod bulk;
 mod compare;
+mod coordination;
 mod core;
 mod grow;
 mod load;
@@ -51,6 +52,8 @@ struct Arguments {
 enum Command {
     /// Compare Synod with other stores: throughput, latency, CPU, memory, bytes written, outages
     Compare(compare::CompareArgs),
+    /// Compare short listings, contended locks and watches with etcd
+    Coordination(coordination::CoordinationArgs),
     /// Measure Synod while one parameter grows
     Grow(grow::GrowArgs),
     /// Measure the CPU time of the busiest node while the cluster grows
@@ -87,6 +90,7 @@ async fn main() -> Result<()> {
     let work = async {
         match &arguments.command {
             Command::Compare(args) => compare::run(args, &place, &arguments.out).await,
+            Command::Coordination(args) => coordination::run(args, &place, &arguments.out).await,
             Command::Grow(args) => grow::run(args, &place, &arguments.out).await,
             Command::Scale(args) => scale::run(args, &place, &arguments.out).await,
             Command::Rates(args) => rates::run(args, &place, &arguments.out).await,

@@ -64,7 +64,7 @@ impl Figures {
 impl fmt::Display for Figures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(ms) = self.time_ms {
-            return write!(f, "{ms:.0} ms");
+            return f.write_str(&time_text(ms));
         }
         write!(
             f,
@@ -148,7 +148,7 @@ impl Report {
                     format!("{:.2} ({:.2} to {:.2})", s.median, s.least, s.greatest)
                 });
                 let figures = match rounds.first().and_then(|figures| figures.time_ms) {
-                    Some(_) => format!("{:.0} ms | | | | | | ", median(|f| f.time_ms.unwrap_or(0.0))),
+                    Some(_) => time_text(median(|f| f.time_ms.unwrap_or(0.0))) + " | | | | | | ",
                     None => format!(
                         "{:.0} | {:.0} | {:.0} | {:.0} | {:.4} | {:.0} | {:.0}",
                         median(|f| f.ops_per_s),
@@ -171,6 +171,11 @@ impl Report {
             .sum();
         table + &format!("\nOperations that failed: {errors}\n")
     }
+}
+
+/// Formats a time. Short ones get decimals.
+fn time_text(ms: f64) -> String {
+    if ms < 100.0 { format!("{ms:.2} ms") } else { format!("{ms:.0} ms") }
 }
 
 /// Describes the machine.

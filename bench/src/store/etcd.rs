@@ -13,7 +13,7 @@ use proto::kv_client::KvClient;
 use proto::maintenance_client::MaintenanceClient;
 
 #[allow(missing_docs, unreachable_pub)]
-mod proto {
+pub(super) mod proto {
     tonic::include_proto!("etcdserverpb");
 }
 
@@ -106,14 +106,14 @@ impl Calls for Caller {
     }
 
     async fn get(&self, key: [u8; KEY_BYTES], _: Read) -> Result<bool> {
-        let request = proto::RangeRequest { key: Bytes::copy_from_slice(&key) };
+        let request = proto::RangeRequest { key: Bytes::copy_from_slice(&key), range_end: Bytes::new() };
         Ok(!self.0.clone().range(request).await?.into_inner().kvs.is_empty())
     }
 }
 
 impl Transacts for Caller {
     async fn read(&self, key: [u8; KEY_BYTES]) -> Result<(i64, u64)> {
-        let request = proto::RangeRequest { key: Bytes::copy_from_slice(&key) };
+        let request = proto::RangeRequest { key: Bytes::copy_from_slice(&key), range_end: Bytes::new() };
         let found = self.0.clone().range(request).await?.into_inner().kvs.pop().context("a key is gone")?;
         Ok((str::from_utf8(&found.value)?.parse()?, found.version.try_into()?))
     }

@@ -1,5 +1,6 @@
 //! The measured stores: three nodes as processes, and their callers.
 
+pub(crate) mod coordinating;
 mod etcd;
 mod nodes;
 mod plain;
