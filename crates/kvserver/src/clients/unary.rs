@@ -473,18 +473,21 @@ impl Unary {
         let mut has_paid = false;
         for groups in groups.chunks(SCANNED_GROUPS_MAX) {
             let results = join_all(groups.iter().copied().map(read)).await;
+            let first_answered_at = Instant::now();
             has_paid |= results.iter().any(Result::is_ok);
             for (group, mut result) in groups.iter().zip(results) {
+                let mut answered_at = first_answered_at;
                 while let Err(status) = result {
                     if !self.context.directory.table().groups.contains_key(group) {
                         return Ok(Err(Refusal::WrongGroup { owner: None }));
                     }
                     // If the caller repeated the scan, its tenant would pay for the other groups again.
-                    match retry_after(&status) {
+                    match retry_after(&status).map(|pause| pause.saturating_sub(answered_at.elapsed())) {
                         Some(pause) if has_paid && !budget.is_over_after(pause) => sleep(pause).await,
                         _ => return Err(status),
                     }
                     result = Box::pin(read(*group)).await;
+                    answered_at = Instant::now();
                 }
                 match result?.0 {
                     Answer::Page(shards) => merge.add(shards),

@@ -13,12 +13,19 @@ use crate::fake::{FakeNode, run};
 use crate::node::Numbered;
 
 fn service(respond: impl Fn(&Numbered) -> CallResult<Machine> + Send + 'static) -> Unary {
+    service_of(2, respond)
+}
+
+fn service_of(groups: u16, respond: impl Fn(&Numbered) -> CallResult<Machine> + Send + 'static) -> Unary {
     let node = Arc::new(FakeNode::default());
     *node.respond.lock() = Some(Box::new(respond));
     *node.leader.lock() = None;
-    // No other node can be reached.
-    let alone = |config: &mut Config| config.nodes.iter_mut().for_each(|node| node.peer = String::new());
-    FakeNode::parts(&node, alone).unary()
+    let configure = |config: &mut Config| {
+        config.groups = groups;
+        // No other node can be reached.
+        config.nodes.iter_mut().for_each(|node| node.peer = String::new());
+    };
+    FakeNode::parts(&node, configure).unary()
 }
 
 fn replied(reply: Reply) -> CallResult<Machine> {
@@ -285,12 +292,12 @@ fn a_scan_merges_the_groups() {
     assert!(keys == [b"b", b"c"] && page.done);
 }
 
-/// Scans two groups, of which the `throttled` ones refuse their first read. Returns the groups that were read, and
+/// Scans three groups, of which the `throttled` ones refuse their first read. Returns the groups that were read, and
 /// whether the scan succeeded.
 async fn scan_throttled(throttled: &'static [u32]) -> (Vec<u32>, Result<(), Code>) {
     let reads = Arc::new(Mutex::new(Vec::new()));
     let seen = reads.clone();
-    let kv = service(move |(group, _, _)| {
+    let kv = service_of(3, move |(group, _, _)| {
         let is_first = !seen.lock().contains(&group.0);
         seen.lock().push(group.0);
         if is_first && throttled.contains(&group.0) {
@@ -307,9 +314,16 @@ async fn scan_throttled(throttled: &'static [u32]) -> (Vec<u32>, Result<(), Code
 
 #[tokio::test(start_paused = true)]
 async fn a_scan_keeps_the_pages_that_its_tenant_has_paid_for() {
-    assert_eq!(scan_throttled(&[1]).await, (vec![1, 2, 1], Ok(())));
-    assert_eq!(scan_throttled(&[2]).await, (vec![1, 2, 2], Ok(())));
-    assert_eq!(scan_throttled(&[1, 2]).await, (vec![1, 2], Err(Code::Unavailable)));
+    assert_eq!(scan_throttled(&[1]).await, (vec![1, 2, 3, 1], Ok(())));
+    assert_eq!(scan_throttled(&[2]).await, (vec![1, 2, 3, 2], Ok(())));
+    assert_eq!(scan_throttled(&[1, 2, 3]).await, (vec![1, 2, 3], Err(Code::Unavailable)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_pauses_of_throttled_groups_overlap() {
+    let began = Instant::now();
+    assert_eq!(scan_throttled(&[2, 3]).await, (vec![1, 2, 3, 2, 3], Ok(())));
+    assert_eq!(began.elapsed(), Duration::from_millis(50));
 }
 
 #[test]
