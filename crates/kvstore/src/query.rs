@@ -23,6 +23,10 @@ pub const SHORT_SCAN_PAIRS_MAX: u32 = 100;
 pub const SHORT_SCAN_BYTES_MAX: usize = LARGE_BYTES;
 /// Maximum number of shards of a short scan, each of which costs a search. A cluster has this many by default.
 pub const SHORT_SCAN_SHARDS_MAX: usize = 256;
+/// Maximum size of a short scan's prefix and of each cursor, in bytes. A search compares them with many keys.
+pub const SHORT_SCAN_BOUND_BYTES_MAX: usize = 1024;
+/// Maximum number of locked keys in the shards of a short scan. It may have to visit all of them.
+pub const SHORT_SCAN_LOCKED_KEYS_MAX: usize = 1024;
 /// Values larger than this, in bytes, aren't copied until there is room for them in the client's reply
 /// stream.
 pub const LARGE_BYTES: usize = 64 << 10;
@@ -142,11 +146,15 @@ impl Query {
     /// Whether this is a scan whose page may well be short. A scan that continues with a high limit has filled a page
     /// before. The result affects only the cost of a scan, and never its answer.
     pub fn may_be_short_scan(&self) -> bool {
-        let (Query::Scan { shards, limit, .. } | Query::ScanTtls { shards, limit, .. }) = self else {
+        let (Query::Scan { shards, prefix, limit, .. } | Query::ScanTtls { shards, prefix, limit }) = self
+        else {
             return false;
         };
         let continues = shards.first().is_some_and(|cursor| cursor.after.is_some());
-        shards.len() <= SHORT_SCAN_SHARDS_MAX && (*limit <= SHORT_SCAN_PAIRS_MAX || !continues)
+        let mut bounds = shards.iter().filter_map(|cursor| cursor.after.as_ref()).chain([prefix]);
+        shards.len() <= SHORT_SCAN_SHARDS_MAX
+            && bounds.all(|bound| bound.len() <= SHORT_SCAN_BOUND_BYTES_MAX)
+            && (*limit <= SHORT_SCAN_PAIRS_MAX || !continues)
     }
 
     /// The number of cursors in an encoded scan, without decoding them. `None` for any other query.

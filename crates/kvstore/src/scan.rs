@@ -16,8 +16,8 @@ use crate::btree::{Value, first_keys};
 use crate::key::{first_after, has_prefix};
 use crate::limits::KEY_BYTES_MAX;
 use crate::query::{
-    Answer, Pair, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, SHORT_SCAN_BYTES_MAX, SHORT_SCAN_PAIRS_MAX,
-    ShardCursor, ShardPage, Ttl, WatchedKeys,
+    Answer, Pair, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, SHORT_SCAN_BYTES_MAX, SHORT_SCAN_LOCKED_KEYS_MAX,
+    SHORT_SCAN_PAIRS_MAX, ShardCursor, ShardPage, Ttl, WatchedKeys,
 };
 use crate::shard::Shard;
 use crate::store::Store;
@@ -95,6 +95,10 @@ pub(crate) fn scan(store: &Store, query: &Query) -> Answer {
 /// The same answer as that of [`scan`], if the query is a scan with a short page.
 pub(crate) fn scan_if_short(store: &Store, query: &Query) -> Option<Answer> {
     let scan = Scan::of(query).filter(|_| query.may_be_short_scan())?;
+    let shards = scan.cursors.iter().filter_map(|cursor| store.shard(cursor.shard).ok());
+    if shards.map(|shard| shard.txns().locks().key_count()).sum::<usize>() > SHORT_SCAN_LOCKED_KEYS_MAX {
+        return None;
+    }
     // A short page doesn't reach this limit, so it equals the page of any higher one.
     let limit = scan.limit.min(SHORT_SCAN_PAIRS_MAX + 1);
     let selection = match (Scan { limit, ..scan }).select(store) {

@@ -115,6 +115,11 @@ impl Locks {
         self.by_attempt.get(&(attempt.home, attempt.number)).copied()
     }
 
+    /// Number of locked keys.
+    pub(crate) fn key_count(&self) -> usize {
+        self.by_key.len()
+    }
+
     /// Whether a write to the key has to wait.
     pub(crate) fn blocks_write(&self, key: &[u8]) -> bool {
         self.by_key.contains_key(key)

@@ -8,8 +8,8 @@ use kvstore::handoff::HandoffCommand;
 use kvstore::key::shard_of;
 use kvstore::limits::Limits;
 use kvstore::query::{
-    Answer, Pair, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, SHORT_SCAN_BYTES_MAX, SHORT_SCAN_PAIRS_MAX,
-    SHORT_SCAN_SHARDS_MAX, ShardCursor, ShardPage,
+    Answer, Pair, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, SHORT_SCAN_BOUND_BYTES_MAX, SHORT_SCAN_BYTES_MAX,
+    SHORT_SCAN_LOCKED_KEYS_MAX, SHORT_SCAN_PAIRS_MAX, SHORT_SCAN_SHARDS_MAX, ShardCursor, ShardPage,
 };
 use kvstore::store::Store;
 use kvstore::txn::{Access, Age, Attempt, TxnAnswer, TxnCommand};
@@ -256,4 +256,19 @@ fn a_scan_of_many_shards_or_after_a_full_page_isnt_tried_as_a_short_one() {
     assert!(!is_tried(SHORT_SCAN_SHARDS_MAX + 1, None, 1));
     assert!(is_tried(1, Some(b"a"), SHORT_SCAN_PAIRS_MAX));
     assert!(!is_tried(1, Some(b"a"), SHORT_SCAN_PAIRS_MAX + 1));
+    assert!(is_tried(1, Some(&[0; SHORT_SCAN_BOUND_BYTES_MAX]), 1));
+    assert!(!is_tried(1, Some(&[0; SHORT_SCAN_BOUND_BYTES_MAX + 1]), 1));
+}
+
+#[test]
+fn a_scan_of_many_locked_keys_isnt_tried_as_a_short_one() {
+    let mut world = World::new(BTreeMap::new(), BTreeMap::new(), &[]);
+    let cursors = (0..ELSEWHERE.0).map(|id| ShardCursor { shard: ShardId(id), after: None }).collect();
+    let query = Scan { cursors, prefix: Vec::new(), limit: 1, kind: Kind::Pairs }.query();
+    let keys = (0..u32::MAX).map(u32::to_be_bytes).filter(|key| shard(key) != ELSEWHERE);
+    for (number, key) in (1..).zip(keys.take(SHORT_SCAN_LOCKED_KEYS_MAX + 1)) {
+        assert!(world.store.query_if_short(&query).is_some());
+        world.lock(number, &key, Access::READ);
+    }
+    assert_eq!(world.store.query_if_short(&query), None);
 }
