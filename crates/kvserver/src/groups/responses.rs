@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kvstore::query::LARGE_BYTES;
 use kvstore::txn::{Attempt, TxnCommand};
 use paxos::ids::GroupId;
 use tokio::time::Instant;
@@ -17,6 +18,9 @@ use tokio::time::Instant;
 /// Maximum time for which a response is held. After it, the record shows which participant is late, and the votes of the
 /// others count when the attempt expires.
 pub(super) const HOLD_MAX: Duration = Duration::from_millis(100);
+/// Maximum size of the values in the held votes of a round, in bytes. They are joined with the votes of the last call, which
+/// have at most [`LARGE_BYTES`]. A larger request would be logged in pieces, and others could overtake it.
+const HELD_BYTES_MAX: u64 = LARGE_BYTES as u64 / 4;
 
 /// The responses that the leaders on this node hold.
 #[derive(Default)]
@@ -47,6 +51,7 @@ struct Round {
     /// Number of messages whose calls haven't ended.
     in_flight: usize,
     held: Vec<Command>,
+    held_bytes: u64,
     /// When the first of the held responses arrived.
     held_since: Option<Instant>,
 }
@@ -70,8 +75,8 @@ impl Responses {
         let mut passed = Vec::new();
         for (by, command) in commands {
             match RoundId::of_response(by, &command).and_then(|id| self.rounds.get_mut(&id)) {
-                Some(round) => round.hold((by, command), now),
-                None => passed.push((by, command)),
+                Some(round) if round.has_room_for(&command) => round.hold((by, command), now),
+                Some(_) | None => passed.push((by, command)),
             }
         }
         let mut ready = Vec::new();
@@ -107,13 +112,19 @@ impl Responses {
 }
 
 impl Round {
+    fn has_room_for(&self, response: &TxnCommand) -> bool {
+        self.held_bytes + response.bytes() <= HELD_BYTES_MAX
+    }
+
     fn hold(&mut self, response: Command, now: Instant) {
+        self.held_bytes += response.1.bytes();
         self.held_since.get_or_insert(now);
         self.held.push(response);
     }
 
     fn release(&mut self) -> Vec<Command> {
         self.held_since = None;
+        self.held_bytes = 0;
         std::mem::take(&mut self.held)
     }
 }
@@ -188,6 +199,20 @@ mod tests {
         assert_eq!(responses.release(&[], now + HOLD_MAX / 2), []);
         assert_eq!(responses.release(&[], now + HOLD_MAX), [vote(10)]);
         assert_eq!(responses.on_answers(&[PREPARE; 2], Vec::new(), now), []);
+    }
+
+    #[test]
+    fn votes_with_large_values_arent_held() {
+        let large_vote = |shard| {
+            let found = vec![Some((vec![0; HELD_BYTES_MAX as usize * 2 / 3], 1))];
+            let grant = PreparedVote { lock: 1, found };
+            (BY, TxnCommand::Vote { attempt: ATTEMPT, shard: ShardId(shard), grant })
+        };
+        let now = Instant::now();
+        let mut responses = holding_a_vote(now);
+        let votes = vec![large_vote(20), large_vote(21)];
+        assert_eq!(responses.on_answers(&[PREPARE], votes, now), [large_vote(21)]);
+        assert_eq!(responses.on_answers(&[PREPARE], Vec::new(), now), [vote(10), large_vote(20)]);
     }
 
     #[test]
