@@ -47,9 +47,9 @@ impl Waiters {
         let number = self.tasks.len();
         let (client, order) = (client.clone(), self.order.clone());
         self.tasks.spawn(async move {
-            let claim = client.lock(LOCK, ClaimOptions::default()).await.unwrap();
+            let claim = client.lock(LOCK, ClaimOptions::default()).await.expect("the lock is obtained");
             order.lock().push(number);
-            claim.release().await.unwrap();
+            claim.release().await.expect("the lock is released");
         });
         sleep(SECOND / 20).await;
     }
@@ -87,7 +87,7 @@ async fn keep_busy(cluster: &TestCluster, hold: Duration) -> Result<JoinSet<()>>
         tasks.spawn(async move {
             while let Ok(claim) = client.lock(LOCK, ClaimOptions::default()).await {
                 sleep(hold).await;
-                claim.release().await.unwrap();
+                claim.release().await.expect("the lock is released");
             }
         });
     }
@@ -402,7 +402,7 @@ async fn a_waiter_that_is_cut_off_is_passed_and_gets_the_lock_later() -> Result<
 /// Takes the lock ten times, and checks that its tokens grow.
 async fn take_often(client: &Client, last_token: &Mutex<u64>) {
     for _ in 0..10 {
-        let claim = client.lock(LOCK, ClaimOptions::default()).await.unwrap();
+        let claim = client.lock(LOCK, ClaimOptions::default()).await.expect("the lock is obtained");
         let earlier = std::mem::replace(&mut *last_token.lock(), claim.token());
         assert!(earlier < claim.token());
         sleep(SECOND / 2).await;
