@@ -347,7 +347,9 @@ fn hint_of(kind: ErrorKind, outcome: Outcome) -> Option<&'static str> {
         }
         (ErrorKind::Timeout | ErrorKind::NoLeader, _) => Some(OUTAGE_HINT),
         (ErrorKind::Busy, _) => Some("try again later, or with a longer --timeout"),
-        (ErrorKind::DiskFull, _) => Some("the leader's disk is full: `kvctl status` shows which node"),
+        (ErrorKind::DiskFull, _) => Some(
+            "the leader's disk is full: `kvctl status` shows which node, and `kvctl node drain` moves its leaderships",
+        ),
         (ErrorKind::Conflict, _) => Some("`kvctl txn list` shows the conflicting transactions"),
         (ErrorKind::TooLarge | ErrorKind::TxnFailed { error: TxnError::TooLarge, .. }, _) => Some(
             "the limits are 16 KiB for a key, 8 MiB for a value, and 4,096 keys and 8 MiB for a transaction",
