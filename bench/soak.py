@@ -26,6 +26,7 @@ sys.path.extend(
 import synod
 import synod.aio
 from resp import Connection, Error
+from servers import HOST, start_gateway
 from synod.testing import Cluster
 
 ROUND_S = 1.0
@@ -33,6 +34,8 @@ ROUNDS_PER_MOVE = 120
 TIMEOUT_S = 60
 KEYS = 200
 VALUE = b"x" * 10_000
+# The gateway's caches take a part of this. With the default, they would fill for most of the hour, and hide a leak.
+GATEWAY_MEMORY = "64MiB"
 # A figure counts as level if it grows by at most this part, plus this amount. Small counts vary by a few.
 GROWTH_PART = 0.1
 GROWTH_AMOUNT = 2
@@ -60,10 +63,9 @@ async def use_asyncio(client: synod.aio.Client, number: int) -> None:
     await asyncio.gather(*(client.put(f"item/{(number * 20 + task) % KEYS}", VALUE) for task in range(20)))
 
 
-def use_gateway(cluster: Cluster, number: int) -> None:
+def use_gateway(port: int, number: int) -> None:
     """A short-lived connection that uses a cache, a queue, a stream, a script and a channel."""
-    host, _, port = cluster.redis.rpartition(":")
-    with closing(Connection(socket.create_connection((host, int(port))))) as redis:
+    with closing(Connection(socket.create_connection((HOST, port)))) as redis:
         replies = redis.pipeline(
             ("SET", f"cache:{number}", VALUE, "EX", 30),
             ("RPUSH", "queue", VALUE),
@@ -107,7 +109,7 @@ def move_a_shard(cluster: Cluster, number: int) -> None:
     cluster.kvctl("shard", "move", str(place["shard"]), "--to", str(3 - place["group"]))
 
 
-def run(cluster: Cluster, seconds: float, report: Callable[[str], None]) -> Samples:
+def run(cluster: Cluster, gateway_port: int, seconds: float, report: Callable[[str], None]) -> Samples:
     samples: Samples = defaultdict(list)
     processes = find_processes(cluster)
     began = time.monotonic()
@@ -118,7 +120,7 @@ def run(cluster: Cluster, seconds: float, report: Callable[[str], None]) -> Samp
                 break
             use_python(cluster, number)
             runner.run(use_asyncio(client, number))
-            use_gateway(cluster, number)
+            use_gateway(gateway_port, number)
             if number % ROUNDS_PER_MOVE == 0:
                 move_a_shard(cluster, number)
                 report(f"{(time.monotonic() - began) / 60:.0f} minutes, {number} rounds")
@@ -132,8 +134,8 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=60)
     minutes = parser.parse_args().minutes
-    with Cluster(None, "--groups", "2", "--redis") as cluster:
-        samples = run(cluster, minutes * 60, lambda text: print(text, file=sys.stderr))
+    with Cluster(None, "--groups", "2") as cluster, start_gateway(cluster.endpoints, memory=GATEWAY_MEMORY) as gateway:
+        samples = run(cluster, gateway.port, minutes * 60, lambda text: print(text, file=sys.stderr))
     print("| process | figure | medians of the four quarters | level |\n|---|---|---|---|")
     is_all_level = True
     for (name, figure), values in samples.items():
