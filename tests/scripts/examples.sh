@@ -44,6 +44,7 @@ $(turn ann))"
 
 check cluster_test "seed 42; .*
 written before and after the crash
+the history of 3 operations is linearizable
 all checks passed"
 
 check queue 'seed [0-9]+; .*
