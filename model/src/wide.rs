@@ -1,4 +1,4 @@
-//! Four or five [replicas](crate::replicas) that may receive every kind of message.
+//! Four or five [replicas] that may receive every kind of message.
 //!
 //! The other models of replicas try every order of messages, and can afford that only by losing whole kinds of them.
 //! This one keeps all kinds, and limits the orders instead. It has the same nodes and properties.

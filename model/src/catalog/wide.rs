@@ -1,4 +1,4 @@
-//! The [wide](crate::wide) models. Together they must deliver every kind of message to every role, except for
+//! The [wide] models. Together they must deliver every kind of message to every role, except for
 //! [`EXEMPTIONS`].
 
 use paxos::ids::Slot;
