@@ -292,7 +292,7 @@ impl StateMachine for Machine {
         }
     }
 
-    /// A scan reads the visible state, as in [`Store::query_visible`] (P14).
+    /// A scan reads the visible state, as in `Store::query_visible` (P14).
     fn query_if_short(&self, query: &Query) -> Option<Answer> {
         let (Machine::Store(store), Query::Store(query) | Query::SizeLimited(query)) = (self, query) else {
             return None;

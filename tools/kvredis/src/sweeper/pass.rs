@@ -1,7 +1,7 @@
 //! One scan of a root, which deletes the pages that no collection needs.
 //!
 //! An id never returns to a head. So a page is garbage forever if its head has another id *after* the page was seen. The
-//! exception is a [stage](redis_layout::stage), whose pages come before their head. Its marker is therefore read between
+//! exception is a [stage], whose pages come before their head. Its marker is therefore read between
 //! the page and the head: a stage that isn't open then has either committed, or never will. These rules hold for any
 //! number of sweepers, so they need no lock.
 
