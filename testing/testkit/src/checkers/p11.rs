@@ -5,7 +5,7 @@
 //! is a violation, and so is a resync of a watcher that has a position in all its shards. The exception is a trim, which
 //! a node with a full disk logs after large values.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use client::{Versioned, WatchEvent, WatchKind};
@@ -37,6 +37,8 @@ pub struct P11 {
     watchers: BTreeMap<u32, Watcher>,
     /// The version through which each shard's changelog was trimmed.
     trimmed: BTreeMap<ShardId, u64>,
+    /// The trimmed shards that have a new owner, whose state hasn't been seen yet.
+    arrived: BTreeSet<ShardId>,
     /// The pieces of each group's long request so far.
     pieces: BTreeMap<GroupRef, Vec<u8>>,
 }
@@ -79,6 +81,7 @@ impl Checker for P11 {
             Observation::Turned { shard, after: Some((_, CopyPhase::Serving)), .. } => {
                 if let (Some(trimmed), Some(log)) = (self.trimmed.get_mut(&shard), self.shards.get(&shard)) {
                     *trimmed = log.revision.max(*trimmed);
+                    self.arrived.insert(shard);
                 }
                 Ok(())
             }
@@ -136,6 +139,13 @@ impl P11 {
             }
             return Ok(());
         };
+        // The entry that froze the shard may have changed it, too. Its changes are lost with the omitted changelog.
+        if self.arrived.remove(&shard) {
+            let has_gap =
+                |after: &u64| matches!(read_changes(store, shard, Some(*after)), Some(ShardChanges::Gap));
+            let floor = (log.revision..revision).find(|after| !has_gap(after)).unwrap_or(revision);
+            self.trimmed.entry(shard).and_modify(|trimmed| *trimmed = floor.max(*trimmed));
+        }
         if log.revision == revision {
             return Ok(());
         }
