@@ -28,9 +28,9 @@ const VALUE_BYTES: usize = 100;
 const LISTERS: usize = 64;
 const CONNECTIONS: usize = 3;
 const WARM_UP: Duration = Duration::from_millis(500);
-/// How long a client holds the lock.
+/// Duration for which a client holds the lock.
 const HOLD: Duration = Duration::from_millis(5);
-/// Pause of each of the 32 clients before it asks again. It lets others have the lock, even if the lock isn't fair.
+/// Pause of each of the 32 clients before its next attempt. Others then get the lock, even if the lock isn't fair.
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 /// Pause between an event and the next put.
 const PUT_PAUSE: Duration = Duration::from_millis(2);
@@ -212,7 +212,7 @@ async fn lockers(cluster: &Cluster, count: usize) -> Result<Vec<Locker>> {
     try_join_all((0..count).map(|number| Locker::connect(cluster, number))).await
 }
 
-/// Four clients ask again as soon as they have released the lock. Waits that end after the time count too, since a
+/// Four clients request the lock as soon as they have released it. Waits that end after the time count too, since a
 /// starved client gets the lock only then.
 async fn longest_wait_ms(cluster: &Cluster, time: Duration) -> Result<f64> {
     let lockers = lockers(cluster, 4).await?;

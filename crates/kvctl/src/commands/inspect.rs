@@ -24,9 +24,9 @@ const SLOTS_MAX: u64 = 10_000;
 /// Explains the marks of retries.
 const RETRY_LEGEND: &str = "A retry has no effect, unless the group refused all earlier attempts.";
 
-/// What a node knows about a slot.
+/// A node's explanation of a slot.
 type Explanation = Result<WithRetries<ExplainResponse>, Failure>;
-/// What a node knows about the last write of a key.
+/// A node's report on the last write of a key.
 type LastWrite = WithRetries<LastWriteResponse>;
 
 /// The commands of `log`.

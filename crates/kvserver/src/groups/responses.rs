@@ -52,7 +52,7 @@ struct Round {
     in_flight: usize,
     held: Vec<Command>,
     held_bytes: u64,
-    /// When the first of the held responses arrived.
+    /// Arrival time of the first held response.
     held_since: Option<Instant>,
 }
 

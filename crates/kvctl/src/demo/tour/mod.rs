@@ -23,7 +23,7 @@ use steps::{STEPS, Step};
 /// busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How a tour without a failure has ended.
+/// The outcome of a tour in which no step failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
     Finished,
