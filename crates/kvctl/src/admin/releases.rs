@@ -72,9 +72,10 @@ impl Releases {
                 format!("the cluster can go back to {previous}, which reads the same formats")
             }
             (true, true) => format!("the cluster can go back to {previous} until `kvctl upgrade finish`"),
-            (true, false) => {
-                format!("the cluster can still go back to {previous} (`kvctl upgrade hold` keeps that open)")
-            }
+            (true, false) => format!(
+                "the cluster can still go back to {previous}, until it begins newer formats. That can happen at any \
+                 time once all nodes are upgraded, unless you run `kvctl upgrade hold`"
+            ),
             (false, true) => {
                 format!("the cluster can't go back to {previous}; a hold applies to the next upgrade")
             }
