@@ -55,6 +55,13 @@ impl Shared {
         Some((observer, observer.on_read()))
     }
 
+    /// Announces to the observer that the program gets the addresses of nodes.
+    pub(crate) fn observe_addresses(&self) {
+        if let Some(observer) = self.observer() {
+            observer.on_addresses_read();
+        }
+    }
+
     /// Calls `update` under the lock, then wakes the tasks that can continue.
     pub(crate) fn with<T>(&self, update: impl FnOnce(&mut Engine) -> T) -> T {
         let mut engine = self.engine.lock();

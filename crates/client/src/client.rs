@@ -699,6 +699,7 @@ impl Client {
 
     /// This client's routing table, including later redirects and leader changes.
     pub async fn routing(&self) -> Routing {
+        self.shared().observe_addresses();
         self.shared().with(|engine| engine.cluster.router.snapshot())
     }
 

@@ -122,6 +122,7 @@ impl Shardmaster {
     /// # Errors
     /// The same as for a read.
     pub async fn nodes(&self) -> Result<NodesResponse, Error> {
+        self.shared.observe_addresses();
         let request = NodesRequest {};
         self.ask(false, request, |mut node, request| async move { node.nodes(request).await }).await
     }

@@ -23,7 +23,7 @@ use tonic::body::Body;
 use tonic::codegen::{BoxFuture, StdError, http};
 
 use crate::error::Replay;
-use crate::recorder::{CallRecorder, Recorded, Recorder};
+use crate::recorder::{CallRecorder, Recorded, Recorder, UNRECORDED_CLIENTS};
 
 /// Maximum size of the frames that one direction of a call holds back, in bytes. The sender then waits, as with TCP.
 const HELD_BYTES_MAX: usize = 4 << 20;
@@ -241,6 +241,14 @@ impl Observer for LinkedClient {
 
     fn on_session_chosen(&self) {
         self.link.links.recorder.note_gap("a client has chosen its session");
+    }
+
+    fn on_addresses_read(&self) {
+        // An address alone doesn't reach a simulated node.
+        let is_simulated = self.link.links.replay.is_some();
+        if !is_simulated {
+            self.link.links.recorder.note_gap(UNRECORDED_CLIENTS);
+        }
     }
 
     fn drops_replies(&self) -> bool {

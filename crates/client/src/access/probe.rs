@@ -50,6 +50,9 @@ pub trait Observer: Send + Sync {
     /// The program has chosen the session, so a write may get the reply of an earlier one.
     fn on_session_chosen(&self);
 
+    /// The program has read the addresses of nodes, so it may connect clients that nobody observes.
+    fn on_addresses_read(&self);
+
     /// Whether the client must ignore the replies to its writes.
     fn drops_replies(&self) -> bool;
 }

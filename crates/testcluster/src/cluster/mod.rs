@@ -26,7 +26,7 @@ use crate::fault_kind::{FaultKind, TXN_STEPS};
 use crate::host::{Dir, HostKind};
 use crate::link::{ClientHandle, LinkFault, Links};
 use crate::mode::Mode;
-use crate::recorder::{Recorded, Recorder};
+use crate::recorder::{Recorded, Recorder, UNRECORDED_CLIENTS};
 use crate::view::View;
 pub use builder::{Builder, simulated_configs};
 pub(crate) use builder::{mode, small_disks, temporary, world};
@@ -42,9 +42,7 @@ const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
 const DELAY_MAX: Duration = Duration::from_secs(60);
 /// Maximum deviation of a clock, in parts per million.
 const SKEW_PPM_MAX: i32 = 900_000;
-/// Reasons why a correct cluster may give answers that the recorded calls don't explain.
-const UNRECORDED_CLIENTS: &str =
-    "the test knows the addresses of the nodes, and may have clients that aren't recorded";
+/// A reason why a correct cluster may give answers that the recorded calls don't explain.
 const WRONG_CLOCKS: &str = "the test may have changed the clocks of the nodes";
 
 /// A cluster. Dropping it ends all nodes and removes their files, even if the test panics.

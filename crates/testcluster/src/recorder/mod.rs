@@ -18,6 +18,10 @@ use calls::Calls;
 pub(crate) use calls::{BYTES_MAX as CALL_BYTES_MAX, Call};
 pub(crate) use observer::CallRecorder;
 
+/// A reason why a correct cluster may give answers that the recorded calls don't explain.
+pub(crate) const UNRECORDED_CLIENTS: &str =
+    "the test knows the addresses of the nodes, and may have clients that aren't recorded";
+
 tokio::task_local! {
     /// The operation that [`Recorder::record`] runs in this task, by its recorder and its index.
     static RUNNING: (Recorder, usize);

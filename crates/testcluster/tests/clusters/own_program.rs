@@ -98,6 +98,25 @@ async fn calls_that_the_history_cant_explain_fail_no_correct_test() {
 }
 
 #[tokio::test]
+async fn addresses_from_a_client_fail_no_correct_test() {
+    for uses_routing_table in [true, false] {
+        let cluster = start(Mode::Live).await;
+        let client = cluster.client().await.unwrap();
+        let endpoints = if uses_routing_table {
+            let group = client.routing().await.groups.remove(0);
+            group.members.into_iter().map(|member| member.address).collect()
+        } else {
+            let nodes = client.shardmaster().nodes().await.unwrap().nodes;
+            nodes.into_iter().map(|node| node.client_address).collect()
+        };
+        let options = ClientOptions { endpoints, timeout: 60 * SECOND, ..ClientOptions::default() };
+        Client::connect(options).await.unwrap().put(b"k", b"unrecorded").await.unwrap();
+        assert_eq!(value(&client, "k").await.unwrap(), "unrecorded");
+        assert_eq!(cluster.check().history().await.unwrap().operations, 0);
+    }
+}
+
+#[tokio::test]
 async fn data_of_an_earlier_cluster_fails_no_correct_test() {
     let dir = tempfile::tempdir().unwrap();
     for run in 1..=2 {
