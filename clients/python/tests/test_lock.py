@@ -234,6 +234,31 @@ def test_threads_and_tasks_wait_in_one_queue_without_reading_the_key(relay: Rela
 
 
 @pytest.mark.usefixtures("patient")
+def test_a_ticket_restores_the_place_of_a_waiter(client: Client, key: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    def block() -> int:
+        with client.lock(key, ttl=TTL_S) as lock:
+            return lock.token
+
+    # Without its ticket, the first waiter would return as the last one.
+    encode = _waiter._encode
+    monkeypatch.setattr(_waiter, "_encode", lambda name, _waited_s, ticket: encode(name, 0, ticket))
+    with ThreadPoolExecutor(2) as pool:
+        with client.lock(key, ttl=TTL_S, wait=0):
+            until(lambda: not _waiter._places)
+            first = pool.submit(block)
+            until(lambda: count_queued() == 1)
+            (old_place,) = _waiter._places
+            second = pool.submit(block)
+            until(lambda: count_queued() == 2)
+            (second_place,) = _waiter._places - {old_place}
+            old_place.leave()
+            until(lambda: old_place.has_ended and count_queued() == 2)
+            (new_place,) = _waiter._places - {second_place}
+            assert new_place.ticket == old_place.ticket != second_place.ticket
+        assert first.result() != second.result()
+
+
+@pytest.mark.usefixtures("patient")
 def test_a_waiter_that_gives_up_leaves_the_queue(client: Client, shared: Cluster, key: bytes) -> None:
     async def cancel() -> None:
         async with synod.aio.Client(shared.endpoints, timeout=TIMEOUT_S) as waiter:

@@ -8,6 +8,7 @@ import struct
 from typing import Any
 
 import grpc
+from google.protobuf.unknown_fields import UnknownFieldSet
 from google.protobuf.wrappers_pb2 import BoolValue, BytesValue
 
 from ._calls import ATTEMPT_S, Caller
@@ -26,6 +27,8 @@ _REFUSED_S = 5.0
 _TICK_S = 0.5
 # Maximum number of places in a process. Each has a thread.
 _PLACES_MAX = 1024
+# The number of the ticket's field, in both the request and the response.
+_TICKET_FIELD = 3
 
 _places: set["_Place"] = set()
 
@@ -45,12 +48,13 @@ class Waiter:
         # eventlet would never leave the thread of a place.
         self._next_join = math.inf if wait == 0 or has_eventlet() else -math.inf
         self._place: _Place | None = None
+        self._ticket = b""
 
     async def await_turn(self) -> bool:
         """Waits for a turn, which lasts until `leave`. Returns `False` if there is no queue to wait in."""
         if now() < self._next_join or len(_places) >= _PLACES_MAX:
             return False
-        place = self._place = _Place(self._caller, self._name, self._began)
+        place = self._place = _Place(self._caller, self._name, self._began, self._ticket)
         if not try_start("synod-waiter", place.run):
             return False
         while not (place.has_turn or place.has_ended) and now() < place.expires_at:
@@ -65,13 +69,15 @@ class Waiter:
     def leave(self) -> None:
         if self._place:
             self._place.leave()
+            self._ticket = self._place.ticket
             self._place = None
 
 
 class _Place:
     """A call of `synod.v2.Locks.Wait`. Its thread reads the responses."""
 
-    def __init__(self, caller: Caller, name: bytes, began: float) -> None:
+    def __init__(self, caller: Caller, name: bytes, began: float, ticket: bytes) -> None:
+        self.ticket = ticket
         self.news = caller.make_signal()
         self.expires_at = now() + JOIN_S
         self.is_queued = False
@@ -104,8 +110,8 @@ class _Place:
             shield(call.cancel)
 
     def _follow(self, connection: Connection, _timeout: float) -> None:
-        # The queue may be new after an election or a move. This time restores the order.
-        request = _encode(self._name, now() - self._began)
+        # The queue may be new after an election or a move. This time and the ticket restore the order.
+        request = _encode(self._name, now() - self._began, self.ticket)
         metadata = self._transport.metadata
         with stream(connection.channel, "Wait", request, None, metadata, "synod.v2.Locks") as call:
             self._call = call
@@ -120,7 +126,8 @@ class _Place:
     def _read(self, call: Any) -> None:
         for response in call:
             self.expires_at = now() + SILENCE_S
-            if BoolValue.FromString(response).value:
+            is_turn, self.ticket = _decode(response)
+            if is_turn:
                 self.has_turn = True
                 self.news.announce()
                 self._left.wait(SILENCE_S)
@@ -130,11 +137,23 @@ class _Place:
                 self.news.announce()
 
 
-def _encode(name: bytes, waited_s: float) -> bytes:
+def _encode(name: bytes, waited_s: float, ticket: bytes) -> bytes:
     """Returns a `WaitRequest`. Generated code would collide with that of a program which uses `synod_v2.proto` itself.
 
     The first fields of the request and the response are those of `BytesValue` and `BoolValue`.
     """
     second_field_of_64_bits = 2 << 3 | 1
     waited = struct.pack("<BQ", second_field_of_64_bits, int(waited_s * 1000))
-    return BytesValue(value=name).SerializeToString() + waited
+    request = BytesValue(value=name).SerializeToString() + waited
+    if not ticket:
+        return request
+    # Only the first byte, which has the number of the field, differs from a `BytesValue`.
+    tag = bytes([_TICKET_FIELD << 3 | 2])
+    return request + tag + BytesValue(value=ticket).SerializeToString()[1:]
+
+
+def _decode(response: bytes) -> tuple[bool, bytes]:
+    """Returns whether a `WaitResponse` is a turn, and its encoded ticket."""
+    message = BoolValue.FromString(response)
+    tickets = (field.data for field in UnknownFieldSet(message) if field.field_number == _TICKET_FIELD)
+    return message.value, next(tickets, b"")

@@ -226,9 +226,13 @@ pub(super) async fn obtain(
         if is_taken && not_joined.is_none() {
             continue;
         }
-        let next_chance = async move {
+        let next_chance = async {
             if is_taken && not_joined == Some(NotJoined::Refused) {
-                return watch_until_free(client, name).await;
+                return tokio::select! {
+                    biased;
+                    result = watch_until_free(client, name) => result,
+                    () = waiter.await_admission() => Ok(()),
+                };
             }
             // A claim that is sent during an outage may succeed unnoticed, and block the lock.
             poll_until(client, name, |_| true).await

@@ -5,11 +5,12 @@
 use std::time::Duration;
 
 use kvstore::command::{Op, ShardId};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Streaming};
 use wire::ordered_watch;
 use wire::v2::locks_client::LocksClient;
-use wire::v2::{WaitRequest, WaitResponse};
+use wire::v2::{Ticket, WaitRequest, WaitResponse};
 
 use super::Client;
 use super::lock_key::taken;
@@ -21,6 +22,8 @@ use crate::options::Consistency;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time between two responses. Nodes send one every two seconds.
 const SILENCE: Duration = Duration::from_secs(5);
+/// Time after which a node that is too old or full is asked again.
+const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 
 type Joined = Result<Place, NotJoined>;
 
@@ -31,6 +34,8 @@ pub(super) struct Waiter<'a> {
     shard: ShardId,
     began: Instant,
     wait: Duration,
+    /// The ticket of the last place.
+    ticket: Mutex<Option<Ticket>>,
 }
 
 /// A place in the queue. The waiter leaves when this is dropped.
@@ -57,7 +62,8 @@ impl<'a> Waiter<'a> {
         value: &[u8],
         wait: Duration,
     ) -> Result<Self, Error> {
-        Ok(Waiter { client, name, shard: client.shard(name, value)?, began: Instant::now(), wait })
+        let shard = client.shard(name, value)?;
+        Ok(Waiter { client, name, shard, began: Instant::now(), wait, ticket: Mutex::new(None) })
     }
 
     pub(super) fn time_left(&self) -> Duration {
@@ -76,6 +82,16 @@ impl<'a> Waiter<'a> {
         self.report_to_observer();
         let error = taken(place.last.version);
         timeout(self.time_left(), self.stay_until_turn(place)).await.unwrap_or(Err(error))
+    }
+
+    /// Returns when a node that has refused this waiter accepts it, for example after an upgrade.
+    pub(super) async fn await_admission(&self) {
+        loop {
+            sleep(REFUSED_PAUSE).await;
+            if self.join().await.is_ok() {
+                return;
+            }
+        }
     }
 
     /// Joins again whenever the place is lost.
@@ -119,9 +135,9 @@ impl<'a> Waiter<'a> {
             (leader, engine.options.access.bearer())
         });
         let (channel, link) = shared.link_channels.prefer(leader).ok_or(NotJoined::Unavailable)?;
-        // The queue may be new after an election or a move. This time restores the order.
+        // The queue may be new after an election or a move. This time and the ticket restore the order.
         let waited_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let request = WaitRequest { name: self.name.to_vec().into(), waited_ms };
+        let request = WaitRequest { name: self.name.to_vec().into(), waited_ms, ticket: *self.ticket.lock() };
         let call = async {
             let mut responses =
                 LocksClient::with_interceptor(channel, bearer).wait(request).await?.into_inner();
@@ -129,7 +145,10 @@ impl<'a> Waiter<'a> {
             Ok::<_, tonic::Status>(first.map(|last| Place { responses, last, link }))
         };
         match timeout(JOIN_TIMEOUT, call).await {
-            Ok(Ok(Some(place))) => Ok(place),
+            Ok(Ok(Some(place))) => {
+                *self.ticket.lock() = place.last.ticket;
+                Ok(place)
+            }
             Ok(Err(status)) if is_refusal(status.code()) => Err(NotJoined::Refused),
             Ok(Ok(None) | Err(_)) | Err(_) => Err(NotJoined::Unavailable),
         }

@@ -4,9 +4,12 @@ pub struct WaitRequest {
     /// the key of the lock
     #[prost(bytes = "bytes", tag = "1")]
     pub name: ::prost::bytes::Bytes,
-    /// the time since the caller's first call, which restores its place
+    /// the time since the caller's first call, which restores its place roughly
     #[prost(fixed64, tag = "2")]
     pub waited_ms: u64,
+    /// the ticket of the caller's last response, which restores its place exactly
+    #[prost(message, optional, tag = "3")]
+    pub ticket: ::core::option::Option<Ticket>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WaitResponse {
@@ -16,6 +19,16 @@ pub struct WaitResponse {
     /// the version of the key when the call began, or 0
     #[prost(uint64, tag = "2")]
     pub version: u64,
+    #[prost(message, optional, tag = "3")]
+    pub ticket: ::core::option::Option<Ticket>,
+}
+/// A place in a queue. Callers only pass it back.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Ticket {
+    #[prost(fixed64, tag = "1")]
+    pub queue: u64,
+    #[prost(sfixed64, tag = "2")]
+    pub rank: i64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {}

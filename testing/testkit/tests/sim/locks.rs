@@ -76,7 +76,7 @@ async fn connect(cluster: &TestCluster, node: u32) -> Result<LocksClient<client:
 }
 
 async fn join(node: &mut LocksClient<client::Channel>) -> Result<Streaming<WaitResponse>, Status> {
-    Ok(node.wait(WaitRequest { name: LOCK.into(), waited_ms: 0 }).await?.into_inner())
+    Ok(node.wait(WaitRequest { name: LOCK.into(), ..WaitRequest::default() }).await?.into_inner())
 }
 
 /// Starts clients that take the lock again and again.
@@ -142,6 +142,24 @@ async fn waiters_keep_their_order_through_a_crash_a_pause_and_a_move() -> Result
 }
 
 #[tokio::test(start_paused = true)]
+async fn waiters_with_slow_calls_keep_their_order_through_a_move() -> Result<()> {
+    let cluster = start().await?;
+    let claim = cluster.client().await?.lock(LOCK, ClaimOptions { ttl: 600 * SECOND, ..ONCE }).await?;
+    let slow = cluster.client().await?;
+    let quick = cluster.client().await?;
+    let mut waiters = Waiters::default();
+    for client in [&slow, &quick, &slow, &quick] {
+        waiters.add(client).await;
+    }
+    let delay = cluster.delay_requests(&slow, SECOND / 4).await?;
+    move_lock(&cluster, 2).await?;
+    sleep(5 * SECOND).await;
+    delay.heal().await?;
+    claim.release().await?;
+    waiters.finish_in_order(2 * SECOND).await
+}
+
+#[tokio::test(start_paused = true)]
 #[ignore = "slow: simulates 400 handovers"]
 async fn busy_clients_take_strict_turns() -> Result<()> {
     const CLIENTS: usize = 4;
@@ -201,7 +219,7 @@ async fn many_other_queues_do_not_slow_down_a_busy_lock() -> Result<()> {
     let mut places = Vec::new();
     for name in names.filter(|name| shard_of(name.as_bytes(), SHARDS) == shard_of(LOCK, SHARDS)).take(1_000) {
         client.put(name.as_bytes(), b"held").await?;
-        places.push(leader.wait(WaitRequest { name: name.into(), waited_ms: 0 }).await?);
+        places.push(leader.wait(WaitRequest { name: name.into(), ..WaitRequest::default() }).await?);
     }
     let claim = client.lock(LOCK, ONCE).await?;
     let waiters = Waiters::of_new_clients(&cluster, 50).await?;
@@ -216,7 +234,8 @@ async fn all_nodes_lead_to_the_same_queue() -> Result<()> {
     let mut places = Vec::new();
     for node in (1..=EMPTY_NODE).rev() {
         let mut place = join(&mut connect(&cluster, node).await?).await?;
-        assert_eq!(place.message().await?, Some(WaitResponse { turn: false, version: claim.token() }));
+        let response = place.message().await?.expect("the call is open");
+        assert_eq!((response.turn, response.version), (false, claim.token()));
         places.push(place);
     }
     claim.release().await?;
@@ -274,29 +293,48 @@ async fn a_busy_queue_does_not_starve_a_client_that_polls() -> Result<()> {
     Ok(())
 }
 
+/// Takes all places at the leader of the lock's group.
+async fn fill_leader(cluster: &TestCluster) -> Result<Vec<Streaming<WaitResponse>>> {
+    let mut leader = connect(cluster, cluster.wait().leader(1).await?).await?;
+    let forwarder = connect(cluster, EMPTY_NODE).await?;
+    let mut joining = JoinSet::new();
+    for number in 0..16_384 {
+        let mut node = if number < 1_000 { forwarder.clone() } else { leader.clone() };
+        joining.spawn(async move { join(&mut node).await.expect("the node has room") });
+    }
+    let places = joining.join_all().await;
+    assert_eq!(join(&mut leader).await.err().map(|status| status.code()), Some(Code::ResourceExhausted));
+    Ok(places)
+}
+
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: fills a node with waiters"]
 async fn past_the_bound_a_waiter_gets_the_lock_without_a_place() -> Result<()> {
     let cluster = start().await?;
     let client = cluster.client().await?;
     let claim = client.lock(LOCK, ONCE).await?;
-    let mut leader = connect(&cluster, cluster.wait().leader(1).await?).await?;
-    let mut joining = JoinSet::new();
-    let forwarder = connect(&cluster, EMPTY_NODE).await?;
-    for number in 0..16_384 {
-        let mut node = if number < 1_000 { forwarder.clone() } else { leader.clone() };
-        joining.spawn(async move { join(&mut node).await.unwrap() });
-    }
-    let places = joining.join_all().await;
-    assert_eq!(join(&mut leader).await.unwrap_err().code(), Code::ResourceExhausted);
+    let _places = fill_leader(&cluster).await?;
     let mut waiters = Waiters::default();
     waiters.add(&client).await;
     claim.release().await?;
-    waiters.finish_in_order(2 * SECOND).await?;
+    waiters.finish_in_order(2 * SECOND).await
+}
+
+/// A node of release 0.5.0 refuses waiters like a full one.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow: fills a node with waiters"]
+async fn refused_waiters_join_the_queue_when_it_accepts_them() -> Result<()> {
+    let cluster = start().await?;
+    let client = cluster.client().await?;
+    let claim = client.lock(LOCK, ONCE).await?;
+    let places = fill_leader(&cluster).await?;
+    let mut waiters = Waiters::of_new_clients(&cluster, 4).await?;
     drop(places);
     sleep(SECOND).await;
-    join(&mut leader).await?;
-    Ok(())
+    waiters.add(&client).await;
+    sleep(6 * SECOND).await;
+    claim.release().await?;
+    waiters.finish_in_order(2 * SECOND).await
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,9 +2,10 @@
 //!
 //! Each queue has a task, which reads the key whenever a replica has applied something. So it notices every kind of
 //! removal. The task ends the queue when the node no longer leads or the shard has moved; the waiters then join the new
-//! queue. `queue` decides who is next, and `service` answers the clients.
+//! queue. `ranks` orders the waiters, `queue` decides when the first one gets its turn, and `service` answers the clients.
 
 mod queue;
+mod ranks;
 pub(super) mod service;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, KeysAnswer, Query, Values};
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
+use rand::RngExt as _;
 use runtime::api::Call;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -25,7 +27,8 @@ use tonic::{Code, Status};
 use wire::v1;
 use wire::v2::WaitResponse;
 
-use crate::extensions::locks::queue::{Queue, Rank};
+use crate::extensions::locks::queue::Queue;
+use crate::extensions::locks::ranks::{Rank, Seniority};
 use crate::node::context::NodeContext;
 
 /// Maximum number of waiters at a node, including those that it forwards.
@@ -117,19 +120,20 @@ impl LockQueues {
     }
 
     /// Adds a waiter to the queue of a lock, which it creates if necessary.
-    fn join(self: &Arc<Self>, name: &LockName, waited: Duration) -> Result<Place, Status> {
+    fn join(self: &Arc<Self>, name: &LockName, seniority: Seniority) -> Result<Place, Status> {
         let now = Instant::now();
         let mut by_name = self.by_name.lock();
         if !by_name.contains_key(&name.key) {
             let room = self.queue_room.clone().try_acquire_many_owned(1 + name.key.len() as u32 / 1024);
             let room = room.map_err(|_| full("locks with waiters"))?;
-            let shared = Arc::new(SharedQueue { queue: Mutex::new(Queue::new(now)), changed: Notify::new() });
+            let queue = Queue::new(self.context.env.rng().random(), now);
+            let shared = Arc::new(SharedQueue { queue: Mutex::new(queue), changed: Notify::new() });
             by_name.insert(name.key.clone(), shared.clone());
             self.count.store(by_name.len(), Ordering::Relaxed);
             self.context.env.spawn(self.clone().run(name.clone(), shared, room));
         }
         let shared = by_name[&name.key].clone();
-        let (rank, responses) = shared.queue.lock().join(waited, now);
+        let (rank, responses) = shared.queue.lock().join(seniority, now);
         shared.changed.notify_one();
         Ok(Place { shared, rank, responses })
     }

@@ -15,6 +15,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use wire::v2::WaitResponse;
 
+use super::ranks::{Rank, Ranks, Seniority};
+
 /// Maximum time for which a free lock waits for the claim of one waiter. A slower one can still claim it.
 const TURN: Duration = Duration::from_millis(500);
 /// Minimum length of a turn. Each missed turn halves the next one, because a paused process may have many waiters.
@@ -28,18 +30,9 @@ const PATIENCE_MAX: Duration = Duration::from_secs(16);
 /// Time for which an empty queue remembers its outsiders. The queue of a busy lock may be empty for a moment.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// The position of a waiter. The lowest one is first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Rank {
-    /// The start of its wait, in µs since the queue was created. It is negative if it has waited elsewhere before.
-    since_us: i128,
-    number: u64,
-}
-
 /// The waiters of one lock.
 pub(super) struct Queue {
-    created: Instant,
-    joined: u64,
+    ranks: Ranks,
     waiters: BTreeMap<Rank, mpsc::Sender<WaitResponse>>,
     /// The waiters that haven't got their first response.
     newcomers: Vec<Rank>,
@@ -83,10 +76,10 @@ enum Outsiders {
 }
 
 impl Queue {
-    pub(super) fn new(now: Instant) -> Queue {
+    /// The id must differ from the ids of the lock's earlier queues.
+    pub(super) fn new(id: u64, now: Instant) -> Queue {
         Queue {
-            created: now,
-            joined: 0,
+            ranks: Ranks::new(id, now),
             waiters: BTreeMap::new(),
             newcomers: Vec::new(),
             offer: Offer::None,
@@ -98,10 +91,12 @@ impl Queue {
     }
 
     /// Adds a waiter behind all that have waited longer. Its responses end when it has missed its turn.
-    pub(super) fn join(&mut self, waited: Duration, now: Instant) -> (Rank, mpsc::Receiver<WaitResponse>) {
-        self.joined += 1;
-        let since_us = (now - self.created).as_micros() as i128 - waited.as_micros() as i128;
-        let rank = Rank { since_us, number: self.joined };
+    pub(super) fn join(
+        &mut self,
+        seniority: Seniority,
+        now: Instant,
+    ) -> (Rank, mpsc::Receiver<WaitResponse>) {
+        let rank = self.ranks.assign(seniority, now);
         // There is room for the first response and for a turn.
         let (sender, responses) = mpsc::channel(2);
         self.waiters.insert(rank, sender);
@@ -140,7 +135,7 @@ impl Queue {
             self.offer_if_none(turn_length, now);
         }
         for rank in std::mem::take(&mut self.newcomers) {
-            self.send(rank, WaitResponse { turn: false, version: version.unwrap_or(0) });
+            self.send(rank, WaitResponse { version: version.unwrap_or(0), ..WaitResponse::default() });
         }
     }
 
@@ -222,10 +217,12 @@ impl Queue {
         self.offer = Offer::Turn { rank, until: now + turn_length, length: turn_length };
         self.last_turn = now;
         self.newcomers.retain(|newcomer| *newcomer != rank);
-        self.send(rank, WaitResponse { turn: true, version: 0 });
+        self.send(rank, WaitResponse { turn: true, ..WaitResponse::default() });
     }
 
+    /// Adds the waiter's ticket to a response, and sends it.
     fn send(&self, rank: Rank, response: WaitResponse) {
+        let response = WaitResponse { ticket: Some(self.ranks.ticket(rank)), ..response };
         if let Some(waiter) = self.waiters.get(&rank) {
             // A waiter that doesn't read misses its turn.
             let _unread = waiter.try_send(response);
@@ -238,7 +235,6 @@ mod tests {
     use super::*;
 
     const HELD: Option<u64> = Some(7);
-    const QUEUED: WaitResponse = WaitResponse { turn: false, version: 7 };
     const SECOND: Duration = Duration::from_secs(1);
 
     fn has_turn(responses: &mut mpsc::Receiver<WaitResponse>) -> bool {
@@ -248,9 +244,9 @@ mod tests {
     #[test]
     fn the_first_response_for_a_free_lock_is_the_turn() {
         let now = Instant::now();
-        let mut queue = Queue::new(now);
-        let (_, mut first) = queue.join(Duration::ZERO, now);
-        let (_, mut second) = queue.join(Duration::ZERO, now);
+        let mut queue = Queue::new(1, now);
+        let (_, mut first) = queue.join(Seniority::default(), now);
+        let (_, mut second) = queue.join(Seniority::default(), now);
         queue.on_version(None, now);
         assert!(first.try_recv().unwrap().turn);
         assert!(!second.try_recv().unwrap().turn);
@@ -259,11 +255,12 @@ mod tests {
     #[test]
     fn the_longest_wait_gets_the_turn() {
         let now = Instant::now();
-        let mut queue = Queue::new(now);
-        let (_, mut newcomer) = queue.join(Duration::ZERO, now);
-        let (_, mut returning) = queue.join(Duration::from_millis(u64::MAX), now + SECOND);
+        let mut queue = Queue::new(1, now);
+        let (_, mut newcomer) = queue.join(Seniority::default(), now);
+        let seniority = Seniority { waited: Duration::from_millis(u64::MAX), ticket: None };
+        let (_, mut returning) = queue.join(seniority, now + SECOND);
         queue.on_version(HELD, now + SECOND);
-        assert_eq!(returning.try_recv(), Ok(QUEUED));
+        assert_eq!(returning.try_recv().map(|response| (response.turn, response.version)), Ok((false, 7)));
         queue.on_version(None, now + SECOND);
         assert!(has_turn(&mut returning));
         assert!(!has_turn(&mut newcomer));
@@ -272,8 +269,9 @@ mod tests {
     #[test]
     fn a_turn_passes_on_when_its_waiter_leaves_or_stays_silent() {
         let now = Instant::now();
-        let mut queue = Queue::new(now);
-        let [(leaving, _), (_, silent), (_, mut last)] = [(); 3].map(|()| queue.join(Duration::ZERO, now));
+        let mut queue = Queue::new(1, now);
+        let [(leaving, _), (_, silent), (_, mut last)] =
+            [(); 3].map(|()| queue.join(Seniority::default(), now));
         queue.on_version(None, now);
         queue.leave(leaving, now);
         queue.on_version(None, now);
@@ -287,8 +285,8 @@ mod tests {
     #[test]
     fn missed_turns_get_shorter_until_the_lock_is_taken() {
         let mut now = Instant::now();
-        let mut queue = Queue::new(now);
-        let _silent = [(); 10].map(|()| queue.join(Duration::ZERO, now));
+        let mut queue = Queue::new(1, now);
+        let _silent = [(); 10].map(|()| queue.join(Seniority::default(), now));
         let mut lengths = Vec::new();
         for _ in 0..9 {
             queue.on_version(None, now);
@@ -305,8 +303,8 @@ mod tests {
     #[test]
     fn unused_gaps_become_rare() {
         let mut now = Instant::now();
-        let mut queue = Queue::new(now);
-        let (_, mut waiter) = queue.join(Duration::ZERO, now);
+        let mut queue = Queue::new(1, now);
+        let (_, mut waiter) = queue.join(Seniority::default(), now);
         let mut gaps = Vec::new();
         for second in 0..60 {
             queue.on_version(HELD, now);
@@ -325,8 +323,8 @@ mod tests {
     #[test]
     fn outsiders_that_use_each_gap_leave_every_second_handover_to_the_queue() {
         let mut now = Instant::now();
-        let mut queue = Queue::new(now);
-        let (_, mut waiter) = queue.join(Duration::ZERO, now);
+        let mut queue = Queue::new(1, now);
+        let (_, mut waiter) = queue.join(Seniority::default(), now);
         for handover in 0..6 {
             queue.on_version(HELD, now);
             for _ in 0..60 {
@@ -341,9 +339,9 @@ mod tests {
     #[test]
     fn a_reader_that_finds_the_lock_free_causes_no_gap() {
         let mut now = Instant::now();
-        let mut queue = Queue::new(now);
+        let mut queue = Queue::new(1, now);
         for _ in 0..5 {
-            let (rank, mut waiter) = queue.join(Duration::ZERO, now);
+            let (rank, mut waiter) = queue.join(Seniority::default(), now);
             queue.on_version(None, now);
             assert!(has_turn(&mut waiter));
             queue.on_version(HELD, now);
@@ -358,14 +356,14 @@ mod tests {
     #[test]
     fn a_gap_ends_when_its_waiters_have_left() {
         let now = Instant::now();
-        let mut queue = Queue::new(now);
-        let (rank, mut waiter) = queue.join(Duration::ZERO, now);
+        let mut queue = Queue::new(1, now);
+        let (rank, mut waiter) = queue.join(Seniority::default(), now);
         queue.on_version(HELD, now);
         queue.outsiders = Outsiders::Starving;
         queue.on_version(None, now);
         assert!(!has_turn(&mut waiter));
         queue.leave(rank, now);
-        let (_, mut newcomer) = queue.join(Duration::ZERO, now);
+        let (_, mut newcomer) = queue.join(Seniority::default(), now);
         queue.on_version(None, now);
         assert!(has_turn(&mut newcomer));
     }
@@ -373,7 +371,7 @@ mod tests {
     #[test]
     fn an_empty_queue_remembers_outsiders_for_a_while() {
         let now = Instant::now();
-        let mut queue = Queue::new(now);
+        let mut queue = Queue::new(1, now);
         assert!(queue.is_unused(now));
         queue.on_claim(now);
         assert!(!queue.is_unused(now));

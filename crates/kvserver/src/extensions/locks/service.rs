@@ -23,6 +23,7 @@ use wire::v2::locks_client::LocksClient;
 use wire::v2::locks_server::{Locks, LocksServer};
 use wire::v2::{WaitRequest, WaitResponse};
 
+use super::ranks::Seniority;
 use super::{LockName, LockQueues, Place};
 use crate::clients::admission::admit_query;
 use crate::clients::cluster_time::probe;
@@ -75,7 +76,7 @@ impl LockService {
         self.find_leader(request).await?;
         // The search takes longer for some waiters than for others, which must not change their order.
         let waited_ms = request.waited_ms.saturating_add(began.elapsed().as_millis() as u64);
-        self.join_at_known_leader(&WaitRequest { name: request.name.clone(), waited_ms }).await
+        self.join_at_known_leader(&WaitRequest { waited_ms, ..request.clone() }).await
     }
 
     async fn join_at_known_leader(&self, request: &WaitRequest) -> Result<Responses, Status> {
@@ -172,7 +173,8 @@ async fn respond(
 /// Joins the queue on this node. Fails if the queue ends before its first response.
 async fn join_here(queues: &Arc<LockQueues>, request: &WaitRequest) -> Result<Responses, Status> {
     let name = locate(&queues.context, request)?;
-    let mut place = queues.join(&name, Duration::from_millis(request.waited_ms))?;
+    let seniority = Seniority { waited: Duration::from_millis(request.waited_ms), ticket: request.ticket };
+    let mut place = queues.join(&name, seniority)?;
     let first = place.responses.recv().await.ok_or_else(no_queue)?;
     let heartbeat = WaitResponse { turn: false, ..first };
     let next = move |mut place: Place| async move {
