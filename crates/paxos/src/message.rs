@@ -199,8 +199,8 @@ pub enum Message<C> {
     Preempted {
         /// The rejected ballot.
         ballot: Ballot,
-        /// The sender's promise. It isn't above `ballot` if the sender rejected because it has a live leader
-        /// or lost its state.
+        /// The sender's promise. It isn't above `ballot` if the sender rejected because it has a live leader,
+        /// has lost its state, or can't repeat a promise after a restart.
         promised: Ballot,
         /// The leader that the sender follows.
         leader: Option<Ballot>,

@@ -127,6 +127,8 @@ pub struct Replica<C: Command> {
     config: Arc<Config>,
     /// The promise: no lower ballot is promised or accepted (P1, P2).
     promised: Ballot,
+    /// A promise from before a restart that this replica must not send again.
+    unrepeatable: Option<Ballot>,
     log: Log<C>,
     /// All slots below are known to be chosen.
     chosen_end: Slot,
@@ -187,6 +189,7 @@ impl<C: Command> Replica<C> {
         let mut replica = Replica {
             config,
             promised: durable.promised,
+            unrepeatable: None,
             log,
             chosen_end: compacted_end,
             membership,
@@ -204,6 +207,7 @@ impl<C: Command> Replica<C> {
             hold_bytes: 0,
         };
         replica.skip_chosen();
+        replica.forbid_repeated_chunks();
         seeded::take_last_change(&mut replica);
         replica
     }

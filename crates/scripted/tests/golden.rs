@@ -22,8 +22,8 @@ fn consensus() {
 }
 
 /// The scripts of consensus that elect a leader or restart a node without waiting for a lease to end.
-const WITHOUT_LEASES: [&str; 16] =
-    ["06", "07", "09", "13", "15", "17", "35", "36", "45", "50", "53", "54", "66", "67", "69", "70"];
+const WITHOUT_LEASES: [&str; 17] =
+    ["06", "07", "09", "13", "15", "17", "35", "36", "45", "50", "53", "54", "66", "67", "69", "70", "74"];
 
 /// Real nodes have leases. Scripts turn them off by default, so that a timer may fire while no time passes.
 #[test]

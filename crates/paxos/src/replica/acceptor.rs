@@ -37,7 +37,8 @@ impl<C: Command> Replica<C> {
         if ballot.node != from || self.exceeds_round_limit(ballot) {
             return;
         }
-        let is_free = ballot >= self.promised && !self.is_sticky_against(from, released);
+        let may_promise = ballot >= self.promised && Some(ballot) != self.unrepeatable;
+        let is_free = may_promise && !self.is_sticky_against(from, released);
         if !is_free || !self.can_report(chosen_end) || !self.knows_members(chosen_end) {
             self.preempt(from, ballot, out);
             self.report_new_members(from, ballot, chosen_end, out);
@@ -89,8 +90,19 @@ impl<C: Command> Replica<C> {
         }
     }
 
-    /// Sends a promise in chunks (phase 1b). A repeated Prepare gets the same chunks again.
+    /// Sends a promise in chunks (phase 1b). A repeated Prepare gets the same chunks again, or another `chosen_end`. The
+    /// candidate relies on that: it combines chunks of both answers, and no vote may fall between them (P4).
     pub(super) fn promise(&self, to: NodeId, ballot: Ballot, asked_from: Slot, out: &mut Output<C>) {
+        let parts = self.promise_chunks(asked_from);
+        let chunks = u32::try_from(parts.len()).expect("accept_ahead bounds the slots of a promise");
+        for (chunk, known) in (0..chunks).zip(parts) {
+            let (chosen_end, compacted_end) = (self.chosen_end, self.log.compacted_end());
+            let message = Message::Promise { ballot, chosen_end, compacted_end, known, chunk, chunks };
+            out.send_after_sync(self.node(), to, message);
+        }
+    }
+
+    fn promise_chunks(&self, asked_from: Slot) -> Vec<Vec<(Slot, Known<C>)>> {
         let from = self.chosen_end.max(asked_from);
         let mut parts: Vec<Vec<(Slot, Known<C>)>> = vec![Vec::new()];
         let mut bytes = 0;
@@ -107,11 +119,15 @@ impl<C: Command> Replica<C> {
                 part.push((slot, known));
             }
         }
-        let chunks = u32::try_from(parts.len()).expect("accept_ahead bounds the slots of a promise");
-        for (chunk, known) in (0..chunks).zip(parts) {
-            let (chosen_end, compacted_end) = (self.chosen_end, self.log.compacted_end());
-            let message = Message::Promise { ballot, chosen_end, compacted_end, known, chunk, chunks };
-            out.send_after_sync(self.node(), to, message);
+        parts
+    }
+
+    /// Runs after recovery. The previous process may have sent chunks with other boundaries: it may have had another
+    /// size limit, or fewer chosen entries above the same `chosen_end`. So this process doesn't repeat its promise,
+    /// unless one chunk is enough. A candidate that still needs this replica tries a higher ballot.
+    pub(super) fn forbid_repeated_chunks(&mut self) {
+        if self.promise_chunks(self.chosen_end).len() > 1 {
+            self.unrepeatable = Some(self.promised);
         }
     }
 

@@ -1,13 +1,13 @@
 //! The limits of promises and votes, and the grants of leases.
 
 use paxos::ids::{Ballot, NodeId, Slot};
-use paxos::io::{Input, Timer};
+use paxos::io::{Input, Timer, Write};
 use paxos::limits::Limits;
 use paxos::message::Envelope;
 use paxos::replica::{Recovered, RoleKind};
 
 use crate::probe::{
-    OWN, Probe, THEIRS, accept, ballot, empty_disk, heartbeat, no_memory, prepare, promise, two_slots,
+    OWN, Probe, THEIRS, X, accept, ballot, empty_disk, heartbeat, no_memory, prepare, promise, two_slots,
 };
 
 #[test]
@@ -37,6 +37,21 @@ fn chunks_of_a_promise_are_full_and_never_empty() {
         }
         assert_eq!(n1.receive(2, prepare(ballot(6, 2), 1)).receivers("Promise").len(), chunks);
     }
+}
+
+#[test]
+fn after_a_restart_only_a_promise_of_one_chunk_is_repeated() {
+    let restarted = |chunk_bytes| {
+        let mut disk = empty_disk();
+        for slot in [1, 2].map(Slot) {
+            disk.durable.replay(Write::Accepted { slot, ballot: ballot(4, 3), entry: X });
+        }
+        disk.durable.replay(Write::Promised(THEIRS));
+        Probe::start(Limits { chunk_bytes, ..Limits::default() }, disk)
+    };
+    assert!(restarted(2).receive(2, prepare(THEIRS, 1)).sends("Promise"));
+    assert!(!restarted(1).receive(2, prepare(THEIRS, 1)).sends("Promise"));
+    assert!(restarted(1).receive(2, prepare(ballot(6, 2), 1)).sends("Promise"));
 }
 
 #[test]
