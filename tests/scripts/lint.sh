@@ -35,7 +35,7 @@ shellcheck --external-sources --severity=warning tests/scripts/*.sh bench/*.sh d
   lint_python
   mypy --strict
 )
-lint_python --line-length 120 deploy/{grafana,package} tests/{deployment,monitoring}
+lint_python --line-length 120 deploy/{grafana,package} tests/{deployment,monitoring} model/proof
 lint_python --line-length 120 --target-version py39 exercises/python
 ruff check --line-length 120 tests/scripts/python bench/calls.py
 MYPYPATH=clients/python/src:clients/python/tests mypy --strict --follow-imports silent \
@@ -43,6 +43,8 @@ MYPYPATH=clients/python/src:clients/python/tests mypy --strict --follow-imports 
 mypy --strict --python-version 3.9 exercises/python
 mypy --disallow-untyped-defs deploy/grafana
 mypy --strict deploy/package
+# Z3 has no type annotations.
+mypy --strict --ignore-missing-imports model/proof
 mypy --disallow-untyped-defs --ignore-missing-imports --no-site-packages --follow-imports=skip tests/scripts/python bench/calls.py
 
 npm run --prefix tests/console check

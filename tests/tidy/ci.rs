@@ -111,8 +111,7 @@ fn a_test_that_a_manifest_switches_off_is_noticed() {
 }
 
 /// The steps that must run on every machine.
-const PROOF: &str =
-    "lint-languages lint-tools lint test slow python redis models mutants walks schedules simulations";
+const PROOF: &str = "lint-languages lint-tools lint test slow python redis models agreement mutants walks schedules simulations";
 
 /// A line of the table in the script.
 struct Step<'a> {
