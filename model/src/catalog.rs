@@ -354,6 +354,7 @@ pub fn consensus() -> Bounds {
         timers: &[],
         lost: UNHEEDED,
         bug: None,
+        compares_bugs: false,
     }
 }
 

@@ -47,6 +47,11 @@ pub trait World: Send + Sync + Sized + 'static {
         Ok(())
     }
 
+    /// The details of a violation in this state, if the name of its property isn't enough. Traces include them.
+    fn explain(&self, _state: &Self::State) -> Option<String> {
+        None
+    }
+
     /// Describes an action in one line.
     fn describe(&self, action: &Self::Action) -> String;
 
@@ -155,6 +160,7 @@ impl<W: World> Search<W> {
         let changed = after.lines().filter(|line| !before.lines().any(|old| old == *line));
         lines.extend(changed.map(|line| format!("  {line}")));
         if next.fault.is_none() {
+            lines.extend(self.explain(&next).map(|details| format!("  !! {details}")));
             lines
                 .extend(self.completes(&next).err().map(|reason| format!("  !! doesn't complete: {reason}")));
         }

@@ -19,6 +19,7 @@ use paxos::io::Timer;
 use paxos::mutants::{Mutant, switch_on};
 use scripted::golden::replay;
 use scripted::script::Script;
+use scripted::walk::Walk;
 use serde_json::Value;
 
 const BEGIN: &str = "<!-- recorded by model/tests/mutants.rs -->\n";
@@ -374,4 +375,87 @@ fn script_of_walk(bug: Mutant) -> String {
         .expect("the binary starts");
     assert_eq!(output.status.code(), Some(9), "{bug}");
     std::fs::read_to_string(file.path()).expect("the script is written")
+}
+
+/// The bugs of `paxos` that break agreement among fixed members, each with the action or clause that it violates first.
+const DEVIATIONS: &[(Mutant, &str)] = &[
+    (Mutant::MinorityQuorum, "elect"),
+    (Mutant::DuplicateVotes, "learn_from_quorum"),
+    (Mutant::VotesNotAdopted, "elect"),
+    (Mutant::LowestBallotAdopted, "elect"),
+    (Mutant::AnswersBeforeSync, "send_promise"),
+    (Mutant::HoleSkipped, "advance"),
+    (Mutant::UnappliedCompacted, "vote"),
+    (Mutant::PrepareBeforeSync, "send_prepare"),
+    (Mutant::CaughtUpIsVote, "vote"),
+    (Mutant::StandbyCounts, "learn_from_quorum"),
+    (Mutant::DuplicatePromises, "elect"),
+    (Mutant::VotesOfOtherSlots, "learn_from_quorum"),
+    (Mutant::RoundsCompared, "elect"),
+    (Mutant::LostProposalAnnounced, "advance"),
+    (Mutant::SkippedProposalAnnounced, "install"),
+    (Mutant::CopiedVoteConfirmed, "learnt_is_chosen"),
+];
+
+/// The other bugs of `paxos`, by the reason why the specification doesn't notice them.
+const OUT_OF_SCOPE: &[(&str, &[Mutant])] = &[
+    ("an assertion stops the step before it has an effect", &[Mutant::AcceptsBelowPromise, Mutant::Canary]),
+    (
+        "they need a change of the members",
+        &[
+            Mutant::BallotOutlivesMembership,
+            Mutant::EntriesAboveChange,
+            Mutant::OldMembershipElected,
+            Mutant::ChangeUnconditional,
+            Mutant::TwoVotersAtOnce,
+            Mutant::NewbornJoins,
+            Mutant::PromiseLeftBehind,
+            Mutant::MembershipNotInSnapshot,
+            Mutant::DismissedLate,
+            Mutant::LastChangeRecovered,
+            Mutant::GuessedMembersTrusted,
+        ],
+    ),
+    ("they break reads", &[Mutant::ReadsBeforeBarrier, Mutant::ReadsBesideChange, Mutant::GrantForgotten]),
+    ("they only slow the group down", &[Mutant::LateRejection, Mutant::WindowIgnored]),
+    ("it breaks the time of the state machine", &[Mutant::DeposedTimeCounts]),
+];
+
+#[test]
+fn each_bug_of_paxos_has_a_deviation_or_a_reason() {
+    let excused = OUT_OF_SCOPE.iter().flat_map(|(_, bugs)| *bugs);
+    let mut listed: Vec<&Mutant> = DEVIATIONS.iter().map(|(bug, _)| bug).chain(excused).collect();
+    listed.sort_unstable();
+    let all: Vec<&Mutant> =
+        Mutant::ALL.iter().filter(|bug| bug.place().starts_with("crates/paxos/")).collect();
+    assert_eq!(listed, all);
+}
+
+#[test]
+fn each_bug_in_scope_violates_its_action_or_clause() {
+    let _alone = alone();
+    let mut missed = Vec::new();
+    for (bug, name) in DEVIATIONS {
+        let _on = switch_on(*bug);
+        // The walk doesn't reach this bug in time.
+        let deviation =
+            if *bug == Mutant::LostProposalAnnounced { deviation_in_model() } else { deviation_in_walk() };
+        if !deviation.as_ref().is_some_and(|text| text.contains(&format!("`{name}`"))) {
+            missed.push((bug, deviation));
+        }
+    }
+    assert!(missed.is_empty(), "{missed:#?}");
+}
+
+fn deviation_in_walk() -> Option<String> {
+    let mut walk = Walk::comparing_every_group(1);
+    // An assertion may fail first, and so may other checks after a change of the members.
+    let mut failures = (0..50_000).filter_map(|_| walk.run().err()).map(|failure| failure.to_string());
+    failures.find(|failure| failure.contains("The specification's"))
+}
+
+fn deviation_in_model() -> Option<String> {
+    let Kind::Wide(mut bounds) = catalog::named("wide-leaders")?.kind else { return None };
+    bounds.replicas.compares_bugs = true;
+    Kind::Wide(bounds).check(Options::new(1)).counterexample?.pop()
 }

@@ -10,6 +10,7 @@
 
 mod acceptor;
 mod candidate;
+mod inspection;
 mod leader;
 mod learner;
 mod membership;
@@ -28,6 +29,7 @@ use crate::message::{Command, Entry, Envelope, Message};
 use crate::mutants::{self, Mutant};
 use crate::quorum::{Membership, Voters};
 use acceptor::HeartbeatRound;
+pub use candidate::Promised;
 pub(crate) use candidate::adopted;
 use candidate::{Candidate, PreVoteRound, PromisePart};
 use leader::{Ack, Leader};

@@ -119,9 +119,14 @@ impl Disk {
         survivors
     }
 
+    /// Returns the writes that a crash could lose.
+    pub fn pending_writes(&self) -> impl Iterator<Item = &Write<Text>> {
+        self.queue.iter().flat_map(|step| &step.writes)
+    }
+
     /// Returns the number of writes that a crash could lose.
     pub fn unsynced_writes(&self) -> usize {
-        self.queue.iter().map(|step| step.writes.len()).sum()
+        self.pending_writes().count()
     }
 
     /// Replaces the checkpoint by a newer one.

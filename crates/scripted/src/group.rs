@@ -22,11 +22,13 @@ use crate::checker::{self, GroupChecker};
 use crate::command::{State, Text};
 use crate::disk::Disk;
 use crate::prng::Prng;
+use crate::specification::History;
 use crate::violation::Violation;
 
 mod checks;
 mod members;
 mod reads;
+mod refinement;
 
 pub use members::Dismissal;
 use members::Left;
@@ -117,6 +119,8 @@ pub struct Group {
     reads: BTreeMap<ReadId, Reading>,
     reads_begun: u64,
     jitter: Jitter,
+    /// The history that the specification needs, while the group is compared with it.
+    history: Option<History<Text>>,
 }
 
 /// Initial reading of all clocks. It isn't 0, so that a lease calculated from time 0 would be noticed.
@@ -162,6 +166,7 @@ impl Group {
             reads: BTreeMap::new(),
             reads_begun: 0,
             jitter,
+            history: None,
         }
     }
 
@@ -237,6 +242,7 @@ impl Group {
         let (durable, state) = (recovered.durable.clone(), node.disk.checkpoint().clone());
         let replica = Replica::recover(node.config.clone(), recovered);
         let monitor = Monitor::new(&replica, durable);
+        self.compare_restart(&replica)?;
         self.checker.state(id, &state)?;
         self.node_mut(id).life = Some(ReplicaLifetime {
             recovered_bytes: replica.log().bytes(),
@@ -259,6 +265,7 @@ impl Group {
         let survivors = node.disk.crash(survive);
         self.reads.retain(|_, read| read.node != id);
         self.fetches.retain(|fetch| fetch.node != id);
+        self.compare_sync(id, &survivors, &[])?;
         self.durable(id, &survivors)
     }
 
@@ -269,6 +276,7 @@ impl Group {
     pub fn step(&mut self, id: NodeId, input: Input<Text>) -> Result<(), Violation> {
         let now = self.clock(id);
         self.trace_line(|| format!("{id} {}", trace::input(&input)));
+        let before = self.history.as_ref().and(self.replica(id)).cloned();
         let Some(life) = &mut self.node_mut(id).life else { return Ok(()) };
         let led = life.replica.leading().is_some();
         let out = life.replica.step(now, input.clone());
@@ -283,6 +291,9 @@ impl Group {
         if self.tracing {
             let lines = trace::output(&out, false);
             self.lines.extend(lines.into_iter().map(|line| format!("  {line}")));
+        }
+        if let Some(before) = before {
+            self.compare_step(&before, &input, &out)?;
         }
         if let Some(violation) = broken {
             // The checker knows the history, so it explains wrong members better.
@@ -304,6 +315,7 @@ impl Group {
         if !is_unchanged {
             self.check_logs(id)?;
         }
+        self.compare_state()?;
         self.check_states()?;
         self.check_leases()
     }
@@ -416,6 +428,7 @@ impl Group {
     /// The first violated property.
     pub fn sync(&mut self, id: NodeId, steps: usize) -> Result<(), Violation> {
         let synced = self.node_mut(id).disk.sync(steps);
+        self.compare_sync(id, &synced.writes, &synced.released)?;
         self.durable(id, &synced.writes)?;
         let life = (id, self.node(id).lives);
         for envelope in synced.released {

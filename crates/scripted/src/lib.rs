@@ -8,6 +8,7 @@
 //! - [`walk`] searches for scripts that violate a property, with short runs that resume from rare situations;
 //! - [`shard`] does all this for groups whose shards move, with a language of its own, and checks P7 to P10;
 //! - [`replication`] is the language of scripts about the two small protocols of the package `replication`;
+//! - [`specification`] compares replicas with the specification that `model/proof` proves correct;
 //! - [`violation`] is the result of a failed check, with its evidence;
 //! - [`mutants`] and [`budget`] are for command lines that switch seeded bugs on or limit the time of a
 //!   search.
@@ -28,6 +29,7 @@ pub mod random;
 pub mod replication;
 pub mod script;
 pub mod shard;
+pub mod specification;
 pub mod violation;
 pub mod walk;
 mod words;

@@ -24,6 +24,7 @@ cluster nodes=3 [voters=2] [window_slots=4 ..]
                                       start a group; limits by the names of their fields
 cluster .. standbys=1 request=1       the next nodes are standbys; the first members follow this request
 cluster .. loopback=queued            a node's messages to itself are queued too
+cluster .. specification=checked      each step is compared with the proved specification, until the members change
 campaign n1                           its election timer fires
 propose n1 x [bytes=100]              a client's command arrives
 read n1 [lease]                       a read arrives, confirmed by a round or under the lease
@@ -252,6 +253,7 @@ impl Script {
     fn cluster(&mut self, settings: &[&str]) -> Result<(), ScriptError> {
         let (mut nodes, mut voters) = (3, None);
         let (mut standbys, mut request, mut loopback) = (0_u32, 0_u32, false);
+        let mut is_specified = false;
         let mut limits = Limits { leases: false, ..Limits::default() };
         for setting in settings {
             match words::setting(setting)? {
@@ -260,6 +262,7 @@ impl Script {
                 ("standbys", value) => standbys = number(value)?,
                 ("request", value) => request = number(value)?,
                 ("loopback", "queued") => loopback = true,
+                ("specification", "checked") => is_specified = true,
                 (name, value) => words::set_limit(&mut limits, name, value)?,
             }
         }
@@ -280,6 +283,9 @@ impl Script {
         let first = Membership { since: Slot::default(), members };
         let mut group = Group::with_members(nodes, &first, &limits, Jitter::Staggered);
         group.loopback = loopback;
+        if is_specified {
+            group.compare_with_specification();
+        }
         group.tracing = false;
         for node in (1..=nodes).map(NodeId) {
             group.start(node)?;

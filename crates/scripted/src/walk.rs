@@ -26,6 +26,8 @@ use position::Position;
 const RUNS_PER_GROUP: u64 = 500;
 /// Number of moves in a run: enough for an election and a few entries.
 const MOVES_PER_RUN: u64 = 100;
+/// Number of groups of which one is compared with the [specification](crate::specification). That slows its runs down.
+const GROUPS_PER_COMPARISON: u64 = 5;
 
 /// A random search.
 pub struct Walk {
@@ -33,6 +35,7 @@ pub struct Walk {
     archive: Archive,
     /// The kinds of moves of the present group.
     repertoire: Repertoire,
+    groups_per_comparison: u64,
     runs: u64,
     commands: u64,
 }
@@ -44,9 +47,15 @@ impl Walk {
             prng: Prng::new(seed),
             archive: Archive::default(),
             repertoire: Repertoire::default(),
+            groups_per_comparison: GROUPS_PER_COMPARISON,
             runs: 0,
             commands: 0,
         }
+    }
+
+    /// Creates the same walk, but compares every group with the specification.
+    pub fn comparing_every_group(seed: u64) -> Walk {
+        Walk { groups_per_comparison: 1, ..Walk::new(seed) }
     }
 
     /// Makes the next run.
@@ -83,7 +92,8 @@ impl Walk {
             return Ok(start);
         }
         let mut position = Position::default();
-        for command in setup::draw(&mut self.prng) {
+        let group = (self.runs - 1) / RUNS_PER_GROUP;
+        for command in setup::draw(&mut self.prng, group.is_multiple_of(self.groups_per_comparison)) {
             position.run(&command).map_err(|fault| Failure::new(&position, fault))?;
         }
         Ok((NodeId(1), position))

@@ -12,7 +12,8 @@ use paxos::quorum::Membership;
 use super::{Messages, Sent};
 use crate::hashed::{Hashed, Shared};
 use crate::network::Networks;
-use crate::replicas::bounds::{Bounds, node_id};
+use crate::replicas::Replicas;
+use crate::replicas::bounds::node_id;
 use crate::replicas::facts::Facts;
 
 #[derive(Default, Hash)]
@@ -75,9 +76,9 @@ fn record(sent: &Sent) -> Option<Sent> {
 }
 
 /// The facts that follow from the histories of all nodes, which are ordered by index.
-pub(super) fn facts<'a>(histories: impl Iterator<Item = &'a History> + Clone, bounds: &Bounds) -> Facts {
+pub(super) fn facts<'a>(histories: impl Iterator<Item = &'a History> + Clone, plain: &Replicas) -> Facts {
     let records: Vec<Sent> = histories.clone().flat_map(|history| history.records.iter().cloned()).collect();
-    let mut facts = Facts::of(&records, bounds.changes.first());
+    let mut facts = plain.facts_of(&records);
     for (at, history) in histories.enumerate() {
         facts.confirmed.insert(node_id(at), history.confirmed);
         facts.broken_promise |= history.has_broken_promise;

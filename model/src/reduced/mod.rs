@@ -288,7 +288,7 @@ impl Observe for Reduced {
         let histories =
             locals.clone().fold(0_u64, |hash, local| hash.rotate_left(7).wrapping_add(local.history.hash));
         let facts = self.facts_of_histories.get_or(histories, || {
-            let facts = history::facts(locals.clone().map(|local| &local.history.value), bounds);
+            let facts = history::facts(locals.clone().map(|local| &local.history.value), &self.plain);
             self.facts.intern(hash_of(&facts), facts)
         });
         View {

@@ -94,6 +94,8 @@ pub struct Bounds {
     pub fetching: &'static [usize],
     /// A seeded bug.
     pub bug: Option<Bug>,
+    /// Whether the replicas are compared with the specification even while a seeded bug is on.
+    pub compares_bugs: bool,
 }
 
 /// The id of the node at an index.
@@ -169,6 +171,13 @@ impl Bounds {
             limits.keep_bytes_max = 0;
         }
         Arc::new(Config { me: node, voters: voters(self.changes.nodes()), limits })
+    }
+
+    /// Whether the replicas are compared with the [specification](scripted::specification), which has fixed members. A
+    /// search with a seeded bug usually isn't compared: it should show the bug's harm, and not stop at its first step.
+    pub(crate) fn is_specified(&self) -> bool {
+        let has_bug = self.bug.is_some() || paxos::mutants::present().is_some();
+        !self.changes.happen() && (self.compares_bugs || !has_bug)
     }
 
     /// Whether a message is always lost.

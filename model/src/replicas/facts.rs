@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use paxos::ids::{Ballot, NodeId, Slot};
 use paxos::message::{Entry, Envelope, Known, Message};
 use paxos::quorum::{Membership, NodeSet};
+use scripted::specification::History;
 
 use crate::hashed::Shared;
 use crate::replicas::bounds::next_membership;
@@ -36,6 +37,8 @@ pub struct Facts {
     pub two_entries: bool,
     /// Two entries were chosen at one slot (P4).
     pub two_chosen: bool,
+    /// The messages as the invariant reads them. `None` unless the model is compared with the specification.
+    pub history: Option<History<u8>>,
 }
 
 /// The votes that a promise reports.

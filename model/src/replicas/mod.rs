@@ -42,6 +42,8 @@
 //!   that entry, also when it starts from a checkpoint or a snapshot.
 //! - P6: the disks of a quorum hold every chosen entry, in a checkpoint or as a vote at that or a higher
 //!   ballot.
+//! - With fixed members, each step is allowed by the [specification](scripted::specification), and its inductive
+//!   invariant holds.
 
 use std::fmt;
 use std::sync::Arc;
@@ -50,6 +52,7 @@ use paxos::ids::Slot;
 use paxos::io::Input;
 use paxos::message::{Envelope, Message};
 use paxos::trace;
+use scripted::specification::History;
 use stateright::Property;
 
 use crate::hashed::{Hashed, Shared};
@@ -93,6 +96,9 @@ pub struct Replicas {
     steps: Steps<Effect>,
     networks: Networks<Envelope<u8>>,
     facts: Memo<Shared<Facts>>,
+    /// The messages before the search begins, including the lost ones. `None` unless the model is compared with the
+    /// specification.
+    opening_history: Option<History<u8>>,
 }
 
 impl Replicas {
@@ -180,7 +186,15 @@ impl Replicas {
     }
 
     pub(crate) fn facts(&self, network: &Network<Envelope<u8>>) -> Shared<Facts> {
-        self.facts.share(network.hash, || Facts::of(network, self.bounds.changes.first()))
+        self.facts.share(network.hash, || self.facts_of(network))
+    }
+
+    pub(crate) fn facts_of(&self, messages: &[Shared<Envelope<u8>>]) -> Facts {
+        let mut history = self.opening_history.clone();
+        if let Some(history) = &mut history {
+            history.record_messages(messages.iter().map(|sent| &sent.value));
+        }
+        Facts { history, ..Facts::of(messages, self.bounds.changes.first()) }
     }
 }
 
@@ -192,7 +206,16 @@ impl World for Replicas {
 
     fn new(bounds: Bounds) -> Replicas {
         let (networks, facts) = (Networks::default(), Memo::default());
-        Replicas { bounds, steps: Steps::default(), networks, facts }
+        let model = Replicas { bounds, steps: Steps::default(), networks, facts, opening_history: None };
+        if !model.bounds.is_specified() {
+            return model;
+        }
+        let mut history = History::new(model.bounds.changes.first().voters().clone());
+        for (state, action) in model.opening() {
+            let Ok(Some(next)) = model.after(&state, &action) else { continue };
+            history.record_messages(next.network.iter().map(|sent| &sent.value));
+        }
+        Replicas { facts: Memo::default(), opening_history: Some(history), ..model }
     }
 
     fn start(&self) -> State {
@@ -251,6 +274,10 @@ impl World for Replicas {
             Event::Join(membership) => format!("joins as one of {}", membership.members),
         };
         format!("{} {what}", node_id(*at))
+    }
+
+    fn explain(&self, state: &State) -> Option<String> {
+        self.view(state).deviation().map(|deviation| deviation.to_string())
     }
 
     fn properties(&self) -> Vec<Property<Search<Replicas>>> {

@@ -15,6 +15,7 @@ use paxos::io::{Input, Output, Reply, Timer, Write};
 use paxos::message::{Entry, Envelope, Message};
 use paxos::quorum::Membership;
 use paxos::replica::{Config, FIRST_SLOT, Recovered, RoleKind};
+use scripted::specification::{self, Deviation, NodeState};
 
 use crate::bugs::Bug;
 use crate::hashed::{Hashed, Shared};
@@ -210,6 +211,8 @@ impl Node {
         one.promised() == two.promised()
             && one.role_kind() == two.role_kind()
             && one.log() == two.log()
+            && one.next_slot() == two.next_slot()
+            && one.adopted_entries().eq(two.adopted_entries())
             && one.chosen_end() == two.chosen_end()
             && one.applied_end() == two.applied_end()
             && one.membership() == two.membership()
@@ -289,6 +292,7 @@ impl Node {
     fn step(&mut self, bounds: &Bounds, input: Input<u8>) -> Checked<Option<Vec<Envelope<u8>>>> {
         let (id, before) = (self.replica.node(), self.replica.role_kind());
         let written = self.written();
+        let compared = bounds.is_specified().then(|| self.replica.clone());
         let (mut out, checked) = step(&mut self.replica, written, MonotonicTime::default(), &input);
         let after = self.replica.role_kind();
         let own_ballot = |write: &Write<u8>| matches!(write, Write::Promised(ballot) if ballot.node == id);
@@ -299,6 +303,9 @@ impl Node {
             |write: &Write<u8>| matches!(write, Write::Accepted { slot, .. } if *slot > bounds.last_slot);
         if self.campaigns > bound_of(bounds.campaigns, self.index()) || out.writes.iter().any(beyond) {
             return Ok(None);
+        }
+        if let Some(compared) = compared {
+            specification::check_step(&compared, &input, &self.replica, &out).map_err(fault)?;
         }
         checked?;
         let members = self.replica.membership();
@@ -400,6 +407,9 @@ impl Node {
 
     fn recover(&mut self, bounds: &Bounds, recovered: Recovered<u8>) -> Checked<Vec<Envelope<u8>>> {
         self.replica = Replica::recover(bounds.config(self.replica.node()), recovered);
+        if bounds.is_specified() {
+            specification::check_restart(&self.replica, &self.durable, self.trimmed_end).map_err(fault)?;
+        }
         let written = self.durable.clone();
         let (out, checked) = step(&mut self.replica, written, MonotonicTime::default(), &Input::Start);
         checked.map(|()| self.carry_out(bounds, out))
@@ -454,10 +464,27 @@ impl Node {
         durable
     }
 
+    /// The parts of the node that the clauses of the invariant read.
+    pub(super) fn state(&self) -> NodeState<'_, u8> {
+        NodeState {
+            id: self.replica.node(),
+            replica: Some(&self.replica),
+            applied: &self.applied,
+            disk: &self.durable,
+            unsynced: self.waiting.iter().flat_map(|step| &step.writes).collect(),
+            checkpoint_end: end_of(&self.checkpoint),
+            trimmed_end: self.trimmed_end,
+        }
+    }
+
     /// The index of the node in the bounds.
     pub(crate) fn index(&self) -> usize {
         self.replica.node().0 as usize - 1
     }
+}
+
+fn fault(deviation: Deviation) -> Arc<str> {
+    format!("P4: {deviation}").into()
 }
 
 /// A replica that starts for the first time.

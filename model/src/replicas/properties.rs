@@ -6,6 +6,7 @@ use paxos::io::Timer;
 use paxos::message::{Entry, Envelope, Message};
 use paxos::quorum::NodeSet;
 use paxos::replica::FIRST_SLOT;
+use scripted::specification::{self, Deviation};
 use stateright::Property;
 
 use crate::network::Network;
@@ -26,6 +27,8 @@ pub const P3: &str = "P3: one ballot, one entry per slot";
 pub const P4: &str = "P4: one entry chosen per slot, the one handed out";
 /// In every state, so a crash at any moment finds it.
 pub const P6: &str = "P6: a quorum's disks hold what is chosen";
+/// Only where the members are fixed. A step that no action allows is a fault, and violates [`P0`].
+pub const INVARIANT: &str = "P4: the inductive invariant of the proof holds";
 /// Only where the members change.
 pub const MEMBERS: &str = "P4: a replica's members are those that its chosen entries have made";
 /// Expected where the members change, and several nodes campaign.
@@ -45,6 +48,13 @@ pub struct View<'a> {
 }
 
 impl View<'_> {
+    /// The first clause of the inductive invariant that is false.
+    pub(crate) fn deviation(&self) -> Option<Deviation> {
+        let history = self.facts.history.as_ref()?;
+        let nodes: PerNode<_> = self.nodes.iter().map(|node| node.state()).collect();
+        specification::check_state(&nodes, history).err()
+    }
+
     fn messages(&self) -> impl Iterator<Item = &Envelope<u8>> {
         self.networks.iter().flat_map(|network| network.iter()).map(|sent| &sent.value)
     }
@@ -82,6 +92,9 @@ pub(crate) fn all<W: Observe>(bounds: &Bounds) -> Vec<Property<Search<W>>> {
     if bounds.changes.happen() {
         all.extend(of_changes(bounds));
         return all;
+    }
+    if bounds.is_specified() {
+        all.push(property!(always, INVARIANT, |state| state.deviation().is_none()));
     }
     if bounds.timers.contains(&Timer::Heartbeat) || bounds.last_slot > FIRST_SLOT {
         all.push(

@@ -17,5 +17,6 @@ mod reductions;
 mod replication;
 mod small;
 mod snapshot_history;
+mod specification;
 mod transactions;
 mod wide;

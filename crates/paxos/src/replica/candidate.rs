@@ -45,11 +45,15 @@ impl<C> PromisePart<C> {
 
 /// The promise of one acceptor. Some chunks may be missing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Promised<C> {
-    chosen_end: Slot,
-    chunks: u32,
-    arrived: BTreeSet<u32>,
-    known: BTreeMap<Slot, Known<C>>,
+pub struct Promised<C> {
+    /// The promiser's `chosen_end`.
+    pub chosen_end: Slot,
+    /// Number of chunks in the promise.
+    pub chunks: u32,
+    /// The indexes of the chunks that have arrived.
+    pub arrived: BTreeSet<u32>,
+    /// The reports in these chunks.
+    pub known: BTreeMap<Slot, Known<C>>,
 }
 
 impl<C> Promised<C> {
@@ -73,7 +77,7 @@ pub(super) struct Candidate<C> {
     ballot: Ballot,
     asked_from: Slot,
     released: Option<Ballot>,
-    promises: BTreeMap<NodeId, Promised<C>>,
+    pub(super) promises: BTreeMap<NodeId, Promised<C>>,
     /// Reads that wait for this ballot. `None` unless this replica was the leader and only prepares again
     /// because the members changed.
     pub(super) reads: Option<Vec<ReadId>>,

@@ -31,9 +31,9 @@ pub(super) struct Ack {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Proposal<C> {
-    entry: Entry<C>,
-    votes: NodeSet,
+pub(super) struct Proposal<C> {
+    pub(super) entry: Entry<C>,
+    pub(super) votes: NodeSet,
 }
 
 /// The state of a leader (phase 2).
@@ -47,10 +47,10 @@ pub(super) struct Leader<C> {
     /// has reported a lower end, because it has no state, or has forgotten these slots in a crash.
     ahead: (Option<NodeId>, Slot),
     /// Adopted entries that aren't proposed yet.
-    adopted: BTreeMap<Slot, Entry<C>>,
+    pub(super) adopted: BTreeMap<Slot, Entry<C>>,
     /// The first slot without a proposal.
     next_slot: Slot,
-    in_flight: BTreeMap<Slot, Proposal<C>>,
+    pub(super) in_flight: BTreeMap<Slot, Proposal<C>>,
     in_flight_bytes: u64,
     /// Own votes that aren't durable yet, with the size of their entries.
     own_unsynced: BTreeMap<Slot, u64>,

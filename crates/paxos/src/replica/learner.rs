@@ -16,9 +16,9 @@ use crate::quorum::Membership;
 pub(super) struct CommitNotice {
     /// The ballot of the leader that made the statement. Votes at this ballot below `end` are for the chosen
     /// entry, because a leader steps down when a proposal loses. ZERO if the sender isn't a leader.
-    ballot: Ballot,
+    pub(super) ballot: Ballot,
     /// Exclusive end.
-    end: Slot,
+    pub(super) end: Slot,
     /// The sender. Missing entries are requested from it.
     by: NodeId,
 }

@@ -16,8 +16,8 @@ const LIMITS: [(&str, &[u64]); 7] = [
 /// The error of a wrong clock. It is large, so that a lease without a margin is noticed.
 const DRIFT_PPM: i64 = 200_000;
 
-/// Returns the first commands of a script.
-pub(super) fn draw(prng: &mut Prng) -> Vec<String> {
+/// Returns the first commands of a script. With `is_specified`, its group is compared with the specification.
+pub(super) fn draw(prng: &mut Prng, is_specified: bool) -> Vec<String> {
     let nodes = *prng.pick(&[3, 4, 5]);
     let voters = nodes - prng.pick(&[0, 0, 0, 1, 1, 2]);
     let standbys = prng.between(0, nodes - voters);
@@ -27,6 +27,9 @@ pub(super) fn draw(prng: &mut Prng) -> Vec<String> {
     }
     words.push(prng.pick(&["leases=true", "leases=true", "leases=false", "pre_vote=false"]).to_string());
     words.push(format!("drift_ppm={DRIFT_PPM}"));
+    if is_specified {
+        words.push("specification=checked".to_string());
+    }
     let mut commands = vec![words.join(" ")];
     for node in 1..=voters + standbys {
         commands.push(format!("drift n{node} {}", prng.pick(&[-DRIFT_PPM, DRIFT_PPM])));

@@ -1,0 +1,87 @@
+//! Compares a group with the [specification](crate::specification), if a script asks for that.
+
+use paxos::Replica;
+use paxos::ids::NodeId;
+use paxos::io::{Input, Output, Write};
+use paxos::message::{Entry, Envelope};
+
+use super::Group;
+use crate::command::Text;
+use crate::specification::{self, Deviation, History, NodeState};
+use crate::violation::Violation;
+
+impl Group {
+    /// Compares all steps with the specification, until a leader proposes other members. No node may have started yet.
+    pub fn compare_with_specification(&mut self) {
+        assert!(self.nodes.values().all(|node| node.lives == 0), "the clauses need the whole history");
+        self.history = self.nodes.values().next().map(|node| History::new(node.config.voters.clone()));
+    }
+
+    pub(super) fn compare_restart(&self, replica: &Replica<Text>) -> Result<(), Violation> {
+        if self.history.is_none() {
+            return Ok(());
+        }
+        let disk = &self.node(replica.node()).disk;
+        specification::check_restart(replica, disk.durable(), disk.trimmed_end()).map_err(violation)
+    }
+
+    /// Checks the step that has changed the replica `before`, and records its messages.
+    pub(super) fn compare_step(
+        &mut self,
+        before: &Replica<Text>,
+        input: &Input<Text>,
+        out: &Output<Text>,
+    ) -> Result<(), Violation> {
+        if out.writes.iter().any(|write| matches!(write, Write::Accepted { entry: Entry::Membership(_), .. }))
+        {
+            self.history = None;
+        }
+        let Some(history) = &mut self.history else { return Ok(()) };
+        history.record_messages(&out.sends);
+        for write in &out.writes {
+            if let Write::Accepted { slot, ballot, entry } = write
+                && ballot.node == before.node()
+            {
+                history.record_proposal(*ballot, *slot, entry);
+            }
+        }
+        let after = self.replica(before.node()).expect("a node is up after its step");
+        specification::check_step(before, input, after, out).map_err(violation)
+    }
+
+    /// Records writes that have become durable, and the messages that waited for them.
+    pub(super) fn compare_sync(
+        &mut self,
+        id: NodeId,
+        writes: &[Write<Text>],
+        released: &[Envelope<Text>],
+    ) -> Result<(), Violation> {
+        let Some(history) = &mut self.history else { return Ok(()) };
+        history.record_messages(released);
+        for write in writes {
+            if let Write::Accepted { slot, ballot, .. } = write {
+                history.record_vote(id, *ballot, *slot);
+            }
+        }
+        self.compare_state()
+    }
+
+    pub(super) fn compare_state(&self) -> Result<(), Violation> {
+        let Some(history) = &self.history else { return Ok(()) };
+        let nodes = self.nodes.iter().map(|(id, node)| NodeState {
+            id: *id,
+            replica: node.life.as_ref().map(|life| &life.replica),
+            // The group's checker compares each applied entry and each snapshot with the chosen entries.
+            applied: &[],
+            disk: node.disk.durable(),
+            unsynced: node.disk.pending_writes().collect(),
+            checkpoint_end: node.disk.checkpoint().end,
+            trimmed_end: node.disk.trimmed_end(),
+        });
+        specification::check_state(&nodes.collect::<Vec<_>>(), history).map_err(violation)
+    }
+}
+
+fn violation(deviation: Deviation) -> Violation {
+    Violation::new("P4", format!("{deviation} So the proof of agreement doesn't cover this run."))
+}
