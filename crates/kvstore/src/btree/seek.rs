@@ -25,9 +25,23 @@ impl Search<'_> {
 
     fn halve(&mut self) {
         let middle = self.middle();
-        let is_below = self.leaf.key(middle) < self.key;
+        let is_below = is_below(self.leaf.key(middle), self.key);
         self.open = if is_below { middle + 1..self.open.end } else { self.open.start..middle };
     }
+}
+
+/// Whether `a < b`. Most keys differ early, and then this is quicker than a call of `memcmp`.
+fn is_below(mut a: &[u8], mut b: &[u8]) -> bool {
+    while let (Some((word_a, rest_a)), Some((word_b, rest_b))) =
+        (a.split_first_chunk(), b.split_first_chunk())
+    {
+        if word_a != word_b {
+            return u64::from_be_bytes(*word_a) < u64::from_be_bytes(*word_b);
+        }
+        a = rest_a;
+        b = rest_b;
+    }
+    a.iter().lt(b)
 }
 
 /// For each map, the first key of [`Pairs::iter_from`].
@@ -73,4 +87,25 @@ fn find_leaves<'a>(maps: &[(&'a Pairs, Bound<&'a [u8]>)]) -> Vec<Search<'a>> {
         search.open.end = search.leaf.len();
     }
     searches
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_below;
+
+    #[test]
+    fn keys_compare_like_slices_at_every_length_and_position() {
+        let mut keys = Vec::new();
+        for length in 0..=18 {
+            keys.push(vec![7; length]);
+            for (position, byte) in (0..length).flat_map(|position| [(position, 0), (position, 255)]) {
+                let mut key = vec![7; length];
+                key[position] = byte;
+                keys.push(key);
+            }
+        }
+        for a in &keys {
+            assert!(keys.iter().all(|b| is_below(a, b) == (a < b)), "{a:?}");
+        }
+    }
 }
