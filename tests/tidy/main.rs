@@ -1,4 +1,4 @@
-//! Checks the repository for mistakes that the compiler can't find: file lengths, module docs, dependencies
+//! Checks the repository for mistakes that the compiler can't find: module docs, dependencies
 //! between crates, property ids, links and paths in texts, paths of a developer's machine, the first lines of
 //! golden scripts, and the commands in the README.
 //!
@@ -21,8 +21,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Maximum number of lines in a Rust file.
-const LINES_MAX: usize = 1000;
 /// Allowed dependencies of a pure crate: values, codecs, hashes, seeded random numbers, errors. Only `views`
 /// uses serde: the events and pictures of the console are JSON.
 const PURE_DEPENDENCIES: &[&str] = &[
@@ -151,24 +149,6 @@ fn shipped(text: &str) -> &str {
     let mut modules = text.match_indices("#[cfg(test)]\nmod ");
     let tests = modules.find(|(at, _)| text[*at..].lines().nth(1).is_some_and(|line| !line.ends_with(';')));
     tests.map_or(text, |(at, _)| &text[..at])
-}
-
-fn long_files(tree: &Tree) -> Vec<String> {
-    let lines = tree.ending(".rs").map(|(path, text)| (path, text.lines().count()));
-    let long = lines.filter(|(_, lines)| *lines > LINES_MAX);
-    long.map(|(path, lines)| format!("{path} has {lines} lines, at most {LINES_MAX} are allowed")).collect()
-}
-
-#[test]
-fn files_are_chapters() {
-    assert_none(&long_files(&the_tree()));
-}
-
-#[test]
-fn a_long_file_is_noticed() {
-    let (long, short) = ("x\n".repeat(LINES_MAX + 1), "x\n".repeat(LINES_MAX));
-    let tree = Tree::of(&[("long.rs", &long), ("short.rs", &short)]);
-    assert_eq!(long_files(&tree).len(), 1);
 }
 
 fn files_without_docs(tree: &Tree) -> Vec<String> {

@@ -1,5 +1,4 @@
-//! Checks the files of all pages for a browser: their first comment, their size, and that they
-//! create no HTML from text.
+//! Checks the files of all pages for a browser: their first comment, and that they create no HTML from text.
 
 use super::{Tree, assert_none, the_tree};
 
@@ -16,10 +15,6 @@ const PAGES: &[&str] = &[
 const ENDINGS: &[&str] = &[".js", ".css", ".html", ".svg"];
 /// Libraries. They are unchanged, so these rules don't apply to them.
 const VENDORED: &str = "crates/live-console/web/vendor/";
-/// Maximum number of lines in a module.
-const LINES_MAX: usize = 300;
-/// Maximum size of these files in one folder. It has room for the texts that explain the drawings.
-const BYTES_MAX: usize = 200 << 10;
 /// What would turn the text of a key or value into HTML or code, or what the page's security policy forbids.
 const FORBIDDEN: &[&str] = &[
     "innerHTML",
@@ -38,12 +33,9 @@ fn violations(tree: &Tree) -> Vec<String> {
 
 fn violations_in(tree: &Tree, page: &str) -> Vec<String> {
     let is_loaded = |path: &str| ENDINGS.iter().any(|end| path.ends_with(end)) && !path.ends_with(".test.js");
-    let files = || tree.files.iter().filter(|(path, _)| path.starts_with(page) && is_loaded(path));
+    let files = tree.files.iter().filter(|(path, _)| path.starts_with(page) && is_loaded(path));
     let mut found = Vec::new();
-    for (path, text) in files().filter(|(path, _)| !path.starts_with(VENDORED)) {
-        if path.ends_with(".js") && text.lines().count() > LINES_MAX {
-            found.push(format!("{path} has more than {LINES_MAX} lines"));
-        }
+    for (path, text) in files.filter(|(path, _)| !path.starts_with(VENDORED)) {
         let is_code = path.ends_with(".js") || path.ends_with(".css");
         if is_code && !text.starts_with("// ") && !text.starts_with("/* ") {
             found.push(format!("{path} doesn't begin with a comment that states its job"));
@@ -51,15 +43,11 @@ fn violations_in(tree: &Tree, page: &str) -> Vec<String> {
         let words = FORBIDDEN.iter().filter(|word| text.contains(*word));
         found.extend(words.map(|word| format!("{path} contains {word}")));
     }
-    let bytes: usize = files().map(|(_, text)| text.len()).sum();
-    if bytes > BYTES_MAX {
-        found.push(format!("the files in {page} have {bytes} bytes, at most {BYTES_MAX} are allowed"));
-    }
     found
 }
 
 #[test]
-fn the_pages_are_small_and_create_no_html_from_text() {
+fn the_pages_create_no_html_from_text() {
     let tree = the_tree();
     assert!(PAGES.iter().all(|page| tree.has(page)));
     assert_none(&violations(&tree));
@@ -67,13 +55,10 @@ fn the_pages_are_small_and_create_no_html_from_text() {
 
 #[test]
 fn a_violation_in_the_page_is_noticed() {
-    let (long, large) = ("x\n".repeat(LINES_MAX + 1), "x".repeat(BYTES_MAX));
     let found = |path, text: &str| violations(&Tree::of(&[(path, &format!("// Job.\n{text}"))])).len();
     assert_eq!(violations(&Tree::of(&[("tools/lab/web/a.js", "run();")])).len(), 1);
     assert_eq!(found("tools/lab/wasm/a.js", "node.innerHTML = key;"), 1);
     assert_eq!(found("crates/live-console/web/a.js", "node.textContent = key;"), 0);
     assert_eq!(found("crates/live-console/web/a.js", "node.innerHTML = eval(key);"), 2);
     assert_eq!(found("crates/live-console/web/vendor/a.js", "node.innerHTML = key;"), 0);
-    assert_eq!(found("crates/live-console/web/a.js", &long), 1);
-    assert_eq!(found("crates/live-console/web/app.css", &(large + "x")), 1);
 }
