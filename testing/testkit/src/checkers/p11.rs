@@ -78,7 +78,12 @@ impl Checker for P11 {
                 Ok(())
             }
             // A trim may overtake the copy of a moving shard's changelog. The new owner then begins without one.
-            Observation::Turned { shard, after: Some((_, CopyPhase::Serving)), .. } => {
+            Observation::Turned {
+                shard,
+                before: None | Some((_, CopyPhase::Staging)),
+                after: Some((_, CopyPhase::Serving)),
+                ..
+            } => {
                 if let (Some(trimmed), Some(log)) = (self.trimmed.get_mut(&shard), self.shards.get(&shard)) {
                     *trimmed = log.revision.max(*trimmed);
                     self.arrived.insert(shard);
