@@ -1,5 +1,5 @@
-//! Checks that only builds that explicitly enable the seeded bugs contain them, and that each bug is in the
-//! listed file.
+//! Checks that only builds that explicitly enable the seeded bugs contain them, that each bug is in the
+//! listed file, and that the bugs of `paxos` have lines of their own.
 
 use super::{Tree, assert_none, laboratory, the_tree};
 
@@ -68,12 +68,42 @@ fn strays(tree: &Tree) -> Vec<String> {
     found
 }
 
+/// Finds lines of `paxos` that use a seeded bug and aren't one whole call of `seeded::bug!`.
+fn unmarked(tree: &Tree) -> Vec<String> {
+    let is_protocol =
+        |path: &str| path.starts_with("crates/paxos/src/") && path != LIST && !path.ends_with("/seeded.rs");
+    let mut found = Vec::new();
+    for (path, text) in tree.ending(".rs").filter(|(path, _)| is_protocol(path)) {
+        for line in text.lines().map(str::trim).filter(|line| !line.starts_with("//")) {
+            let uses_bug = ["Mutant::", "seeded::", "is_on("].iter().any(|word| line.contains(word));
+            let is_marked = line.starts_with("seeded::bug!(Mutant::") && line.ends_with(");");
+            if uses_bug && !is_marked {
+                found.push(format!("{path}: give the seeded bug a line of its own: {line}"));
+            }
+        }
+    }
+    found
+}
+
 #[test]
 fn only_who_asks_for_them_has_seeded_bugs() {
     let tree = the_tree();
     assert!(tree.files.get(LIST).is_some_and(|list| list.contains(" Canary ")));
     assert_none(&leaks(&tree));
     assert_none(&strays(&tree));
+}
+
+#[test]
+fn seeded_bugs_of_paxos_have_their_own_lines() {
+    assert_none(&unmarked(&the_tree()));
+}
+
+#[test]
+fn a_seeded_bug_inside_a_condition_is_noticed() {
+    let unmarked = |text| unmarked(&Tree::of(&[("crates/paxos/src/a.rs", text)])).len();
+    assert_eq!(unmarked("seeded::bug!(Mutant::Bug => return true);"), 0);
+    assert_eq!(unmarked("if is_late && !mutants::is_on(Mutant::Bug) {"), 1);
+    assert_eq!(unmarked("let counts_again = seeded::counts_again(from);"), 1);
 }
 
 #[test]

@@ -4,12 +4,14 @@
 //! So the records after a vote decide whether it counts as chosen. This keeps P4 when the driver deletes the beginning
 //! of the log, or copies votes to its end.
 
+mod seeded;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{Ballot, Slot};
 use crate::io::Write;
 use crate::message::{Command, Entry};
-use crate::mutants::{self, Mutant};
+use crate::mutants::Mutant;
 
 /// The durable state of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -50,9 +52,7 @@ impl<C: Command> Durable<C> {
                 if !self.chosen.contains_key(&slot) {
                     self.pending.insert(slot);
                 }
-                if mutants::is_on(Mutant::CopiedVoteConfirmed) {
-                    self.confirm_votes(self.chosen.keys().next_back().copied().unwrap_or_default());
-                }
+                seeded::bug!(Mutant::CopiedVoteConfirmed => seeded::confirm_by_earlier_records(self));
             }
             Write::Chosen { slot, entry } => {
                 self.pending.remove(&slot);

@@ -1,13 +1,15 @@
 //! Input and output of a step. The rule for durability: a message in [`Output::after_sync`] is sent only when
 //! the writes of its step and of all earlier steps are durable (P0).
 
+mod seeded;
+
 use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 
 use crate::ids::{Ballot, NodeId, Slot};
 use crate::message::{Entry, Envelope, Message};
-use crate::mutants::{self, Mutant};
+use crate::mutants::Mutant;
 use crate::quorum::{DesiredMembers, Membership};
 
 /// Identifies a read, or a batch of reads. Assigned by the driver.
@@ -225,11 +227,8 @@ impl<C> Output<C> {
     }
 
     pub(crate) fn send_after_sync(&mut self, from: NodeId, to: NodeId, message: Message<C>) {
-        let is_prepare = matches!(message, Message::Prepare { .. });
-        let bug = if is_prepare { Mutant::PrepareBeforeSync } else { Mutant::AnswersBeforeSync };
-        if mutants::is_on(bug) {
-            return self.send(from, to, message);
-        }
+        seeded::bug!(Mutant::PrepareBeforeSync if seeded::is_prepare(&message) => return self.send(from, to, message));
+        seeded::bug!(Mutant::AnswersBeforeSync if !seeded::is_prepare(&message) => return self.send(from, to, message));
         self.after_sync.push(Envelope { from, to, message });
     }
 

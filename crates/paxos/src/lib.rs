@@ -7,6 +7,8 @@
 //!
 //! The protocol is Multi-Paxos as in L. Lamport, "Paxos Made Simple" (2001), §2-3, with the leader's lease
 //! and check-quorum of R. van Renesse and D. Altinbuken, "Paxos Made Moderately Complex" (2015), §4.
+//!
+//! Lines that begin with `seeded::bug!` are deliberate mistakes for tests, which normal builds leave out. Skip them.
 
 pub mod codec;
 pub mod durable;
@@ -21,6 +23,7 @@ pub mod quorum;
 pub mod replica;
 pub mod rsm;
 pub mod salvage;
+mod seeded;
 pub mod trace;
 
 pub use replica::Replica;

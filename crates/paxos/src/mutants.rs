@@ -280,21 +280,21 @@ seeded! {
         "A vote doesn't say how much room its group has." against "P19: a transaction is charged for its growth in every group";
     113 RequestCharged "request-charged" in "crates/runtime/src/node/write_path/growth.rs":
         "The leader charges a write the size of its request." against "P19: a write is charged what it adds";
-    114 DuplicatePromises "duplicate-promises" in "crates/paxos/src/replica/seeded.rs":
+    114 DuplicatePromises "duplicate-promises" in "crates/paxos/src/replica/candidate.rs":
         "A promise of another node that comes twice counts twice." against "P4: a quorum is a set of members";
-    115 VotesOfOtherSlots "votes-of-other-slots" in "crates/paxos/src/replica/seeded.rs":
+    115 VotesOfOtherSlots "votes-of-other-slots" in "crates/paxos/src/replica/leader.rs":
         "When a vote arrives, the leader also counts the voters that have answered for other slots." against "P4: each slot has its own quorum";
-    116 RoundsCompared "rounds-compared" in "crates/paxos/src/replica/seeded.rs":
+    116 RoundsCompared "rounds-compared" in "crates/paxos/src/replica/candidate.rs":
         "A new leader compares only the rounds of ballots, and adopts the last vote of the highest round." against "P4: ballots are totally ordered";
-    117 LastChangeRecovered "last-change-recovered" in "crates/paxos/src/replica/seeded.rs":
+    117 LastChangeRecovered "last-change-recovered" in "crates/paxos/src/replica.rs":
         "After a restart, the last chosen change gives the members, even if it had no effect." against "P4: a change names the membership that it replaces";
     118 FirstVoteDecides "first-vote-decides" in "crates/kvstore/src/txn/seeded.rs":
         "A transaction runs when its home shard and one other shard have voted." against "P17: a transaction needs the votes of all its shards";
-    119 LostProposalAnnounced "lost-proposal-announced" in "crates/paxos/src/replica/seeded.rs":
+    119 LostProposalAnnounced "lost-proposal-announced" in "crates/paxos/src/replica/leader.rs":
         "A leader keeps its ballot after it has fetched another entry for a slot in flight." against "P4: a commit notice covers only proposals that won";
-    120 SkippedProposalAnnounced "skipped-proposal-announced" in "crates/paxos/src/replica/seeded.rs":
+    120 SkippedProposalAnnounced "skipped-proposal-announced" in "crates/paxos/src/replica/leader.rs":
         "A leader keeps its ballot after a snapshot has skipped a slot in flight." against "P4: a commit notice covers only proposals that won";
-    121 GrantForgotten "grant-forgotten" in "crates/paxos/src/replica/seeded.rs":
+    121 GrantForgotten "grant-forgotten" in "crates/paxos/src/replica/acceptor.rs":
         "A voter that follows a new leader forgets the lease that it granted to the previous one." against "P7: a grant ends only when it expires or its holder gives it up";
     122 StateConfirmsVotes "state-confirms-votes" in "crates/runtime/src/record.rs":
         "Recovery trusts the `chosen_end` at the start of a segment, which may precede the record of a snapshot." against "P4: a snapshot confirms no vote";

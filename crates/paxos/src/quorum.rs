@@ -7,6 +7,8 @@
 //! slots above the entry. [`Membership::next`] decides whether the entry takes effect, and
 //! [`Membership::plan`] which entry a leader proposes. Everything here is a pure function.
 
+mod seeded;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,7 +16,7 @@ use std::fmt;
 use bincode::{Decode, Encode};
 
 use crate::ids::{Incarnation, NodeId, Slot};
-use crate::mutants::{self, Mutant};
+use crate::mutants::Mutant;
 
 /// Maximum number of voters in a group. A group that begins with more is **oversized**, and can only shrink.
 pub const VOTERS_MAX: usize = 7;
@@ -100,9 +102,7 @@ impl Voters {
 
     /// Number of voters in a quorum.
     pub fn quorum_size(&self) -> usize {
-        if mutants::is_on(Mutant::MinorityQuorum) {
-            return self.0.len() / 2;
-        }
+        seeded::bug!(Mutant::MinorityQuorum => return self.0.len() / 2);
         self.0.len() / 2 + 1
     }
 
@@ -246,9 +246,7 @@ impl Membership {
 
     /// Whether the votes of `nodes` decide.
     pub fn is_quorum(&self, nodes: &NodeSet) -> bool {
-        if mutants::is_on(Mutant::StandbyCounts) {
-            return self.nodes().filter(|node| nodes.contains(*node)).count() >= self.voters().quorum_size();
-        }
+        seeded::bug!(Mutant::StandbyCounts => return seeded::is_quorum_with_standbys(self, nodes));
         self.voters().is_quorum(nodes)
     }
 
@@ -266,11 +264,9 @@ impl Membership {
     pub fn next(&self, slot: Slot, change: &MembershipChange) -> Option<Membership> {
         let MembershipChange { after, members } = change;
         let next = || Membership { since: slot, members: members.clone() };
-        if mutants::is_on(Mutant::ChangeUnconditional) {
-            return Some(next());
-        }
-        let is_one_voter =
-            self.voters().differences(&members.voters) <= 1 || mutants::is_on(Mutant::TwoVotersAtOnce);
+        seeded::bug!(Mutant::ChangeUnconditional => return Some(next()));
+        let is_one_voter = self.voters().differences(&members.voters) <= 1;
+        seeded::bug!(Mutant::TwoVotersAtOnce => let is_one_voter = true);
         let voters_max = VOTERS_MAX.max(self.voters().len().saturating_sub(1));
         (*after == self.since && is_one_voter && members.are_valid_with(voters_max)).then(next)
     }
@@ -293,9 +289,7 @@ impl Membership {
         if is_new && !self.is_oversized() {
             return Plan::Propose(self.change(voters.clone(), desired));
         }
-        if mutants::is_on(Mutant::TwoVotersAtOnce) && *voters.nodes() != wanted {
-            return Plan::Propose(self.change(Voters(wanted), desired));
-        }
+        seeded::bug!(Mutant::TwoVotersAtOnce if *voters.nodes() != wanted => return seeded::jump(self, desired));
         let leaving = voters.nodes().without(&wanted);
         let (ready, behind): (Vec<NodeId>, Vec<NodeId>) =
             waiting.iter().partition(|node| able.contains(*node));

@@ -26,7 +26,7 @@ use crate::io::{Delay, Input, Output, Timer, Write};
 use crate::limits::Limits;
 use crate::log::Log;
 use crate::message::{Command, Entry, Envelope, Message};
-use crate::mutants::{self, Mutant};
+use crate::mutants::Mutant;
 use crate::quorum::{Membership, Voters};
 use acceptor::HeartbeatRound;
 pub use candidate::Promised;
@@ -77,16 +77,12 @@ impl<C> Recovered<C> {
     /// only say that it never voted for them. So it begins as if its log had been trimmed there and its state
     /// were lost. It neither leads nor serves before it has a snapshot.
     pub fn joining(membership: Arc<Membership>, promised: Ballot) -> Recovered<C> {
-        let promised = if mutants::is_on(Mutant::PromiseLeftBehind) { Ballot::ZERO } else { promised };
-        let (trimmed_end, membership) = if mutants::is_on(Mutant::NewbornJoins) {
-            (FIRST_SLOT, Arc::new(Membership::first(Voters::new(membership.nodes()))))
-        } else {
-            (membership.since.next(), membership)
-        };
+        seeded::bug!(Mutant::PromiseLeftBehind => let promised = Ballot::ZERO);
+        seeded::bug!(Mutant::NewbornJoins => let membership = seeded::as_new_group(&membership));
         Recovered {
             durable: Durable { promised, ..Durable::default() },
             state_end: FIRST_SLOT,
-            trimmed_end,
+            trimmed_end: membership.since.next(),
             restarted: false,
             membership: Some(membership),
         }
@@ -210,14 +206,14 @@ impl<C: Command> Replica<C> {
         };
         replica.skip_chosen();
         replica.forbid_repeated_chunks();
-        seeded::take_last_change(&mut replica);
+        seeded::bug!(Mutant::LastChangeRecovered => seeded::take_last_change(&mut replica));
         replica
     }
 
     /// Handles one event. `now` is used for leases only. The driver appends the writes, applies `chosen`,
     /// sends `sends`, and sends `after_sync` once the writes of this and all earlier steps are durable.
     pub fn step(&mut self, now: MonotonicTime, input: Input<C>) -> Output<C> {
-        assert!(!mutants::is_on(Mutant::Canary), "canary: every step fails");
+        seeded::bug!(Mutant::Canary => panic!("canary: every step fails"));
         let mut out = Output::default();
         let since = self.membership.since;
         match input {

@@ -10,7 +10,7 @@ use super::{ROUND_JUMP_MAX, Replica, Role, seeded};
 use crate::ids::{Ballot, MonotonicTime, NodeId, Slot};
 use crate::io::{Delay, Output, Timer};
 use crate::message::{Command, Entry, Known, Message};
-use crate::mutants::{self, Mutant};
+use crate::mutants::Mutant;
 
 /// The content of a heartbeat, without the ballot.
 #[derive(Clone, Copy, Debug)]
@@ -62,14 +62,15 @@ impl<C: Command> Replica<C> {
     /// Whether a node with this `chosen_end` knows the present members. A candidate that doesn't know them would
     /// ask the wrong voters, and might propose another entry where these have already chosen one (P4).
     pub(super) fn knows_members(&self, chosen_end: Slot) -> bool {
-        let knows = chosen_end > self.membership.since && !self.may_hide_change(chosen_end);
-        knows || mutants::is_on(Mutant::OldMembershipElected)
+        seeded::bug!(Mutant::OldMembershipElected => return true);
+        chosen_end > self.membership.since && !self.may_hide_change(chosen_end)
     }
 
     /// Whether the members may have changed at `start` or later, although `membership` doesn't show it. A replica
     /// without its state can't tell which of the chosen changes took effect, so each one counts.
     fn may_hide_change(&self, start: Slot) -> bool {
-        if !self.state_lost() || mutants::is_on(Mutant::GuessedMembersTrusted) {
+        seeded::bug!(Mutant::GuessedMembersTrusted => return false);
+        if !self.state_lost() {
             return false;
         }
         let mut slots = self.log.range(start..self.chosen_end);
@@ -143,7 +144,8 @@ impl<C: Command> Replica<C> {
         if ballot.node != from || self.exceeds_round_limit(ballot) {
             return;
         }
-        if ballot < self.promised && !mutants::is_on(Mutant::AcceptsBelowPromise) {
+        if ballot < self.promised {
+            seeded::bug!(Mutant::AcceptsBelowPromise => self.follow_leader(ballot, out));
             self.preempt(from, ballot, out);
             return;
         }
@@ -184,13 +186,13 @@ impl<C: Command> Replica<C> {
     /// Whether this slot continues the votes for a leader's slots in flight, without a hole. Their size is limited by
     /// the leader's window, which may be larger than the limit of the log. The slots below `leader_end` have left it.
     fn is_in_window(&self, ballot: Ballot, slot: Slot, leader_end: Slot) -> bool {
+        seeded::bug!(Mutant::WindowIgnored => return false);
         let has_vote = |slot| self.log.vote(Slot(slot)).is_some_and(|(voted_at, _)| *voted_at == ballot);
         let in_flight =
             (leader_end.max(self.chosen_end).0..slot.0).filter_map(|slot| self.log.vote(Slot(slot)));
         !self.state_lost()
             && (self.chosen_end.0..slot.0).all(has_vote)
             && in_flight.map(|(_, entry)| entry.bytes()).sum::<u64>() <= self.limits().window_bytes
-            && !mutants::is_on(Mutant::WindowIgnored)
     }
 
     /// Whether the log is within its size limit. The log is reduced after every step, so it exceeds the limit
@@ -268,7 +270,7 @@ impl<C: Command> Replica<C> {
             self.grant_wait = true;
             out.arm(Timer::GrantWait, Delay::Exactly(self.limits().lease_us));
         }
-        seeded::forget_grant(self);
+        seeded::bug!(Mutant::GrantForgotten => self.grant_wait = false);
     }
 
     /// Ends a grant whose holder has released its ballot, so that following the successor causes no wait.

@@ -4,14 +4,16 @@
 //! working leader. To keep P4, the new leader adopts the chosen entry of each slot, or else the entry with
 //! the highest ballot that a quorum reports.
 
+mod seeded;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Replica, Role, seeded};
+use super::{Replica, Role};
 use crate::ids::{Ballot, MonotonicTime, NodeId, Slot};
 use crate::io::{Delay, Output, ReadId, Timer};
 use crate::limits::PROMISE_AHEAD_SLOTS_MAX;
 use crate::message::{Command, Entry, Known, Message};
-use crate::mutants::{self, Mutant};
+use crate::mutants::Mutant;
 use crate::quorum::{Membership, NodeSet};
 
 /// The state of a pre-vote.
@@ -104,8 +106,13 @@ impl<C: Command> Candidate<C> {
         part: PromisePart<C>,
         membership: &Membership,
     ) -> Option<Elected<C>> {
-        let counts_again =
-            seeded::counts_promise_again(from, self.ballot.node, |node| self.has_promise_of(node));
+        seeded::bug!(Mutant::DuplicatePromises if seeded::is_repeated(self, from) => return seeded::win(self, from, part));
+        self.add_chunk(from, part);
+        let promisers = self.promisers();
+        membership.is_quorum(&promisers).then(|| self.adopt(&promisers))
+    }
+
+    fn add_chunk(&mut self, from: NodeId, part: PromisePart<C>) {
         let promised = self.promises.entry(from).or_insert_with(|| Promised::new(&part));
         if promised.chosen_end != part.chosen_end || promised.chunks != part.chunks {
             // The acceptor has built its promise again. Chunks of different promises must not be mixed.
@@ -113,8 +120,11 @@ impl<C: Command> Candidate<C> {
         }
         promised.arrived.insert(part.chunk);
         promised.known.extend(part.known);
-        let complete = self.promises.iter().filter(|(_, p)| p.is_complete()).map(|(node, _)| *node).collect();
-        (membership.is_quorum(&complete) || counts_again).then(|| self.adopt(&complete))
+    }
+
+    /// The nodes whose promises are complete.
+    fn promisers(&self) -> NodeSet {
+        self.promises.iter().filter(|(_, promise)| promise.is_complete()).map(|(node, _)| *node).collect()
     }
 
     fn adopt(&self, quorum: &NodeSet) -> Elected<C> {
@@ -141,18 +151,17 @@ pub(crate) fn adopted<'a, C: Command + 'a>(
 ) -> BTreeMap<Slot, Entry<C>> {
     let mut best: BTreeMap<Slot, &Known<C>> = BTreeMap::new();
     for (slot, known) in reports {
-        if mutants::is_on(Mutant::VotesNotAdopted) {
-            continue;
-        }
+        seeded::bug!(Mutant::VotesNotAdopted => continue);
         let held = best.entry(slot).or_insert(known);
-        if (rank(known) > rank(held)) != mutants::is_on(Mutant::LowestBallotAdopted)
-            || seeded::wins_tie(known, held)
-        {
+        seeded::bug!(Mutant::RoundsCompared if seeded::have_same_round(known, held) => *held = known);
+        let is_better = rank(known) > rank(held);
+        seeded::bug!(Mutant::LowestBallotAdopted => let is_better = !is_better);
+        if is_better {
             *held = known;
         }
     }
     let change = best.iter().find(|(_, known)| matches!(entry_of(known), Entry::Membership(_)));
-    let change = change.filter(|_| !mutants::is_on(Mutant::EntriesAboveChange));
+    seeded::bug!(Mutant::EntriesAboveChange => let change = None);
     let end = change.or(best.last_key_value()).map_or(start, |(slot, _)| slot.next());
     let adopted = (start.0..end.0)
         .map(Slot)

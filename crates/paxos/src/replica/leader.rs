@@ -16,7 +16,7 @@ use crate::ids::{Ballot, MonotonicTime, NodeId, Slot};
 use crate::io::{Delay, Output, Reply, Timer};
 use crate::limits::Limits;
 use crate::message::{Command, Entry, Message};
-use crate::mutants::{self, Mutant};
+use crate::mutants::Mutant;
 use crate::quorum::{Membership, NodeSet};
 
 /// The newest values that a voter acknowledged at this ballot.
@@ -77,17 +77,18 @@ pub(super) struct Leader<C> {
 
 impl<C: Command> Leader<C> {
     fn new(ballot: Ballot, elected: Elected<C>) -> Leader<C> {
-        let barrier_end =
-            elected.adopted.last_key_value().map_or(elected.chosen_end, |(slot, _)| slot.next());
-        let reads_early = mutants::is_on(Mutant::ReadsBeforeBarrier);
+        let next_slot = elected.adopted.last_key_value().map_or(elected.chosen_end, |(slot, _)| slot.next());
+        // An earlier leader may have acknowledged any adopted entry, so reads wait for all of them.
+        let barrier_end = next_slot;
+        seeded::bug!(Mutant::ReadsBeforeBarrier => let barrier_end = elected.chosen_end);
         let is_change = |(_, entry): &(&Slot, &Entry<C>)| matches!(entry, Entry::Membership(_));
         Leader {
             change: elected.adopted.iter().find(is_change).map(|(slot, _)| *slot),
             ballot,
-            barrier_end: if reads_early { elected.chosen_end } else { barrier_end },
+            barrier_end,
             ahead: (Some(elected.ahead), elected.chosen_end),
             adopted: elected.adopted,
-            next_slot: barrier_end,
+            next_slot,
             in_flight: BTreeMap::new(),
             in_flight_bytes: 0,
             own_unsynced: BTreeMap::new(),
@@ -107,17 +108,18 @@ impl<C: Command> Leader<C> {
     /// Whether a new slot may be proposed: the window has room, and acceptors accept slots that far above
     /// `chosen_end`.
     pub(super) fn has_room(&self, chosen_end: Slot, limits: &Limits) -> bool {
-        let ahead = self.next_slot.0 < chosen_end.0 + limits.accept_ahead_slots;
-        let is_free = self.transferring.is_none()
-            && (self.change.is_none() || mutants::is_on(Mutant::EntriesAboveChange));
-        ahead && self.adopted.is_empty() && is_free && self.window_is_open(limits)
+        let is_in_reach = self.next_slot.0 < chosen_end.0 + limits.accept_ahead_slots;
+        let awaits_change = self.change.is_some();
+        seeded::bug!(Mutant::EntriesAboveChange => let awaits_change = false);
+        let is_paused = awaits_change || self.transferring.is_some();
+        is_in_reach && self.adopted.is_empty() && !is_paused && self.window_is_open(limits)
     }
 
     /// Whether this ballot answers no reads, because it has adopted a change of the members. The next members
     /// may have decided on later slots already, and acknowledged them (P7).
     pub(super) fn blocks_reads(&self) -> bool {
-        let bug = mutants::is_on(Mutant::ReadsBesideChange);
-        !bug && self.change.is_some_and(|slot| slot < self.barrier_end)
+        seeded::bug!(Mutant::ReadsBesideChange => return false);
+        self.change.is_some_and(|slot| slot < self.barrier_end)
     }
 
     fn window_is_open(&self, limits: &Limits) -> bool {
@@ -147,10 +149,10 @@ impl<C: Command> Leader<C> {
             self.responded.insert(from);
         }
         let proposal = self.in_flight.get_mut(&slot)?;
-        seeded::add_other_slots(&mut proposal.votes, from, &self.responded, membership);
-        let counts_again = mutants::is_on(Mutant::DuplicateVotes) && proposal.votes.contains(from);
+        seeded::bug!(Mutant::VotesOfOtherSlots => seeded::add_other_slots(&mut proposal.votes, from, &self.responded, membership));
+        seeded::bug!(Mutant::DuplicateVotes if proposal.votes.contains(from) => return self.close(slot));
         proposal.votes.insert(from);
-        if !membership.is_quorum(&proposal.votes) && !counts_again {
+        if !membership.is_quorum(&proposal.votes) {
             return None;
         }
         self.close(slot)
@@ -301,7 +303,8 @@ impl<C: Command> Replica<C> {
         for (slot, proposal) in leader.in_flight.range(..self.chosen_end) {
             // A snapshot doesn't say which entry won.
             let chosen = self.log.chosen(*slot);
-            let chosen = seeded::assume_own_entry(chosen, &proposal.entry);
+            seeded::bug!(Mutant::LostProposalAnnounced if chosen.is_some() => continue);
+            seeded::bug!(Mutant::SkippedProposalAnnounced if chosen.is_none() => continue);
             if chosen != Some(&proposal.entry) {
                 return self.follow(out);
             }
@@ -434,7 +437,8 @@ impl<C: Command> Replica<C> {
         }
         self.note_rejection(promised);
         let Role::Leader(leader) = &mut self.role else { return };
-        let is_late = leader.ballot != ballot && !mutants::is_on(Mutant::LateRejection);
+        let is_late = leader.ballot != ballot;
+        seeded::bug!(Mutant::LateRejection => let is_late = false);
         if is_late || promised <= ballot {
             return;
         }

@@ -4,11 +4,11 @@
 
 use std::sync::Arc;
 
-use super::Replica;
+use super::{Replica, seeded};
 use crate::ids::{Ballot, NodeId, Slot};
 use crate::io::{Delay, Output, Reply, Timer, Write};
 use crate::message::{CaughtUpEntry, Command, Entry, Message};
-use crate::mutants::{self, Mutant};
+use crate::mutants::Mutant;
 use crate::quorum::Membership;
 
 /// A statement of a node that all slots below `end` are chosen.
@@ -70,20 +70,14 @@ impl<C: Command> Replica<C> {
     /// Moves `chosen_end` over the slots that are known to be chosen, and lets their entries change the
     /// members.
     pub(super) fn skip_chosen(&mut self) {
-        let skips_holes = mutants::is_on(Mutant::HoleSkipped);
-        loop {
-            match self.log.chosen(self.chosen_end) {
-                Some(Entry::Noop | Entry::Batch(_)) => {}
-                Some(Entry::Membership(change)) => {
-                    let change = change.clone();
-                    self.on_change_chosen(self.chosen_end, &change);
-                }
-                None if skips_holes
-                    && self.log.from(self.chosen_end).any(|(_, held)| held.chosen.is_some()) => {}
-                None => return,
+        while let Some(entry) = self.log.chosen(self.chosen_end) {
+            if let Entry::Membership(change) = entry {
+                let change = change.clone();
+                self.on_change_chosen(self.chosen_end, &change);
             }
             self.chosen_end = self.chosen_end.next();
         }
+        seeded::bug!(Mutant::HoleSkipped => seeded::skip_hole(self));
     }
 
     /// Starts a timer for missing slots. Their Accepts may still be in transit, so the request is sent a
@@ -207,14 +201,7 @@ impl<C: Command> Replica<C> {
                     }
                     Some(_) | None => break,
                 },
-                CaughtUpEntry::Entry(entry) if mutants::is_on(Mutant::CaughtUpIsVote) => {
-                    self.vote(slot, self.promised, entry.clone(), out);
-                    self.log.set_chosen(slot, entry);
-                }
-                CaughtUpEntry::Entry(entry) => {
-                    self.log.set_chosen(slot, entry.clone());
-                    out.writes.push(Write::Chosen { slot, entry });
-                }
+                CaughtUpEntry::Entry(entry) => self.store_chosen(slot, entry, out),
             }
         }
         self.skip_chosen();
@@ -227,6 +214,13 @@ impl<C: Command> Replica<C> {
             self.on_ahead(by, chosen_end, out);
         }
         self.request_missing_slots(out);
+    }
+
+    /// Stores an entry that another replica reports as chosen. It is no vote, because its ballot is unknown (P3).
+    fn store_chosen(&mut self, slot: Slot, entry: Entry<C>, out: &mut Output<C>) {
+        seeded::bug!(Mutant::CaughtUpIsVote => return seeded::store_as_vote(self, slot, entry, out));
+        self.log.set_chosen(slot, entry.clone());
+        out.writes.push(Write::Chosen { slot, entry });
     }
 
     /// Requests a snapshot from the other members. The checkpoint that belongs to the trimmed log is lost, and
@@ -255,13 +249,10 @@ impl<C: Command> Replica<C> {
         }
         self.applied_end = end;
         self.log.compact(end);
-        if mutants::is_on(Mutant::MembershipNotInSnapshot) {
-            self.chosen_end = self.chosen_end.max(end);
-        } else {
-            // The log may hold later changes, so all that is chosen after the snapshot counts again.
-            self.chosen_end = end;
-            self.membership = membership.unwrap_or_else(|| Arc::new(self.first_membership()));
-        }
+        seeded::bug!(Mutant::MembershipNotInSnapshot => let (end, membership) = seeded::keep_members(self, end));
+        // The log may hold later changes, so all that is chosen after the snapshot counts again.
+        self.chosen_end = end;
+        self.membership = membership.unwrap_or_else(|| Arc::new(self.first_membership()));
         self.skip_chosen();
         self.request_missing_slots(out);
     }
@@ -292,8 +283,11 @@ impl<C: Command> Replica<C> {
         let max = if self.hold_bytes > 0 { self.hold_bytes } else { self.limits().keep_bytes_max };
         while let Some(first) = self.log.first() {
             let most = if first < self.keep_end { min } else { max };
-            let is_needed = first >= self.applied_end && !mutants::is_on(Mutant::UnappliedCompacted);
-            if is_needed || self.log.bytes() <= most {
+            if self.log.bytes() <= most {
+                break;
+            }
+            seeded::bug!(Mutant::UnappliedCompacted => { self.log.compact(first.next()); continue });
+            if first >= self.applied_end {
                 break;
             }
             self.log.compact(first.next());

@@ -20,11 +20,11 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use super::{Replica, Role};
+use super::{Replica, Role, seeded};
 use crate::ids::{Ballot, MonotonicTime, NodeId, Slot};
 use crate::io::{MembersProgress, Output, Reply};
 use crate::message::{Command, Entry, Envelope, Message};
-use crate::mutants::{self, Mutant};
+use crate::mutants::Mutant;
 use crate::quorum::{DesiredMembers, Membership, MembershipChange, NodeSet, Plan};
 
 impl<C: Command> Replica<C> {
@@ -83,9 +83,8 @@ impl<C: Command> Replica<C> {
                 if !is_replaced && leader.change.is_none_or(|slot| slot >= self.chosen_end) {
                     return;
                 }
-                if mutants::is_on(Mutant::BallotOutlivesMembership) {
-                    leader.change = None;
-                } else if self.membership.voters().contains(self.config.me) {
+                seeded::bug!(Mutant::BallotOutlivesMembership => { leader.change = None; return });
+                if self.membership.voters().contains(self.config.me) {
                     let reads = std::mem::take(&mut leader.reads);
                     self.prepare_again(out);
                     self.keep_reads(reads);
@@ -124,7 +123,8 @@ impl<C: Command> Replica<C> {
     /// The replica has promised a higher ballot. The message asks the leader to prepare again above it, and to
     /// dismiss the node then.
     pub fn leave(&self, ballot: Ballot) -> Result<Ballot, Envelope<C>> {
-        if self.promised <= ballot || mutants::is_on(Mutant::DismissedLate) {
+        seeded::bug!(Mutant::DismissedLate => return Ok(self.promised));
+        if self.promised <= ballot {
             return Ok(self.promised);
         }
         let message = Message::Preempted { ballot, promised: self.promised, leader: self.followed };

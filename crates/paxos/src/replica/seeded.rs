@@ -1,56 +1,53 @@
-//! The code of seeded bugs that need more than a condition. The protocol calls each of them in one line. You can skip
-//! this file and those lines: while a bug is off, its line has no effect.
+//! The code of the seeded bugs of the replica that need more than a line. You can skip this file.
 
 use std::sync::Arc;
 
 use super::Replica;
-use crate::ids::NodeId;
-use crate::message::{Command, Entry, Known};
-use crate::mutants::{self, Mutant};
-use crate::quorum::{Membership, NodeSet};
+use crate::ids::{NodeId, Slot};
+use crate::io::Output;
+use crate::message::{Command, Entry};
+use crate::quorum::{Membership, NodeSet, Voters};
+pub(super) use crate::seeded::bug;
 
-/// Each promise counts once. With the bug, a candidate that has its own promise counts a repeated one again.
-pub(super) fn counts_promise_again(from: NodeId, me: NodeId, has_promised: impl Fn(NodeId) -> bool) -> bool {
-    mutants::is_on(Mutant::DuplicatePromises) && from != me && has_promised(me) && has_promised(from)
-}
-
-/// A vote counts only for its slot. With the bug, the vote of another voter brings in all that have `responded`.
+/// Adds all members that have `responded`, for whichever slot, when the vote of another voter arrives.
 pub(super) fn add_other_slots(votes: &mut NodeSet, from: NodeId, responded: &NodeSet, members: &Membership) {
-    if mutants::is_on(Mutant::VotesOfOtherSlots)
-        && responded.contains(from)
-        && members.voters().contains(from)
-    {
+    if responded.contains(from) && members.voters().contains(from) {
         *votes = votes.iter().chain(responded.iter()).collect();
     }
 }
 
-/// Ballots of one round are ordered by their nodes. With the bug they are equal, and the later report wins.
-pub(super) fn wins_tie<C>(later: &Known<C>, earlier: &Known<C>) -> bool {
-    mutants::is_on(Mutant::RoundsCompared)
-        && matches!((later, earlier), (Known::Accepted(a, _), Known::Accepted(b, _)) if a.round == b.round)
-}
-
-/// Only the log says which entry won a slot. With these bugs, a leader assumes that its own proposal did.
-pub(super) fn assume_own_entry<'a, C>(
-    chosen: Option<&'a Entry<C>>,
-    own: &'a Entry<C>,
-) -> Option<&'a Entry<C>> {
-    let bug = if chosen.is_some() { Mutant::LostProposalAnnounced } else { Mutant::SkippedProposalAnnounced };
-    if mutants::is_on(bug) { Some(own) } else { chosen }
-}
-
-/// A lease grant outlasts a change of leader. With the bug, only the grant to the followed leader counts.
-pub(super) fn forget_grant<C: Command>(replica: &mut Replica<C>) {
-    if mutants::is_on(Mutant::GrantForgotten) {
-        replica.grant_wait = false;
+/// Moves `chosen_end` over a hole, to the next slot that is known to be chosen.
+pub(super) fn skip_hole<C: Command>(replica: &mut Replica<C>) {
+    let next_chosen = replica.log.from(replica.chosen_end).find(|(_, held)| held.chosen.is_some());
+    if let Some((slot, _)) = next_chosen {
+        replica.chosen_end = slot;
+        replica.skip_chosen();
     }
 }
 
-/// A chosen change of the members may have had no effect. With the bug, recovery uses the last one anyway.
+/// Stores an entry from another replica as a vote at the promised ballot, at which nobody may have proposed it.
+pub(super) fn store_as_vote<C: Command>(
+    replica: &mut Replica<C>,
+    slot: Slot,
+    entry: Entry<C>,
+    out: &mut Output<C>,
+) {
+    replica.vote(slot, replica.promised, entry.clone(), out);
+    replica.log.set_chosen(slot, entry);
+}
+
+/// The `chosen_end` and the membership of a replica that ignores the members in a snapshot.
+pub(super) fn keep_members<C: Command>(replica: &Replica<C>, end: Slot) -> (Slot, Option<Arc<Membership>>) {
+    (replica.chosen_end.max(end), Some(replica.membership.clone()))
+}
+
+/// The first membership of a new group with the same nodes.
+pub(super) fn as_new_group(membership: &Membership) -> Arc<Membership> {
+    Arc::new(Membership::first(Voters::new(membership.nodes())))
+}
+
+/// Takes the members from the last chosen change, although it may have had no effect.
 pub(super) fn take_last_change<C: Command>(replica: &mut Replica<C>) {
-    if !mutants::is_on(Mutant::LastChangeRecovered) {
-        return;
-    }
     for (since, held) in replica.log.range(replica.log.compacted_end()..replica.chosen_end) {
         if let Some(Entry::Membership(change)) = &held.chosen {
             replica.membership = Arc::new(Membership { since, members: change.members.clone() });

@@ -17,7 +17,8 @@
 use bincode::{Decode, Encode};
 
 use crate::ids::{Ballot, MonotonicTime};
-use crate::mutants::{self, Mutant};
+use crate::mutants::Mutant;
+use crate::seeded;
 
 /// Maximum step in one batch, in ms. A clock that jumps, and a leader that was suspended, add no more than
 /// this.
@@ -87,10 +88,10 @@ impl LedTime {
             self.runs = false;
             return;
         };
+        let is_current = self.runs && ballot == self.ballot;
+        seeded::bug!(Mutant::DeposedTimeCounts => let is_current = true);
         match step_ms {
-            Some(step_ms)
-                if self.runs && ballot == self.ballot || mutants::is_on(Mutant::DeposedTimeCounts) =>
-            {
+            Some(step_ms) if is_current => {
                 self.ms = self.ms.saturating_add(u64::from(step_ms.min(STEP_MS_MAX)));
             }
             None if ballot > self.ballot => {
