@@ -49,16 +49,22 @@ impl<C: Command> Durable<C> {
                 if higher {
                     self.votes.insert(slot, (ballot, entry));
                 }
+                // A vote may still lose. Only a later record can say that it is chosen.
                 if !self.chosen.contains_key(&slot) {
                     self.pending.insert(slot);
                 }
                 seeded::bug!(Mutant::CopiedVoteConfirmed => seeded::confirm_by_earlier_records(self));
             }
             Write::Chosen { slot, entry } => {
+                // The own vote for this slot may be for another entry, so it must never be confirmed.
                 self.pending.remove(&slot);
                 self.chosen.insert(slot, entry);
             }
+            // The record names no entries. The replica wrote it when each slot below `end` had a vote for the chosen
+            // entry, or a `Chosen` record, or was skipped by a snapshot. Only the first kind is still pending.
             Write::ChosenEnd(end) => self.confirm_votes(end),
+            // A snapshot doesn't say which entries won below `end`. The votes stay, because a crash may have lost
+            // the snapshot, and promises must then report them. But no later `ChosenEnd` may confirm them.
             Write::Installed(end) => self.pending = self.pending.split_off(&end),
         }
     }

@@ -190,11 +190,14 @@ impl<C: Command> Monitor<C> {
         if replica.state_lost() {
             self.membership = replica.membership().clone();
         }
-        let (known, made) = (replica.membership(), &self.membership);
+        let known = replica.membership();
+        let made = &self.membership;
         if known == made {
             return None;
         }
-        let (node, known, made) = (replica.node(), &known.members, &made.members);
+        let node = replica.node();
+        let known = &known.members;
+        let made = &made.members;
         violation("P4", format!("{node} knows the members {known}, and the chosen ones are {made}"))
     }
 
@@ -282,7 +285,8 @@ impl<C: Command> Monitor<C> {
 /// Checks that each vote answers an Accept, or is a leader's own vote for a proposal in the same step.
 /// Entries learnt from others are never votes (P3).
 fn not_asked_for<C: Command>(input: &Input<C>, replica: &Replica<C>, out: &Output<C>) -> Option<Violation> {
-    let (node, alone) = (replica.node(), replica.voters().len() == 1);
+    let node = replica.node();
+    let alone = replica.voters().len() == 1;
     let accepts = |envelope: &Envelope<C>, vote: (Ballot, Slot, &Entry<C>)| match &envelope.message {
         Message::Accept { ballot, slot, entry, .. } => (*ballot, *slot, entry) == vote,
         _ => false,
@@ -434,11 +438,15 @@ mod tests {
 
     #[test]
     fn what_a_lost_checkpoint_held_may_be_gone() {
-        let (slot, ballot) = (FIRST_SLOT, ballot(3, OTHER));
+        let slot = FIRST_SLOT;
+        let ballot = ballot(3, OTHER);
         let mut durable = Durable::default();
         durable.replay(Write::Accepted { slot, ballot, entry: Entry::Batch(8) });
-        let (state_end, trimmed_end) = (FIRST_SLOT, FIRST_SLOT.next());
-        let (durable, restarted, membership) = (durable.clone(), true, None);
+        let state_end = FIRST_SLOT;
+        let trimmed_end = FIRST_SLOT.next();
+        let durable = durable.clone();
+        let restarted = true;
+        let membership = None;
         let recovered = Recovered { durable: durable.clone(), state_end, trimmed_end, restarted, membership };
         let replica = Replica::recover(config(), recovered);
         let monitor = Monitor::new(&replica, durable);
@@ -469,7 +477,8 @@ mod tests {
     #[test]
     fn a_ballot_given_up_for_the_refusal_of_another_is_noticed() {
         let refusal = |refused| {
-            let (promised, leader) = (ballot(9, OTHER), None);
+            let promised = ballot(9, OTHER);
+            let leader = None;
             receive(Message::Preempted { ballot: refused, promised, leader })
         };
         let deposed = |refusals: &[Input<u8>], last: &Input<u8>| {
@@ -480,7 +489,8 @@ mod tests {
             watched.recover(FIRST_SLOT, FIRST_SLOT);
             watched.check_step(last, &Output::default())
         };
-        let (of_this, of_another) = (refusal(ballot(1, ME)), refusal(ballot(0, ME)));
+        let of_this = refusal(ballot(1, ME));
+        let of_another = refusal(ballot(0, ME));
         let heartbeat = Input::Expired(Timer::Heartbeat);
         assert_eq!(deposed(&[], &of_another), Some("P10"));
         assert_eq!(deposed(&[of_another], &heartbeat), Some("P10"));

@@ -428,7 +428,8 @@ mod tests {
                 let quorums = |of: &Membership| {
                     subsets(5).map(|nodes| set(&nodes)).filter(|s| of.is_quorum(s)).collect::<Vec<_>>()
                 };
-                let (old, new) = (quorums(&before), quorums(&after));
+                let old = quorums(&before);
+                let new = quorums(&after);
                 assert!(old.iter().all(|a| new.iter().all(|b| a.iter().any(|m| b.contains(m)))));
             }
         }

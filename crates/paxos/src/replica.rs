@@ -171,11 +171,21 @@ impl<C: Command> Replica<C> {
     }
 
     /// Restores a replica from its durable state. The first step must be [`Input::Start`].
+    ///
+    /// The driver has restored the state machine from its last checkpoint, and has replayed the log with
+    /// [`Durable::replay`]. A snapshot from another replica survives a crash only once it is in a checkpoint:
+    ///
+    /// - If it is, the replica continues at the end of the checkpoint, and drops its votes below.
+    /// - If it isn't, the replica is back at the older checkpoint. Its votes for the slots that the snapshot skipped
+    ///   are still votes, and don't count as chosen. So `chosen_end` stops there, and the replica catches up again.
     pub fn recover(config: Arc<Config>, recovered: Recovered<C>) -> Replica<C> {
         let Recovered { durable, state_end, trimmed_end, restarted, membership } = recovered;
         let state_end = state_end.max(FIRST_SLOT);
+        // The log in memory begins where the state ends. If the log on disk was trimmed beyond that, the slots in
+        // between are lost, and the replica needs a snapshot: see `state_lost`.
         let compacted_end = state_end.max(trimmed_end);
         let mut log = Log::new(compacted_end);
+        // All slots below are chosen, so the votes for them are no longer needed. Later promises must report the others.
         for (slot, (ballot, entry)) in durable.votes.range(compacted_end..) {
             log.set_vote(*slot, *ballot, entry.clone());
         }
@@ -183,6 +193,7 @@ impl<C: Command> Replica<C> {
             log.set_chosen(*slot, entry.clone());
         }
         let membership = membership.unwrap_or_else(|| Arc::new(Membership::first(config.voters.clone())));
+        // Lease grants aren't stored. So the replica assumes that it granted one just before the crash (P7).
         let waits = restarted && config.limits.leases;
         let mut replica = Replica {
             config,
@@ -204,6 +215,8 @@ impl<C: Command> Replica<C> {
             deferred: false,
             hold_bytes: 0,
         };
+        // Advance `chosen_end` to the first hole, and repeat the changes of the members on the way. The first step
+        // returns these entries, so that the driver applies them again.
         replica.skip_chosen();
         replica.forbid_repeated_chunks();
         seeded::bug!(Mutant::LastChangeRecovered => seeded::take_last_change(&mut replica));
@@ -314,6 +327,7 @@ impl<C: Command> Replica<C> {
     /// membership at the beginning of the step.
     fn settle(&mut self, since: Slot, out: &mut Output<C>) {
         self.deliver(out);
+        // A ballot must end before the leader proposes again, because each Accept carries a commit notice.
         self.end_replaced_ballot(since, out);
         self.end_overtaken_ballot(out);
         self.renew_leadership(out);
@@ -343,6 +357,12 @@ impl<C: Command> Replica<C> {
         self.promised = ballot;
         self.log.set_vote(slot, ballot, entry.clone());
         out.writes.push(Write::Accepted { slot, ballot, entry });
+    }
+
+    /// Restarts the election timer. Its delay is random, so that replicas rarely campaign at the same time.
+    fn arm_election(&self, out: &mut Output<C>) {
+        let limits = self.limits();
+        out.arm(Timer::Election, Delay::Between(limits.election_min_us, limits.election_max_us));
     }
 
     fn limits(&self) -> &Limits {

@@ -99,7 +99,8 @@ mod tests {
         durable.replay(Write::ChosenEnd(Slot(chosen_end)));
         let voters = Voters::new([1, 2, 3].map(NodeId));
         let config = Arc::new(Config { me: NodeId(1), voters, limits: Limits::default() });
-        let (state_end, trimmed_end) = (Slot(state_end), Slot(trimmed_end));
+        let state_end = Slot(state_end);
+        let trimmed_end = Slot(trimmed_end);
         let recovered = Recovered { durable, state_end, trimmed_end, restarted: true, membership: None };
         Replica::recover(config, recovered)
     }

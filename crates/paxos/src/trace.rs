@@ -298,7 +298,8 @@ impl<C: Command> Writer<'_, C> {
             Input::Transfer(Some(to)) => Event::Other(format!("transfer to {to}")),
             Input::Transfer(None) => Event::Other("transfer".to_string()),
             Input::ChangeMembers(desired) => {
-                let (nodes, number) = (desired.nodes(), desired.number());
+                let nodes = desired.nodes();
+                let number = desired.number();
                 Event::Other(format!("change members to {nodes}, request {number}"))
             }
             Input::HoldBytes(bytes) => Event::Other(format!("may hold {bytes} B that can't be applied yet")),
@@ -349,7 +350,8 @@ impl<C: Command> Writer<'_, C> {
                 format!("fetch snapshot at {at_least} or above from {from}")
             }
             Reply::Members { membership, progress } => {
-                let (members, since) = (&membership.members, membership.since);
+                let members = &membership.members;
+                let since = membership.since;
                 format!("members {members} since {since}: {}", progress_words(progress))
             }
         })

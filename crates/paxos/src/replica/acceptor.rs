@@ -86,24 +86,27 @@ impl<C: Command> Replica<C> {
         out: &mut Output<C>,
     ) {
         if !self.knows_members(chosen_end) {
-            let (slot, chosen_end) = (self.membership.since, self.chosen_end);
-            out.send(self.node(), to, Message::AlreadyChosen { ballot, slot, chosen_end });
+            let slot = self.membership.since;
+            out.send(self.node(), to, Message::AlreadyChosen { ballot, slot, chosen_end: self.chosen_end });
         }
     }
 
     /// Sends a promise in chunks (phase 1b). A repeated Prepare gets the same chunks again, or another `chosen_end`. The
     /// candidate relies on that: it combines chunks of both answers, and no vote may fall between them (P4).
     pub(super) fn promise(&self, to: NodeId, ballot: Ballot, asked_from: Slot, out: &mut Output<C>) {
+        debug_assert_eq!(ballot, self.promised, "the promise is recorded before it is sent");
+        let chosen_end = self.chosen_end;
+        let compacted_end = self.log.compacted_end();
         let parts = self.promise_chunks(asked_from);
         let chunks = u32::try_from(parts.len()).expect("accept_ahead bounds the slots of a promise");
         for (chunk, known) in (0..chunks).zip(parts) {
-            let (chosen_end, compacted_end) = (self.chosen_end, self.log.compacted_end());
             let message = Message::Promise { ballot, chosen_end, compacted_end, known, chunk, chunks };
             out.send_after_sync(self.node(), to, message);
         }
     }
 
     fn promise_chunks(&self, asked_from: Slot) -> Vec<Vec<(Slot, Known<C>)>> {
+        // Slots below either `chosen_end` need no report, because the new leader proposes nothing there.
         let from = self.chosen_end.max(asked_from);
         let mut parts: Vec<Vec<(Slot, Known<C>)>> = vec![Vec::new()];
         let mut bytes = 0;
@@ -154,12 +157,14 @@ impl<C: Command> Replica<C> {
             // The leader's window begins at its own `chosen_end`, which only this message may report (P18).
             self.learn_chosen_end(from, ballot, chosen_end, out);
         }
+        // Vote, unless the slot is decided and the leader is behind, or the log is full. A full log sends no answer.
         if slot < self.log.compacted_end() || self.conflicts_with_chosen(slot, &entry) {
             let message = Message::AlreadyChosen { ballot, slot, chosen_end: self.chosen_end };
             out.send(self.node(), from, message);
         } else if self.has_room_for(ballot, slot, chosen_end) {
             self.accept(from, ballot, slot, entry, out);
         }
+        // Each Accept also carries a commit notice for earlier slots.
         self.learn_chosen_end(from, ballot, chosen_end, out);
     }
 
@@ -228,11 +233,11 @@ impl<C: Command> Replica<C> {
         self.follow_leader(ballot, out);
         self.keep_end = self.keep_end.max(beat.keep_end);
         self.learn_chosen_end(from, ballot, beat.chosen_end, out);
-        // This acknowledgement needn't wait for the disk: it says that no higher ballot is promised now, and
-        // the wait after a restart covers the lease that it grants.
-        let (round, sent_at) = (beat.round, beat.sent_at);
+        let HeartbeatRound { round, sent_at, .. } = beat;
         // A replica without its state can neither use its entries nor supply a snapshot, so it doesn't report them.
         let chosen_end = if self.state_lost() { self.applied_end } else { self.chosen_end };
+        // This acknowledgement needn't wait for the disk: it says that no higher ballot is promised now, and
+        // the wait after a restart covers the lease that it grants.
         out.send(self.node(), from, Message::HeartbeatAck { ballot, round, sent_at, chosen_end });
     }
 
@@ -248,11 +253,9 @@ impl<C: Command> Replica<C> {
         self.set_promised(ballot, out);
         self.follow(out);
         self.deferred = false;
-        let limits = self.limits();
-        let (lease, min, max) = (limits.lease_us, limits.election_min_us, limits.election_max_us);
-        out.arm(Timer::Election, Delay::Between(min, max));
-        if limits.pre_vote {
-            out.arm(Timer::LeaderSilent, Delay::Exactly(lease));
+        self.arm_election(out);
+        if self.limits().pre_vote {
+            out.arm(Timer::LeaderSilent, Delay::Exactly(self.limits().lease_us));
             self.followed = Some(ballot);
         }
     }
@@ -297,8 +300,7 @@ impl<C: Command> Replica<C> {
         {
             out.cancel(timer);
         }
-        let (min, max) = (self.limits().election_min_us, self.limits().election_max_us);
-        out.arm(Timer::Election, Delay::Between(min, max));
+        self.arm_election(out);
     }
 
     fn preempt(&self, to: NodeId, ballot: Ballot, out: &mut Output<C>) {

@@ -127,14 +127,19 @@ impl<C: Command> Candidate<C> {
         self.promises.iter().filter(|(_, promise)| promise.is_complete()).map(|(node, _)| *node).collect()
     }
 
+    /// Computes what the new leader must fetch, and what it must propose again.
     fn adopt(&self, quorum: &NodeSet) -> Elected<C> {
         let promises = || self.promises.iter().filter(|(node, _)| quorum.contains(**node));
+        // The slots below the highest `chosen_end` are decided. Its promiser hasn't reported its votes for them, so the
+        // other reports may show only entries that lost. The leader fetches these slots, and proposes nothing there.
         let (ahead, chosen_end) = promises()
             .map(|(node, p)| (*node, p.chosen_end))
             .max_by_key(|(_, end)| *end)
             .expect("a quorum isn't empty");
+        // For the slots from there on, every member of the quorum has reported its vote.
         let reports = promises().flat_map(|(_, p)| p.known.range(chosen_end..));
-        let adopted = adopted(chosen_end.max(self.asked_from), reports.map(|(slot, known)| (*slot, known)));
+        let start = chosen_end.max(self.asked_from);
+        let adopted = adopted(start, reports.map(|(slot, known)| (*slot, known)));
         Elected { chosen_end, ahead, adopted }
     }
 
@@ -149,6 +154,9 @@ pub(crate) fn adopted<'a, C: Command + 'a>(
     start: Slot,
     reports: impl Iterator<Item = (Slot, &'a Known<C>)>,
 ) -> BTreeMap<Slot, Entry<C>> {
+    // Any two quorums share a member. So if an entry was chosen, at least one report has it. Every leader since then
+    // has adopted this entry, so it is also the entry of the report with the highest ballot (P4). The new leader
+    // can't tell whether it was chosen, and has to propose it in either case.
     let mut best: BTreeMap<Slot, &Known<C>> = BTreeMap::new();
     for (slot, known) in reports {
         seeded::bug!(Mutant::VotesNotAdopted => continue);
@@ -160,9 +168,11 @@ pub(crate) fn adopted<'a, C: Command + 'a>(
             *held = known;
         }
     }
+    // Stop at the first change of the members, because other voters decide on the slots above it.
     let change = best.iter().find(|(_, known)| matches!(entry_of(known), Entry::Membership(_)));
     seeded::bug!(Mutant::EntriesAboveChange => let change = None);
     let end = change.or(best.last_key_value()).map_or(start, |(slot, _)| slot.next());
+    // Nothing was chosen in a slot without a report. A no-op fills it, so that the later slots can be applied.
     let adopted = (start.0..end.0)
         .map(Slot)
         .map(|slot| (slot, best.get(&slot).map_or(Entry::Noop, |known| entry_of(known).clone())));
@@ -190,8 +200,7 @@ impl<C: Command> Replica<C> {
             Role::Candidate(candidate) => !candidate.has_promise_of(self.node()),
             Role::Follower | Role::PreCandidate(_) => false,
         };
-        let (min, max) = (self.limits().election_min_us, self.limits().election_max_us);
-        out.arm(Timer::Election, Delay::Between(min, max));
+        self.arm_election(out);
         if self.voters().contains(self.node())
             && !self.state_lost()
             && !waits_for_disk
@@ -287,10 +296,10 @@ impl<C: Command> Replica<C> {
             let message = Message::Prepare { ballot, chosen_end: asked_from, released };
             out.send_after_sync(self.node(), to, message);
         }
+        // The candidate is an acceptor, too. Its own promise arrives as a message, once it is durable.
         self.promise(self.node(), ballot, asked_from, out);
-        let limits = self.limits();
-        out.arm(Timer::Resend, Delay::Exactly(limits.resend_us));
-        out.arm(Timer::Election, Delay::Between(limits.election_min_us, limits.election_max_us));
+        out.arm(Timer::Resend, Delay::Exactly(self.limits().resend_us));
+        self.arm_election(out);
     }
 
     pub(super) fn resend_prepare(&self, out: &mut Output<C>) {

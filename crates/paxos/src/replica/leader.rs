@@ -213,10 +213,12 @@ impl<C: Command> Replica<C> {
         elected: Elected<C>,
         out: &mut Output<C>,
     ) {
+        debug_assert_eq!(ballot, self.promised, "a higher promise ends a candidacy");
         self.followed = None;
         self.deferred = false;
         let reads = self.kept_reads();
-        let (ahead, chosen_end) = (elected.ahead, elected.chosen_end);
+        let Elected { ahead, chosen_end, .. } = elected;
+        // `renew_leadership` proposes the adopted entries, beginning at the end of this step.
         self.role = Role::Leader(Leader::new(ballot, elected));
         // Commit notices of earlier leaders are useless now, since these leaders may be gone.
         self.commit_notice = None;
@@ -225,6 +227,7 @@ impl<C: Command> Replica<C> {
         out.cancel(Timer::Resend);
         out.arm(Timer::CheckQuorum, Delay::Exactly(self.limits().check_quorum_us));
         self.beat(now, out);
+        // Fetch the slots that a member of the quorum knows to be chosen, if this replica lacks them.
         self.on_ahead(ahead, chosen_end, out);
         for id in reads {
             self.on_read(now, id, out);
@@ -242,6 +245,7 @@ impl<C: Command> Replica<C> {
     /// Proposes an entry for the next slot.
     pub(super) fn propose_next(&mut self, entry: Entry<C>, out: &mut Output<C>) {
         let Role::Leader(leader) = &mut self.role else { return };
+        debug_assert!(leader.adopted.is_empty(), "adopted entries are proposed before new ones");
         let slot = leader.next_slot;
         leader.next_slot = slot.next();
         if matches!(entry, Entry::Membership(_)) {
@@ -282,6 +286,8 @@ impl<C: Command> Replica<C> {
         if leader.ballot != ballot {
             return;
         }
+        // With a quorum of votes, the entry is chosen. The followers get no message of their own for that: the next
+        // Accept or heartbeat carries the new `chosen_end`.
         if let Some(entry) = leader.on_vote(from, slot, self.config.me, &self.membership)
             && slot >= self.log.compacted_end()
         {
@@ -301,7 +307,8 @@ impl<C: Command> Replica<C> {
     pub(super) fn end_overtaken_ballot(&mut self, out: &mut Output<C>) {
         let Some(leader) = self.leader() else { return };
         for (slot, proposal) in leader.in_flight.range(..self.chosen_end) {
-            // A snapshot doesn't say which entry won.
+            // The slot was decided without a quorum for this proposal, perhaps at a higher ballot. A catch-up has put
+            // the winner into the log. A snapshot hasn't, so the leader must assume that its proposal lost.
             let chosen = self.log.chosen(*slot);
             seeded::bug!(Mutant::LostProposalAnnounced if chosen.is_some() => continue);
             seeded::bug!(Mutant::SkippedProposalAnnounced if chosen.is_none() => continue);
@@ -342,10 +349,13 @@ impl<C: Command> Replica<C> {
             Role::Follower | Role::PreCandidate(_) => return,
             Role::Candidate(_) => {}
             Role::Leader(leader) => {
+                // Resend only the proposals that have waited for a whole interval, to the members that haven't voted.
+                let ballot = leader.ballot;
                 for (slot, proposal) in leader.in_flight.range(..leader.resend_end) {
                     for to in others.iter().filter(|to| !proposal.votes.contains(**to)) {
-                        let (ballot, slot, entry) = (leader.ballot, *slot, proposal.entry.clone());
-                        let message = Message::Accept { ballot, slot, entry, chosen_end: self.chosen_end };
+                        let entry = proposal.entry.clone();
+                        let message =
+                            Message::Accept { ballot, slot: *slot, entry, chosen_end: self.chosen_end };
                         out.send(me, *to, message);
                     }
                 }
@@ -396,6 +406,7 @@ impl<C: Command> Replica<C> {
         if *ahead == Some(from) && ack.chosen_end < *end {
             *ahead = None;
         }
+        // Acknowledgements may arrive out of order, so each value only grows.
         let held = leader.acks.entry(from).or_default();
         held.round = held.round.max(ack.round);
         held.sent_at = held.sent_at.max(ack.sent_at);

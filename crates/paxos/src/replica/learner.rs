@@ -24,15 +24,26 @@ pub(super) struct CommitNotice {
 }
 
 impl<C: Command> Replica<C> {
-    /// Handles a leader's `chosen_end` from an Accept or a heartbeat.
+    /// Handles a commit notice: a leader's `chosen_end` from an Accept or a heartbeat.
+    ///
+    /// The notice says that the slots below `end` are chosen, but not which entries won. A vote at the leader's own
+    /// ballot is for the entry that won (P4):
+    ///
+    /// 1. A leader proposes only one entry per slot at its ballot (P3), so the vote is for this proposal.
+    /// 2. If a quorum voted for the proposal, it is chosen.
+    /// 3. Otherwise the leader learnt of the slot by a catch-up or a snapshot. It then steps down before it sends
+    ///    another notice, unless it knows that its proposal won: see [`Replica::end_overtaken_ballot`].
     pub(super) fn learn_chosen_end(&mut self, by: NodeId, ballot: Ballot, end: Slot, out: &mut Output<C>) {
+        debug_assert_eq!(ballot, self.promised, "the notice comes from the leader of the promised ballot");
         if end > self.chosen_end {
             self.record_notice(CommitNotice { ballot, end, by });
         }
+        // The notice is kept, because it may have overtaken the Accepts of its slots.
         let Some(notice) = self.commit_notice else { return };
         while self.chosen_end < notice.end {
             let Some((voted_at, entry)) = self.log.vote(self.chosen_end) else { break };
             if *voted_at != notice.ballot {
+                // The vote is for another leader's proposal, which may have lost. The entry has to be fetched.
                 break;
             }
             let entry = entry.clone();
@@ -45,6 +56,7 @@ impl<C: Command> Replica<C> {
     /// Requests entries immediately from a replica that is ahead, because they can't be inferred from votes.
     pub(super) fn on_ahead(&mut self, by: NodeId, end: Slot, out: &mut Output<C>) {
         if end > self.chosen_end {
+            // No leader has the ballot ZERO, so this notice confirms no vote.
             self.record_notice(CommitNotice { ballot: Ballot::ZERO, end, by });
             self.ask(by, out);
         }
@@ -141,11 +153,14 @@ impl<C: Command> Replica<C> {
         out: &mut Output<C>,
     ) {
         let mut entries = Vec::new();
+        // If the first slot is compacted, the response has no entries, and the requester fetches a snapshot.
         if start >= self.log.compacted_end() {
             let mut bytes = 0;
             let mut theirs = held.iter().peekable();
             for (slot, mine) in self.log.range(start..self.chosen_end) {
                 let Some(chosen) = &mine.chosen else { break };
+                // The requester has named the ballots of its votes. If both replicas voted at the same ballot, they
+                // voted for the same entry (P3). If this entry won, it needn't be sent.
                 while theirs.next_if(|(s, _)| *s < slot).is_some() {}
                 let named = theirs.next_if(|(s, _)| *s == slot).map(|(_, ballot)| *ballot);
                 let same = mine.vote.as_ref().is_some_and(|(b, entry)| Some(*b) == named && entry == chosen);
@@ -163,7 +178,8 @@ impl<C: Command> Replica<C> {
                 });
             }
         }
-        let (chosen_end, compacted_end) = (self.chosen_end, self.log.compacted_end());
+        let chosen_end = self.chosen_end;
+        let compacted_end = self.log.compacted_end();
         out.send(
             self.node(),
             from,
@@ -207,10 +223,13 @@ impl<C: Command> Replica<C> {
         self.skip_chosen();
         let at_least = self.log.compacted_end();
         if self.state_lost() && chosen_end >= at_least {
+            // Only a snapshot restores a lost state. It must reach the beginning of this replica's log.
             out.replies.push(Reply::FetchSnapshot { from: by, at_least });
         } else if compacted_end > self.chosen_end {
+            // The sender no longer has the next entry.
             out.replies.push(Reply::FetchSnapshot { from: by, at_least: compacted_end });
         } else if chosen_end > self.chosen_end && self.chosen_end > before {
+            // The response helped, and the sender has more.
             self.on_ahead(by, chosen_end, out);
         }
         self.request_missing_slots(out);
@@ -245,12 +264,17 @@ impl<C: Command> Replica<C> {
         assert!(end >= self.applied_end, "P5: a snapshot at {end} is older than the state");
         assert!(end >= self.log.compacted_end(), "P6: a snapshot at {end} doesn't reach what the log holds");
         if end > self.chosen_end {
+            // The snapshot skips slots whose winners this replica never learnt, so its votes there may have lost.
+            // Without this record, recovery would take them for chosen because of the next `ChosenEnd` (P4).
             out.writes.push(Write::Installed(end));
         }
+        // The state now includes all slots below `end`. The promise and the votes from `end` on stay.
         self.applied_end = end;
         self.log.compact(end);
+        debug_assert!(!self.state_lost(), "the log continues where the snapshot ends");
         seeded::bug!(Mutant::MembershipNotInSnapshot => let (end, membership) = seeded::keep_members(self, end));
-        // The log may hold later changes, so all that is chosen after the snapshot counts again.
+        // Continue from the snapshot's members, even if `chosen_end` was higher. `skip_chosen` then passes the later
+        // chosen entries again, with their changes of the members.
         self.chosen_end = end;
         self.membership = membership.unwrap_or_else(|| Arc::new(self.first_membership()));
         self.skip_chosen();
@@ -273,6 +297,7 @@ impl<C: Command> Replica<C> {
         }
         assert_eq!(out.chosen.len() - before, usize::try_from(self.applied_end.0 - from.0).unwrap_or(0));
         if self.applied_end > from {
+            // The record needs no sync. If a crash loses it, the replica learns again that these slots are chosen.
             out.writes.push(Write::ChosenEnd(self.chosen_end));
         }
     }
@@ -282,12 +307,14 @@ impl<C: Command> Replica<C> {
         let min = self.limits().keep_bytes_min;
         let max = if self.hold_bytes > 0 { self.hold_bytes } else { self.limits().keep_bytes_max };
         while let Some(first) = self.log.first() {
-            let most = if first < self.keep_end { min } else { max };
-            if self.log.bytes() <= most {
+            // No member needs the slots below `keep_end`, so the lower limit applies to them.
+            let limit = if first < self.keep_end { min } else { max };
+            if self.log.bytes() <= limit {
                 break;
             }
             seeded::bug!(Mutant::UnappliedCompacted => { self.log.compact(first.next()); continue });
             if first >= self.applied_end {
+                // The state doesn't include this slot yet, so the log must keep it at any size (P0).
                 break;
             }
             self.log.compact(first.next());

@@ -54,6 +54,8 @@ impl<C: Command> Replica<C> {
                 leader.acks.get(&node).map_or(0, |ack| ack.round)
             }
         };
+        // A quorum had promised no higher ballot when it acknowledged this round. So no later leader had been elected
+        // when the round began, and this leader knows every write that was acknowledged before these reads (P7).
         let confirmed = self.membership.voters().reached_by_quorum(round_of).unwrap_or(0);
         leader.reads.retain(|read| {
             let waits = read.round > confirmed;

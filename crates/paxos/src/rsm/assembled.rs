@@ -479,7 +479,8 @@ mod tests {
 
     /// Makes node 2 a standby.
     fn changed(state: &mut BatchedStateMachine<Journal>) {
-        let (voters, standbys) = (Voters::new([NodeId(1)]), [NodeId(2)].into_iter().collect());
+        let voters = Voters::new([NodeId(1)]);
+        let standbys = [NodeId(2)].into_iter().collect();
         let members = Members { voters, standbys, ..Members::default() };
         state.change_members(Slot(9), &MembershipChange { after: Slot(0), members }, &first());
     }

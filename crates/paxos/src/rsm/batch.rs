@@ -54,7 +54,8 @@ pub struct BatchBuilder {
 
 impl Default for BatchBuilder {
     fn default() -> Self {
-        let (bytes, formats) = (vec![0; HEADER_BYTES], Formats::BASE);
+        let bytes = vec![0; HEADER_BYTES];
+        let formats = Formats::BASE;
         BatchBuilder { bytes, requests: 0, has_piece: false, formats, tick: None, room: None, is_slow: false }
     }
 }

@@ -123,7 +123,8 @@ mod tests {
 
     #[test]
     fn steps_add_up_to_the_time_that_passed_however_short_they_are() {
-        let (mut clock, mut time) = (LeaderClock::default(), LedTime::default());
+        let mut clock = LeaderClock::default();
+        let mut time = LedTime::default();
         for batch in 0..=10_000 {
             time.add(Some(clock.read(ballot(1), MonotonicTime(7_000_000 + batch * 300))));
         }
@@ -199,7 +200,8 @@ mod tests {
 
         fn propose(&mut self, leader: usize, needs_clock: bool) {
             let Leader { ballot, clock, entries } = &self.leaders[leader];
-            let (ballot, now) = (*ballot, MonotonicTime(self.now * 1000));
+            let ballot = *ballot;
+            let now = MonotonicTime(self.now * 1000);
             let has_begun = clock.last(ballot).is_some();
             let may_begin = || (0..entries.len()).all(|slot| self.has_chosen(ballot, slot));
             if needs_clock && !has_begun && !may_begin() {
@@ -217,7 +219,8 @@ mod tests {
             if *ballot < self.promised[acceptor] {
                 return;
             }
-            let (ballot, entry) = (*ballot, *entry);
+            let ballot = *ballot;
+            let entry = *entry;
             self.promised[acceptor] = ballot;
             self.votes[acceptor].insert(slot, (ballot, entry));
             if self.has_chosen(ballot, slot) {
@@ -227,7 +230,8 @@ mod tests {
 
         /// The led time after each batch, with the true times at which the batch was proposed and applied.
         fn applied(&self) -> Vec<(u64, u64, u64)> {
-            let (mut time, mut applied_at) = (LedTime::default(), 0);
+            let mut time = LedTime::default();
+            let mut applied_at = 0;
             let chosen = (0..).map_while(|slot| self.chosen.get(&slot));
             let batches = chosen.filter_map(|(entry, at)| {
                 applied_at = applied_at.max(*at);
