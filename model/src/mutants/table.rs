@@ -8,12 +8,10 @@ pub const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/mutants.md");
 
 /// Formats the table of all bugs.
 pub fn format<'a>(layer_of: impl Fn(Mutant) -> &'a str) -> String {
-    let mut table =
-        "| # | name | what goes wrong | rule | place | caught by |\n|---|---|---|---|---|---|\n".to_string();
+    let mut table = "| # | name | what goes wrong | caught by |\n|---|---|---|---|\n".to_string();
     for &mutant in Mutant::ALL {
         let number = if mutant.number() == 0 { "-".to_string() } else { mutant.number().to_string() };
-        let description = format!("{} | {} | `{}`", mutant.bug(), mutant.rule(), mutant.place());
-        table += &format!("| {number} | `{mutant}` | {description} | `{}` |\n", layer_of(mutant));
+        table += &format!("| {number} | `{mutant}` | {} | `{}` |\n", mutant.bug(), layer_of(mutant));
     }
     table
 }
