@@ -123,7 +123,7 @@ export function bugCode(bench) {
   return html`
     <section class="code card pad" tabindex="-1">
       <h2>The code that the bug changes</h2>
-      <p>${bug.text} In the programs that ship, <code>mutants::is_on</code> is always false.</p>
+      <p>${bug.text} The programs that ship contain no seeded bugs.</p>
       ${bug.code.map(excerpt)}
     </section>`;
 }
