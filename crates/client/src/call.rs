@@ -21,7 +21,7 @@ use crate::engine::{Engine, Event, Key, Kind, LockCall, RequestStamp, Response, 
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::link_channels::LinkChannels;
 use crate::options::Consistency;
-use crate::{overtime, trace};
+use crate::{extra_time, trace};
 
 /// Maximum size of an encoded request without its key and value, in bytes.
 const OVERHEAD_BYTES: usize = 96;
@@ -118,8 +118,8 @@ impl<'a, E: FnMut(Option<RequestStamp>) -> Bytes> Calling<'a, E> {
             if let Some(parent) = trace::current() {
                 engine.trace(key, parent);
             }
-            if kind == Kind::Write && overtime::is_allowed() {
-                engine.allow_overtime(key);
+            if kind == Kind::Write && extra_time::is_allowed() {
+                engine.allow_extra_time(key);
             }
             Ok((key, engine.take_event(key)))
         })?;

@@ -207,9 +207,9 @@ impl Call {
         }
     }
 
-    /// The end of the overtime, if the write may outlast its deadline. See [`crate::resolve_throttled_writes`].
-    pub(super) fn overtime_end(&self) -> Option<Instant> {
-        self.retries.as_ref()?.overtime_end
+    /// The end of the extra time, if the write may outlast its deadline. See [`crate::resolve_throttled_writes`].
+    pub(super) fn extra_time_end(&self) -> Option<Instant> {
+        self.retries.as_ref()?.extra_time_end
     }
 
     /// The failures so far. Allocates their record at the first use.
@@ -235,7 +235,7 @@ impl Call {
         if self.kind != Kind::Write {
             return 0;
         }
-        let end = self.overtime_end().unwrap_or(self.deadline);
+        let end = self.extra_time_end().unwrap_or(self.deadline);
         u32::try_from(end.saturating_duration_since(now).as_millis() + 1).unwrap_or(u32::MAX)
     }
 

@@ -213,9 +213,9 @@ impl Engine {
     }
 
     /// Lets a write outlast its deadline while it is throttled and its outcome is unknown.
-    pub(crate) fn allow_overtime(&mut self, key: Key) {
+    pub(crate) fn allow_extra_time(&mut self, key: Key) {
         if let Some(call) = self.calls.get_mut(key) {
-            call.retries_mut().overtime_end = Some(call.deadline);
+            call.retries_mut().extra_time_end = Some(call.deadline);
         }
     }
 
@@ -441,7 +441,7 @@ impl Engine {
         let took = now.saturating_duration_since(call.tried);
         let retries = call.retries_mut();
         if let Setback::Throttled(_, pause) = &setback
-            && let Some(end) = &mut retries.overtime_end
+            && let Some(end) = &mut retries.extra_time_end
         {
             *end = now + *pause + self.options.timeout;
         }

@@ -214,7 +214,7 @@ impl Overload {
     /// Whether a call that has waited from `since` on should fail before its deadline.
     fn should_shed(&self, call: &Call, since: Instant, timeout: Duration, now: Instant) -> bool {
         // Bulk work limits its own load.
-        let is_bulk_work = call.overtime_end().is_some();
+        let is_bulk_work = call.extra_time_end().is_some();
         matches!(self.stage, Some(Stage::Shedding { .. }))
             && !is_bulk_work
             && call.outcome() == Outcome::NotExecuted

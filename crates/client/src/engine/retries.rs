@@ -73,7 +73,7 @@ pub(super) struct Retries {
     /// The first stamp was too old, and the write got a new one.
     pub(super) stamped_again: bool,
     /// Replaces the deadline while the outcome is unknown. See [`crate::resolve_throttled_writes`].
-    pub(super) overtime_end: Option<Instant>,
+    pub(super) extra_time_end: Option<Instant>,
     /// Duration of the last attempt that ended with [`Conflict::TimedOut`].
     pub(super) lasted: Duration,
     /// The reason why the last attempt failed.

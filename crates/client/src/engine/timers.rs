@@ -116,10 +116,10 @@ pub(super) enum Due {
 /// The work that is due for this call.
 pub(super) fn due(call: &Call, options: &ClientOptions, now: Instant) -> Option<Due> {
     let retries = call.retries.as_deref();
-    let overtime_end = call.overtime_end().filter(|_| call.outcome() == Outcome::Unknown);
+    let extra_time_end = call.extra_time_end().filter(|_| call.outcome() == Outcome::Unknown);
     match call.phase {
         Phase::Done(_) => None,
-        _ if overtime_end.unwrap_or(call.deadline) <= now => Some(Due::Deadline),
+        _ if extra_time_end.unwrap_or(call.deadline) <= now => Some(Due::Deadline),
         Phase::Backoff(until) if until <= now => {
             // The next attempt of a transaction may take as long as the last one.
             let lasted = retries.map_or(Duration::ZERO, |retries| retries.lasted);

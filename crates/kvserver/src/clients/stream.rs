@@ -394,15 +394,15 @@ impl Sink<Machine> for GroupSink {
             return self.context.env.spawn(async move {
                 sleep(wait).await;
                 drop(held);
-                sink.hand_on(call, result, log_time);
+                sink.send_answer(call, result, log_time);
             });
         }
-        self.hand_on(call, result, log_time);
+        self.send_answer(call, result, log_time);
     }
 }
 
 impl GroupSink {
-    fn hand_on(&self, call: u64, result: CallResult<Machine>, log_time: u64) {
+    fn send_answer(&self, call: u64, result: CallResult<Machine>, log_time: u64) {
         self.answered(call);
         self.context.raise_log_time(log_time);
         let too_slow = match result {

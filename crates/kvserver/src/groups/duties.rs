@@ -58,8 +58,8 @@ const ACK_DELAY: Duration = Duration::from_millis(5);
 const LATER: Duration = Duration::from_millis(500);
 /// The time that a large transaction gets for each key, beyond the usual limits.
 const TIME_PER_KEY: Duration = Duration::from_micros(100);
-/// The duties of a large transaction are read at most this many times in its overtime, because each read copies all keys.
-const READS_PER_OVERTIME: u32 = 5;
+/// The duties of a large transaction are read at most this many times in its extra time, because each read copies all keys.
+const READS_PER_EXTRA_TIME: u32 = 5;
 
 /// A duty of a group that this node leads.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -93,7 +93,7 @@ struct RetryState {
     /// When the attempt of the transaction was last aborted.
     expired: Option<Instant>,
     /// The time that its transaction gets beyond the usual limits, because it is large.
-    overtime: Duration,
+    extra_time: Duration,
 }
 
 /// Performs the duties of the groups that this node leads.
@@ -249,17 +249,17 @@ impl Duties {
 
     /// Sends the messages that are due.
     fn send_due(self: &Arc<Duties>, pending: Vec<(GroupId, TxnDuty)>, now: Instant) {
-        let overtimes = overtimes(&pending);
+        let extra_times = extra_times(&pending);
         let mut tasks = self.tasks.lock();
         let mut messages = Vec::new();
         for (by, duty) in pending {
             let first = if duty.urgent { now } else { now + LATER };
             let task = task_of(by, &duty);
             let is_due = start_if_due(&mut tasks, task, first, now);
-            if let Some(overtime) = overtimes.get(&duty.command.attempt())
+            if let Some(extra_time) = extra_times.get(&duty.command.attempt())
                 && let Some(state) = tasks.get_mut(&task)
             {
-                state.overtime = state.overtime.max(*overtime);
+                state.extra_time = state.extra_time.max(*extra_time);
             }
             if is_due {
                 messages.push(OutboundMessage { by, duty });
@@ -385,9 +385,9 @@ impl Duties {
         for (by, duty) in pending {
             let Some(state) = tasks.get_mut(&task_of(*by, duty)) else { continue };
             let lately = state.expired.is_some_and(|last| now - last < LOGGED);
-            let has_time = now - state.since < self.prepare_timeout + state.overtime;
+            let has_time = now - state.since < self.prepare_timeout + state.extra_time;
             // A group that applies a large transaction may seem to be down.
-            if lately || (has_time && (!is_down(duty) || !state.overtime.is_zero())) {
+            if lately || (has_time && (!is_down(duty) || !state.extra_time.is_zero())) {
                 continue;
             }
             if has_time && let Some(refusal) = duty.take(TxnAnswer::Refused(Conflict::TimedOut)) {
@@ -431,9 +431,9 @@ impl Duties {
                 let due = due.entry(by).or_insert(late);
                 *due = (*due).min(state.due.unwrap_or(late));
                 // A participant that stays down must not delay the other transactions for good.
-                if began.duration_since(state.since) < state.overtime {
+                if began.duration_since(state.since) < state.extra_time {
                     let pause = pauses.entry(by).or_default();
-                    *pause = (*pause).max(state.overtime / READS_PER_OVERTIME);
+                    *pause = (*pause).max(state.extra_time / READS_PER_EXTRA_TIME);
                 }
             }
             state.due.is_none() || (led.contains(&by) && (is_pending || !was_read))
@@ -445,8 +445,8 @@ impl Duties {
     }
 }
 
-/// The overtimes of the large transactions among these duties.
-fn overtimes(duties: &[(GroupId, TxnDuty)]) -> BTreeMap<Attempt, Duration> {
+/// The extra time of each of the large transactions among these duties.
+fn extra_times(duties: &[(GroupId, TxnDuty)]) -> BTreeMap<Attempt, Duration> {
     let mut keys = BTreeMap::<Attempt, u64>::new();
     for (_, TxnDuty { command, .. }) in duties {
         *keys.entry(command.attempt()).or_default() += command.keys();
@@ -463,7 +463,7 @@ fn start_if_due(tasks: &mut HashMap<Task, RetryState>, task: Task, first: Instan
         due: Some(first),
         failed: 0,
         expired: None,
-        overtime: Duration::ZERO,
+        extra_time: Duration::ZERO,
     };
     let state = tasks.entry(task).or_insert(new);
     state.seen = now;

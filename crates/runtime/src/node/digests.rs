@@ -283,10 +283,14 @@ impl Digests {
         Some(Divergence::Disputed { applied_end, others: self.undecided().map(|(node, ..)| node).collect() })
     }
 
-    /// Whether the state may be copied. `witnesses` are the other voters that could contradict it.
-    pub(crate) fn may_supply(&self, mut witnesses: impl Iterator<Item = NodeId>, now: MonotonicTime) -> bool {
+    /// Whether the state may be copied. `other_voters` are those that could contradict it.
+    pub(crate) fn may_supply(
+        &self,
+        mut other_voters: impl Iterator<Item = NodeId>,
+        now: MonotonicTime,
+    ) -> bool {
         let is_new = self.began.is_none() || self.awaits_first_comparison(now);
-        let waits = is_new && witnesses.any(|node| self.relation(node) == Relation::Unknown);
+        let waits = is_new && other_voters.any(|node| self.relation(node) == Relation::Unknown);
         !waits && !self.is_disputed()
     }
 
@@ -485,12 +489,12 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_of_a_new_state_waits_for_a_witness_but_not_forever() {
+    fn a_snapshot_of_a_new_state_waits_for_a_comparison_but_not_forever() {
         let mut digests = Digests::default();
         reach(&mut digests, 7, RIGHT);
-        let witness = || std::iter::once(NodeId(2));
-        assert!(!digests.may_supply(witness(), NOW));
-        assert!(digests.may_supply(witness(), NOW.plus(FIRST_COMPARISON_US)));
+        let voter = || std::iter::once(NodeId(2));
+        assert!(!digests.may_supply(voter(), NOW));
+        assert!(digests.may_supply(voter(), NOW.plus(FIRST_COMPARISON_US)));
         assert!(digests.may_supply(std::iter::empty(), NOW));
     }
 }

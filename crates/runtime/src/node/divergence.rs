@@ -217,8 +217,8 @@ impl<S: StateMachine> Node<S> {
     /// Whether the comparisons allow a copy of the state. A member that receives it isn't waited for.
     pub(super) fn may_be_copied(&self, hosted: &GroupReplica<S>, to: Option<NodeId>) -> bool {
         let voters = hosted.replica.voters().iter();
-        let witnesses = voters.filter(|node| Some(*node) != to && self.is_connected(*node));
-        hosted.digests.may_supply(witnesses, self.env().now())
+        let other_voters = voters.filter(|node| Some(*node) != to && self.is_connected(*node));
+        hosted.digests.may_supply(other_voters, self.env().now())
     }
 
     /// Whether a disputed replica ignores a message, because it would give the group a bad leader.

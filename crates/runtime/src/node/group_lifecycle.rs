@@ -98,7 +98,7 @@ impl<S: StateMachine> Node<S> {
         let durable_end = recovered.state_end.max(recovered.trimmed_end);
         let replica = Replica::recover(config, recovered);
         let mut hosted = GroupReplica::new(self.env().clone(), instance, replica, machine, durable_end);
-        hosted.lease.set_grants(&self.witness.grants);
+        hosted.lease.set_grants(&self.peer_knowledge.grants);
         hosted
     }
 

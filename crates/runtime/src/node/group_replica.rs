@@ -236,7 +236,7 @@ impl<S: StateMachine> GroupReplica<S> {
                         break;
                     }
                     self.applied_formats = self.applied_formats.max(Formats::needed_by(&payload.0));
-                    self.writes.hand_out(*slot, &mut replies, &self.machine, now);
+                    self.writes.send_replies(*slot, &mut replies, &self.machine, now);
                     answered_reads += self.read_handler().serve_unblocked();
                 }
             }
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_a_batch_whose_slot_another_leader_filled_is_let_go() {
+    fn a_lost_slot_releases_its_callers() {
         let mut hosted = leader::<Machine>();
         let lost = Arc::new(Lost::default());
         let mut proposed: Vec<_> = (1..=3).map(|number| propose(&mut hosted, &lost, number)).collect();

@@ -35,12 +35,12 @@ mod group_replica;
 mod links;
 mod marking;
 mod overload;
+mod peer_knowledge;
 mod reporting;
 mod startup;
 mod timers;
 mod trace;
 pub(crate) mod verdicts;
-mod witness;
 mod write_path;
 
 use std::collections::VecDeque;
@@ -68,8 +68,8 @@ use crate::hosting::GroupInit;
 use crate::identity::Identity;
 use crate::log::{FrameNo, Log, RecordBuf};
 use crate::node::api::{
-    Call, Counters, Dues, Inbox, InboxGuard, PublishedReplica, ReadConsistency, Refused, RefusedReason,
-    Shared, Submitted,
+    Call, Counters, Inbox, InboxGuard, PublishedReplica, ReadConsistency, Refused, RefusedReason, Shared,
+    Submitted, TaskQueue,
 };
 use crate::node::calls::caller::Caller;
 use crate::node::calls::queue::Queued;
@@ -83,16 +83,16 @@ use crate::node::fetching::Fetches;
 use crate::node::group_lifecycle::PendingLifecycleChange;
 use crate::node::group_replica::GroupReplica;
 use crate::node::links::{Links, Stream};
+use crate::node::peer_knowledge::PeerKnowledge;
 use crate::node::timers::pauses::Pauses;
 use crate::node::trace::slot_events::{SlotEventKind, SlotEvents};
 use crate::node::trace::steps::StepTracer;
-use crate::node::witness::Witness;
 use crate::observe::Observer;
 use crate::options::NodeOptions;
 use crate::peers::inbound::Arrival;
-use crate::peers::memory::Vouched;
+use crate::peers::memory::DurableVotes;
 use crate::peers::transit::MessageId;
-use crate::peers::{Network, vouched_for};
+use crate::peers::{Network, durable_votes_in};
 use crate::record::{GroupInstance, GroupInstances, LogRecord, NODE, is_same, slot_of};
 use crate::upgrade::Hold;
 
@@ -140,12 +140,12 @@ pub(crate) struct Node<S: StateMachine> {
     /// Requests to add and remove replicas whose log records aren't durable yet.
     pending_changes: VecDeque<PendingLifecycleChange>,
     inbox: Arc<Inbox<S>>,
-    dues: Arc<Dues<S>>,
+    task_queue: Arc<TaskQueue<S>>,
     shared: Arc<Shared>,
     tracer: StepTracer,
     network: Arc<Network>,
     links: Links,
-    witness: Witness,
+    peer_knowledge: PeerKnowledge,
     after_sync: VecDeque<AfterSync<Envelope<Payload>>>,
     /// Writes that are reported to the observer once they are durable. Empty without an observer.
     watched: VecDeque<AfterSync<Write<Payload>>>,
@@ -244,9 +244,9 @@ impl<S: StateMachine> Node<S> {
             self.inbox.skips_sync.store(true, Ordering::Release);
         }
         self.commit();
-        self.witness.report_votes(&self.links);
+        self.peer_knowledge.report_votes(&self.links);
         self.trim_log();
-        self.witness.write_peer_memory(&self.options, &self.identity, self.started);
+        self.peer_knowledge.write_peer_memory(&self.options, &self.identity, self.started);
         self.publish_leaders();
         if self.after_sync.front().is_some_and(|front| front.frame <= self.log.durable()) {
             // These messages needed no new writes, so the log won't wake this thread.
@@ -288,8 +288,8 @@ impl<S: StateMachine> Node<S> {
             match arrival {
                 Arrival::Envelope { instance, envelope } => {
                     let Some(index) = self.index_of_running(instance) else { continue };
-                    if let Some(claim) = vouched_for(&envelope.message) {
-                        self.network.memory.lock().vouch(envelope.from, instance, claim);
+                    if let Some(claim) = durable_votes_in(&envelope.message) {
+                        self.network.memory.lock().record_live_votes(envelope.from, instance, claim);
                     }
                     if self.capacity.has_no_room_for(&self.log, &self.hosted, index, &envelope.message) {
                         self.drop_for_lack_of_room(index, envelope.from);
@@ -311,7 +311,7 @@ impl<S: StateMachine> Node<S> {
                 }
                 Arrival::Holds { from, instance, claim, votes } => {
                     if self.instances.is_hosted(instance) {
-                        self.witness.on_votes(from, instance, claim, votes);
+                        self.peer_knowledge.on_votes(from, instance, claim, votes);
                     }
                 }
                 Arrival::CatchUp { from, report } => self.on_peer_catch_up(from, report),
@@ -319,7 +319,7 @@ impl<S: StateMachine> Node<S> {
                     self.on_remembered_votes(from, instance, claim)
                 }
                 Arrival::Grants { from, boot, held_us } => {
-                    self.witness.on_lease(&mut self.hosted, from, boot, held_us)
+                    self.peer_knowledge.on_lease(&mut self.hosted, from, boot, held_us)
                 }
             }
         }
@@ -333,10 +333,11 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    fn on_remembered_votes(&mut self, from: NodeId, instance: GroupInstance, claim: Vouched) {
+    fn on_remembered_votes(&mut self, from: NodeId, instance: GroupInstance, claim: DurableVotes) {
         let replica = self.index_of_instance(instance).map(|index| &self.hosted[index].replica);
         if self.stop_reason.is_none()
-            && let Some(proof) = witness::proof_of_copy(&self.instances, instance, replica, from, claim)
+            && let Some(proof) =
+                peer_knowledge::proof_of_copy(&self.instances, instance, replica, from, claim)
         {
             self.network.report_copy(&proof);
             self.check_for_copy();
@@ -436,17 +437,17 @@ impl<S: StateMachine> Node<S> {
         if let Some(trouble) = self.hosted[index].machine.trouble() {
             return self.stop_voting(format!("{group}: {trouble}"));
         }
-        self.hand_on_due(index);
+        self.queue_due_tasks(index);
         self.serve_confirmed(index);
     }
 
     /// Queues the tasks that the state machine has created, if this replica leads. A new leader derives its
     /// tasks from the state.
-    fn hand_on_due(&mut self, index: usize) {
+    fn queue_due_tasks(&mut self, index: usize) {
         let hosted = &mut self.hosted[index];
         let due = hosted.machine.due();
         if !due.is_empty() && hosted.replica.leading().is_some() {
-            self.dues.push(hosted.instance.0, due);
+            self.task_queue.push(hosted.instance.0, due);
         }
     }
 
@@ -511,7 +512,7 @@ impl<S: StateMachine> Node<S> {
             let Some(AfterSync { replica, items: envelopes, .. }) = next else { break };
             // Messages of a replica that was removed meanwhile are dropped.
             if let Some(index) = self.index_of_instance(replica) {
-                self.witness.record_votes(replica, &envelopes);
+                self.peer_knowledge.record_votes(replica, &envelopes);
                 self.observe(|observer, me| observer.released(me, replica, &envelopes));
                 self.tracer.on_released(&self.hosted[index], &envelopes);
                 self.send(index, envelopes);

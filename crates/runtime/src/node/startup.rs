@@ -37,11 +37,11 @@ use crate::node::checkpointing::Checkpoints;
 use crate::node::divergence::Comparisons;
 use crate::node::fetching::Fetches;
 use crate::node::links::Links;
+use crate::node::peer_knowledge::PeerKnowledge;
 use crate::node::timers::pauses::Pauses;
 use crate::node::trace::slot_events::SlotEvents;
 use crate::node::trace::steps::StepTracer;
 use crate::node::verdicts::Verdicts;
-use crate::node::witness::Witness;
 use crate::node::{Factory, Node};
 use crate::options::NodeOptions;
 use crate::peers::inbound::PeerService;
@@ -190,7 +190,7 @@ async fn open<S: StateMachine>(
         faults: Default::default(),
         network: network.clone(),
     });
-    let handle = Handle { inbox: inbox.clone(), dues: Arc::default(), shared: shared.clone() };
+    let handle = Handle { inbox: inbox.clone(), task_queue: Arc::default(), shared: shared.clone() };
     let service = PeerService { network: network.clone(), snapshots: Arc::new(handle.clone()) };
     let service = PeerServer::new(service)
         .max_decoding_message_size(wire::MESSAGE_BYTES_MAX)
@@ -208,11 +208,11 @@ async fn open<S: StateMachine>(
         pending_changes: VecDeque::new(),
         _closes_inbox: InboxGuard(inbox.clone()),
         inbox,
-        dues: handle.dues.clone(),
+        task_queue: handle.task_queue.clone(),
         tracer: StepTracer::new(env.clone(), options.node, shared.clone()),
         shared,
         links: Links { network: network.clone(), all: links, has_faults: false },
-        witness: Witness::new(network.clone(), joined),
+        peer_knowledge: PeerKnowledge::new(network.clone(), joined),
         capacity: Capacity::new(options.clone(), network.clone(), volume),
         network,
         after_sync: VecDeque::new(),
@@ -337,7 +337,7 @@ impl<S: StateMachine> Node<S> {
         if founder.is_some() {
             self.check_addresses(&genesis, restarted)?;
         }
-        self.witness.record_recovered_votes(&self.hosted);
+        self.peer_knowledge.record_recovered_votes(&self.hosted);
         *self.network.genesis.lock() = Some(genesis.clone());
         self.shared.genesis.send_replace(Some(Arc::new(genesis.clone())));
         self.genesis = Some(genesis);

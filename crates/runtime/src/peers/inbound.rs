@@ -19,7 +19,7 @@ use wire::v1;
 use wire::v1::peer_server::Peer;
 
 use crate::peers::hashes::{Digest, HashReport};
-use crate::peers::memory::{Start, Vouched};
+use crate::peers::memory::{DurableVotes, Start};
 use crate::peers::snapshot::SnapshotSource;
 use crate::peers::{Network, Refused, decode_promise};
 use crate::record::{GroupInstance, NODE};
@@ -69,7 +69,7 @@ pub(crate) enum Arrival {
     Holds {
         from: NodeId,
         instance: GroupInstance,
-        claim: Vouched,
+        claim: DurableVotes,
         votes: bool,
     },
     /// The progress of a peer's catch-up.
@@ -81,7 +81,7 @@ pub(crate) enum Arrival {
     Remembered {
         from: NodeId,
         instance: GroupInstance,
-        claim: Vouched,
+        claim: DurableVotes,
     },
     /// How long a peer's lease grants last: its acknowledgement counts for this number of µs after the
     /// heartbeat was sent. Reported when the peer opens a stream.

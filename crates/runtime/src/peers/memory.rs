@@ -33,16 +33,19 @@ pub(crate) struct Start {
 
 /// Votes and promises that a peer's replica reported as durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Vouched {
+pub(crate) struct DurableVotes {
     pub(crate) promised: Ballot,
     /// The highest accepted slot; 0 if there is none.
     pub(crate) accepted: Slot,
 }
 
-impl Vouched {
+impl DurableVotes {
     /// The maximum of both.
-    pub(crate) fn with(self, more: Vouched) -> Vouched {
-        Vouched { promised: self.promised.max(more.promised), accepted: self.accepted.max(more.accepted) }
+    pub(crate) fn with(self, more: DurableVotes) -> DurableVotes {
+        DurableVotes {
+            promised: self.promised.max(more.promised),
+            accepted: self.accepted.max(more.accepted),
+        }
     }
 }
 
@@ -52,7 +55,7 @@ pub(crate) struct PeerRecord {
     node: NodeId,
     /// The last recorded start.
     pub(crate) start: Start,
-    pub(crate) vouched: BTreeMap<GroupInstance, Vouched>,
+    pub(crate) votes: BTreeMap<GroupInstance, DurableVotes>,
 }
 
 /// The content of the file.
@@ -178,7 +181,7 @@ impl Memory {
     fn entry(&mut self, node: NodeId) -> &mut PeerRecord {
         let peers = &mut self.record.peers;
         let at = peers.iter().position(|peer| peer.node == node).unwrap_or_else(|| {
-            peers.push(PeerRecord { node, start: Start::default(), vouched: BTreeMap::new() });
+            peers.push(PeerRecord { node, start: Start::default(), votes: BTreeMap::new() });
             peers.len() - 1
         });
         &mut peers[at]
@@ -186,7 +189,7 @@ impl Memory {
 
     /// Records durable votes that `node` reported with a vote of its present process. This also records its
     /// start.
-    pub(crate) fn vouch(&mut self, node: NodeId, instance: GroupInstance, claim: Vouched) {
+    pub(crate) fn record_live_votes(&mut self, node: NodeId, instance: GroupInstance, claim: DurableVotes) {
         if let Some(start) = self.greeted(node) {
             self.settle(node, start);
             self.remember(node, instance, claim);
@@ -194,8 +197,8 @@ impl Memory {
     }
 
     /// Records durable votes of `node`.
-    pub(crate) fn remember(&mut self, node: NodeId, instance: GroupInstance, claim: Vouched) {
-        let known = self.entry(node).vouched.entry(instance).or_default();
+    pub(crate) fn remember(&mut self, node: NodeId, instance: GroupInstance, claim: DurableVotes) {
+        let known = self.entry(node).votes.entry(instance).or_default();
         let highest = known.with(claim);
         let is_new = *known != highest;
         *known = highest;
@@ -205,7 +208,7 @@ impl Memory {
     /// Removes the data of a group that has no replica here any more.
     pub(crate) fn forget(&mut self, group: GroupId) {
         for peer in &mut self.record.peers {
-            peer.vouched.retain(|instance, _| instance.0 != group);
+            peer.votes.retain(|instance, _| instance.0 != group);
         }
         self.is_new = true;
     }
@@ -231,9 +234,9 @@ impl Memory {
 pub(crate) fn reported_ends(fs: &dyn Fs, dir: &Path) -> BTreeMap<GroupInstance, Slot> {
     let record = SEAL.load::<Record>(fs, dir).ok().flatten().unwrap_or_default();
     let mut ends: BTreeMap<GroupInstance, Slot> = BTreeMap::new();
-    for (instance, vouched) in record.peers.iter().flat_map(|peer| &peer.vouched) {
+    for (instance, votes) in record.peers.iter().flat_map(|peer| &peer.votes) {
         let end = ends.entry(*instance).or_default();
-        *end = vouched.accepted.next().max(*end);
+        *end = votes.accepted.next().max(*end);
     }
     ends
 }
@@ -274,19 +277,19 @@ mod tests {
         let fs = disk();
         let mut memory = open(&fs, 300);
         let start = Start { boot: 7, number: 77 };
-        let claim = Vouched { promised: Ballot { round: 4, node: PEER }, accepted: Slot(9) };
+        let claim = DurableVotes { promised: Ballot { round: 4, node: PEER }, accepted: Slot(9) };
         assert!(memory.set_formats(PEER, Formats(1)) && !memory.set_formats(PEER, Formats(1)));
-        memory.vouch(PEER, LIFE, claim);
+        memory.record_live_votes(PEER, LIFE, claim);
         assert_eq!(memory.of(PEER), None, "who wasn't admitted isn't known");
         memory.greet(PEER, start);
-        memory.vouch(PEER, LIFE, claim);
-        memory.vouch(PEER, LIFE, Vouched { accepted: Slot(8), ..claim });
+        memory.record_live_votes(PEER, LIFE, claim);
+        memory.record_live_votes(PEER, LIFE, DurableVotes { accepted: Slot(8), ..claim });
         assert!(write(&fs, Path::new(DIR), &memory.take_unsaved().unwrap()));
-        memory.vouch(PEER, LIFE, claim);
+        memory.record_live_votes(PEER, LIFE, claim);
         assert_eq!(memory.take_unsaved(), None, "nothing of it is new");
         let memory = open(&fs.crash(Loss::All), 300);
         let peer = memory.of(PEER).unwrap();
-        assert_eq!((peer.start, peer.vouched[&LIFE]), (start, claim));
+        assert_eq!((peer.start, peer.votes[&LIFE]), (start, claim));
         assert_eq!(memory.formats_of(PEER), Formats(1));
     }
 
@@ -301,7 +304,7 @@ mod tests {
         memory.settle(PEER, first);
         assert_eq!(memory.of(PEER).unwrap().start, first, "the second is too young");
         memory.greet(PEER, third);
-        memory.vouch(PEER, LIFE, Vouched::default());
+        memory.record_live_votes(PEER, LIFE, DurableVotes::default());
         assert_eq!(memory.of(PEER).unwrap().start, third);
         let copy = Start { boot: 4, number: 99 };
         memory.greet(PEER, copy);

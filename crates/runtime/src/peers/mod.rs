@@ -35,7 +35,7 @@ use crate::env::Env;
 use crate::genesis::Genesis;
 use crate::hosting::Peer;
 use crate::peers::inbound::{Arrival, Arrivals};
-use crate::peers::memory::{Memory, Start, Vouched};
+use crate::peers::memory::{DurableVotes, Memory, Start};
 use crate::peers::outbound::{AddressSource, PeerAddresses};
 use crate::record::GroupInstance;
 use crate::upgrade::Upgrade;
@@ -61,7 +61,7 @@ pub(crate) struct Network {
     /// Locked while the file with the routing table is in use.
     pub(crate) routing_file: Arc<tokio::sync::Mutex<()>>,
     /// The durable votes of this node, as reported to peers.
-    pub(crate) held: Mutex<BTreeMap<GroupInstance, Vouched>>,
+    pub(crate) held: Mutex<BTreeMap<GroupInstance, DurableVotes>>,
     /// The state of the upgrade. The node saves it a little later.
     upgrade: Mutex<Upgrade>,
     /// Makes the streams to peers begin again.
@@ -172,7 +172,7 @@ impl Network {
             boot: self.myself.start.boot,
             genesis: bytes::Bytes::new(),
             heard_boot: remembered.map_or(0, |h| h.start.boot),
-            heard: remembered.map_or(Vec::new(), |h| h.vouched.iter().map(encode_promise).collect()),
+            heard: remembered.map_or(Vec::new(), |h| h.votes.iter().map(encode_promise).collect()),
             address: self.myself.address.clone(),
             to: peer.map_or(0, |peer| peer.0),
             start: self.myself.start.number,
@@ -397,14 +397,16 @@ impl Network {
 }
 
 /// Decodes the votes of one replica.
-pub(crate) fn decode_promise(heard: &v1::HeardPromise) -> (GroupInstance, Vouched) {
+pub(crate) fn decode_promise(heard: &v1::HeardPromise) -> (GroupInstance, DurableVotes) {
     let instance = (GroupId(heard.group), Generation(heard.generation));
     let promised = Ballot { round: heard.round, node: NodeId(heard.node) };
-    (instance, Vouched { promised, accepted: Slot(heard.accepted) })
+    (instance, DurableVotes { promised, accepted: Slot(heard.accepted) })
 }
 
 /// Encodes the votes of one replica.
-pub(crate) fn encode_promise(((group, generation), claim): (&GroupInstance, &Vouched)) -> v1::HeardPromise {
+pub(crate) fn encode_promise(
+    ((group, generation), claim): (&GroupInstance, &DurableVotes),
+) -> v1::HeardPromise {
     v1::HeardPromise {
         group: group.0,
         generation: generation.0,
@@ -431,12 +433,12 @@ fn held_us(own: &Limits, hello: &v1::PeerHello) -> u64 {
 }
 
 /// The votes and promises that a message proves to be durable on its sender.
-pub(crate) fn vouched_for(message: &Message<Payload>) -> Option<Vouched> {
+pub(crate) fn durable_votes_in(message: &Message<Payload>) -> Option<DurableVotes> {
     match message {
         Message::Promise { ballot, .. } | Message::Prepare { ballot, .. } => {
-            Some(Vouched { promised: *ballot, accepted: Slot(0) })
+            Some(DurableVotes { promised: *ballot, accepted: Slot(0) })
         }
-        Message::Accepted { ballot, slot } => Some(Vouched { promised: *ballot, accepted: *slot }),
+        Message::Accepted { ballot, slot } => Some(DurableVotes { promised: *ballot, accepted: *slot }),
         Message::PreVote { .. }
         | Message::PreVoteResponse { .. }
         | Message::Accept { .. }

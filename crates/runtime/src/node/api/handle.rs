@@ -25,25 +25,25 @@ use crate::routing_file::RoutingFile;
 use crate::upgrade::{Hold, Upgrade};
 
 /// Queue of tasks that state machines created in groups led by this node.
-pub(crate) struct Dues<S: StateMachine> {
+pub(crate) struct TaskQueue<S: StateMachine> {
     queue: Mutex<Vec<(GroupId, S::Due)>>,
     changed: Notify,
 }
 
 /// Maximum number of queued tasks: those of four queues of the default length. Further ones are dropped, since all
 /// tasks can also be derived from the state.
-const DUES_MAX: usize = 65_536;
+const TASKS_MAX: usize = 65_536;
 
-impl<S: StateMachine> Default for Dues<S> {
+impl<S: StateMachine> Default for TaskQueue<S> {
     fn default() -> Self {
-        Dues { queue: Mutex::default(), changed: Notify::new() }
+        TaskQueue { queue: Mutex::default(), changed: Notify::new() }
     }
 }
 
-impl<S: StateMachine> Dues<S> {
+impl<S: StateMachine> TaskQueue<S> {
     pub(crate) fn push(&self, group: GroupId, due: Vec<S::Due>) {
         let mut queue = self.queue.lock();
-        let room = DUES_MAX.saturating_sub(queue.len());
+        let room = TASKS_MAX.saturating_sub(queue.len());
         queue.extend(due.into_iter().take(room).map(|due| (group, due)));
         drop(queue);
         self.changed.notify_one();
@@ -53,7 +53,7 @@ impl<S: StateMachine> Dues<S> {
 /// Access to a node. Cheap to clone, and usable from any thread.
 pub struct Handle<S: StateMachine> {
     pub(crate) inbox: Arc<Inbox<S>>,
-    pub(crate) dues: Arc<Dues<S>>,
+    pub(crate) task_queue: Arc<TaskQueue<S>>,
     pub(crate) shared: Arc<Shared>,
 }
 
@@ -81,7 +81,7 @@ pub(crate) struct PublishedReplica {
 
 impl<S: StateMachine> Clone for Handle<S> {
     fn clone(&self) -> Self {
-        Handle { inbox: self.inbox.clone(), dues: self.dues.clone(), shared: self.shared.clone() }
+        Handle { inbox: self.inbox.clone(), task_queue: self.task_queue.clone(), shared: self.shared.clone() }
     }
 }
 
@@ -109,13 +109,13 @@ impl<S: StateMachine> Handle<S> {
     /// Waits until [`Handle::take_due`] may return tasks. Only one task should use it, because each entry is
     /// returned once.
     pub async fn due(&self) {
-        self.dues.changed.notified().await;
+        self.task_queue.changed.notified().await;
     }
 
     /// Returns the tasks that state machines created since the last call, in groups led by this node, oldest
     /// first. This only avoids delays: the queue is limited in size and is lost in a crash.
     pub fn take_due(&self) -> Vec<(GroupId, S::Due)> {
-        std::mem::take(&mut *self.dues.queue.lock())
+        std::mem::take(&mut *self.task_queue.queue.lock())
     }
 
     /// The status of the node; `None` once it has stopped. Doesn't wait for a quorum.

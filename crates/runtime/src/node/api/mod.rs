@@ -21,7 +21,7 @@ use paxos::rsm::state_machine::{RequestId, StateMachine};
 use tokio::time::Instant;
 
 pub use self::handle::Handle;
-pub(crate) use self::handle::{Dues, PublishedReplica, Shared};
+pub(crate) use self::handle::{PublishedReplica, Shared, TaskQueue};
 pub(crate) use self::inbox::{Inbox, InboxGuard, Submitted};
 pub use self::leader_changes::LeaderChanges;
 pub use self::status::{

@@ -5,7 +5,7 @@
 //! 1. [`Writes::begin`] registers the first attempt, which then waits in the [`Queue`].
 //! 2. [`Writes::take_batch`] puts it into the batch for slot 7. Its caller now waits for the reply.
 //! 3. The second attempt arrives. `begin` recognizes its bytes, so it joins the first one and takes no place in the queue.
-//! 4. Slot 7 is chosen and applied. [`Writes::hand_out`] sends the reply to both attempts.
+//! 4. Slot 7 is chosen and applied. [`Writes::send_replies`] sends the reply to both attempts.
 //!
 //! A write that is refused in the queue wasn't executed by this leader. From step 2 on, a refusal says that the outcome is
 //! unknown: the batch may still be chosen. Only the state machine's own refusal for lack of room is definite then.
@@ -171,7 +171,7 @@ impl<S: StateMachine> Writes<S> {
     }
 
     /// Passes the replies of this slot to the waiting callers, and earlier ones that are no longer withheld.
-    pub(crate) fn hand_out(
+    pub(crate) fn send_replies(
         &mut self,
         slot: Slot,
         replies: &mut Vec<(RequestId, S::Reply)>,

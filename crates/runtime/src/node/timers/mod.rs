@@ -64,7 +64,7 @@ impl Timers {
 
     /// Returns an expired timer and clears it.
     pub(crate) fn expired(&mut self, now: MonotonicTime) -> Option<Timer> {
-        let (timer, _) = self.dues().filter(|(_, due)| *due <= now).min()?;
+        let (timer, _) = self.deadlines().filter(|(_, due)| *due <= now).min()?;
         self.set.retain(|(set, _)| *set != timer);
         if timer == Timer::Election {
             self.postponements = 0;
@@ -87,10 +87,10 @@ impl Timers {
 
     /// The earliest expiry time.
     pub(crate) fn next(&self) -> Option<MonotonicTime> {
-        self.dues().map(|(_, due)| due).min()
+        self.deadlines().map(|(_, due)| due).min()
     }
 
-    fn dues(&self) -> impl Iterator<Item = (Timer, MonotonicTime)> {
+    fn deadlines(&self) -> impl Iterator<Item = (Timer, MonotonicTime)> {
         self.set.iter().map(|&(timer, due)| match timer {
             Timer::Election => (timer, due.plus(self.patience_us + self.election_delay_us)),
             Timer::LeaderSilent | Timer::CheckQuorum => (timer, due.plus(self.patience_us)),

@@ -16,8 +16,8 @@ use crate::node::calls::lease::Grants;
 use crate::node::group_replica::GroupReplica;
 use crate::node::links::Links;
 use crate::options::NodeOptions;
-use crate::peers::memory::Vouched;
-use crate::peers::{Network, encode_promise, granted_us, joined, vouched_for};
+use crate::peers::memory::DurableVotes;
+use crate::peers::{Network, durable_votes_in, encode_promise, granted_us, joined};
 use crate::record::{GroupInstance, GroupInstances};
 
 /// Minimum interval between writes of the file with data about peers, in µs. Each write needs syncs that compete with
@@ -28,7 +28,7 @@ const WRITE_US: u64 = 5_000_000;
 const REPORT_US: u64 = 100_000;
 
 /// The reports that the node has received from its peers, and those that it has yet to send.
-pub(crate) struct Witness {
+pub(crate) struct PeerKnowledge {
     network: Arc<Network>,
     pub(crate) grants: Grants,
     /// The nodes that joined later, as last written to disk.
@@ -41,10 +41,10 @@ pub(crate) struct Witness {
     write_due: MonotonicTime,
 }
 
-impl Witness {
+impl PeerKnowledge {
     /// `joined` are the nodes that joined later, according to the disk.
-    pub(crate) fn new(network: Arc<Network>, joined: Vec<Peer>) -> Witness {
-        Witness {
+    pub(crate) fn new(network: Arc<Network>, joined: Vec<Peer>) -> PeerKnowledge {
+        PeerKnowledge {
             network,
             grants: Grants::default(),
             joined,
@@ -57,7 +57,7 @@ impl Witness {
     /// Records the votes and promises that these messages confirm. They are durable.
     pub(crate) fn record_votes(&mut self, instance: GroupInstance, envelopes: &[Envelope<Payload>]) {
         let mut held = self.network.held.lock();
-        for claim in envelopes.iter().filter_map(|envelope| vouched_for(&envelope.message)) {
+        for claim in envelopes.iter().filter_map(|envelope| durable_votes_in(&envelope.message)) {
             let known = held.entry(instance).or_default();
             let highest = known.with(claim);
             if *known != highest {
@@ -67,20 +67,20 @@ impl Witness {
         }
     }
 
-    /// Like [`Witness::record_votes`], for the votes and promises that were recovered from disk.
+    /// Like [`PeerKnowledge::record_votes`], for the votes and promises that were recovered from disk.
     pub(crate) fn record_recovered_votes<S: StateMachine>(&self, replicas: &[GroupReplica<S>]) {
         let mut held = self.network.held.lock();
         for GroupReplica { instance, replica, .. } in replicas {
             let votes = replica.log().from(Slot::default()).filter(|(_, held)| held.vote.is_some());
             let accepted = votes.map(|(slot, _)| slot).last().unwrap_or_default();
-            held.insert(*instance, Vouched { promised: replica.promised(), accepted });
+            held.insert(*instance, DurableVotes { promised: replica.promised(), accepted });
         }
     }
 
-    pub(crate) fn on_votes(&self, from: NodeId, instance: GroupInstance, claim: Vouched, votes: bool) {
+    pub(crate) fn on_votes(&self, from: NodeId, instance: GroupInstance, claim: DurableVotes, votes: bool) {
         let mut memory = self.network.memory.lock();
         if votes {
-            memory.vouch(from, instance, claim);
+            memory.record_live_votes(from, instance, claim);
         } else {
             memory.remember(from, instance, claim);
         }
@@ -152,7 +152,8 @@ impl Witness {
             network.write_memory(&dir);
         };
         if let Err(error) = self.network.env.spawn_background_thread("peers", work) {
-            tracing::warn!(%error, "failed to start a thread that saves the peer records");
+            // Operators filter the log by this target, so it keeps its released name.
+            tracing::warn!(target: "runtime::node::witness", %error, "failed to start a thread that saves the peer records");
         }
     }
 }
@@ -164,10 +165,10 @@ pub(crate) fn proof_of_copy(
     instance: GroupInstance,
     replica: Option<&Replica<Payload>>,
     from: NodeId,
-    claim: Vouched,
+    claim: DurableVotes,
 ) -> Option<String> {
     let group = instance.0;
-    let Vouched { promised: ballot, accepted: slot } = claim;
+    let DurableVotes { promised: ballot, accepted: slot } = claim;
     // This node has left the group, and perhaps joined it again. Its votes of before are gone, but not its
     // promise.
     let departure = instances.departure(instance);
