@@ -382,7 +382,8 @@ mod tests {
 
     #[test]
     fn a_request_is_encoded_as_the_log_reads_it() {
-        let (key, value) = (b"key".as_slice(), [3; 300].as_slice());
+        let key = b"key".as_slice();
+        let value = [3; 300].as_slice();
         let most = vec![3; 1 << 17];
         let txn = Transaction::new()
             .when(&most, Condition::Value(Relation::Less, most.clone()))
@@ -401,8 +402,11 @@ mod tests {
             Op::Txn(Box::new(crate::transaction::Txn::from(txn).into())),
         ];
         for op in ops {
-            let (client, sequence) = (ClientId(u128::MAX - 5), Sequence(u64::MAX - 7));
-            let (ack_through, sent_at, shard) = (Sequence(300), LogTime(1 << 40), ShardId(1000));
+            let client = ClientId(u128::MAX - 5);
+            let sequence = Sequence(u64::MAX - 7);
+            let ack_through = Sequence(300);
+            let sent_at = LogTime(1 << 40);
+            let shard = ShardId(1000);
             let stamp = RequestStamp { client, sequence, ack_through, sent_at };
             let cost = OVERHEAD_BYTES + op_bytes(&op);
             let bytes = encode_request(&stamp, shard, &op, cost);

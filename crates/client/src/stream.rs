@@ -210,7 +210,8 @@ async fn serve(shared: &Shared, link: LinkId, opened: Opened) -> Result<Infallib
     let epoch = epoch.ok_or_else(|| Ended::Failed("another cluster answers".to_string()))?;
     // If the sending side is gone, the answers end too.
     let _started = start.send(epoch);
-    let (mut received, mut other_calls) = (0, 0);
+    let mut received = 0;
+    let mut other_calls = 0;
     while let Some(frame) = answers.message().await.map_err(|status| Ended::Failed(status.to_string()))? {
         if let Some(id) = frame.hello.as_ref().and_then(cluster_id) {
             // The node didn't know its cluster yet when the stream began.

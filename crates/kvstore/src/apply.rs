@@ -646,7 +646,8 @@ mod tests {
             machine.prefetch(&mut ahead);
             assert_eq!(ahead.len() == 0, machine.state_bytes() > CACHED_BYTES);
             let op = Op::Put { key, value: vec![0; VALUE_BYTES_MAX] };
-            let (client, sequence) = (ClientId(1), Sequence(sequence));
+            let client = ClientId(1);
+            let sequence = Sequence(sequence);
             let sent_at = LogTime(0);
             let request = Request { client, sequence, ack_through: Sequence(0), sent_at, shard, op };
             let mut batch = BatchBuilder::default();

@@ -142,7 +142,8 @@ mod tests {
 
     #[test]
     fn another_version_is_refused_by_name() {
-        let (fs, dir) = (SimFs::new(1), Path::new("/data"));
+        let fs = SimFs::new(1);
+        let dir = Path::new("/data");
         fs.create_dir(dir).unwrap();
         assert!(SEAL.read(&fs, dir).unwrap().is_none());
         FileFormat { version: 4, ..SEAL }.replace(&fs, dir, b"").unwrap();
@@ -152,7 +153,8 @@ mod tests {
     #[test]
     fn power_lost_at_any_operation_leaves_the_old_or_the_new() {
         let dir = Path::new("/data");
-        let (mut old, mut new) = (0, 0);
+        let mut old = 0;
+        let mut new = 0;
         for seed in 0..20 {
             for nth in 1..8 {
                 let fs = SimFs::new(seed);
@@ -170,6 +172,7 @@ mod tests {
                 assert_eq!(SEAL.read(&fs, dir).unwrap().as_deref(), Some(&b"next"[..]));
             }
         }
-        assert!(old > 20 && new > 20, "both came up: {old}, {new}");
+        assert!(old > 20, "both came up: {old}, {new}");
+        assert!(new > 20, "both came up: {old}, {new}");
     }
 }

@@ -463,7 +463,8 @@ mod tests {
         }
         let mut found = [0; 1024];
         assert_eq!(file.read_at(&mut found, 0).unwrap(), 1024);
-        assert!(found[..512] == [7; 512] && found[512..] == [8; 512]);
+        assert_eq!(found[..512], [7; 512]);
+        assert_eq!(found[512..], [8; 512]);
     }
     /// Reads start at any offset and may cross the end of a file whose size isn't a multiple of the page
     /// size.

@@ -282,7 +282,8 @@ mod tests {
 
     #[test]
     fn a_new_directory_is_another_incarnation() {
-        let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let one = tempfile::tempdir().unwrap();
+        let other = tempfile::tempdir().unwrap();
         let one = open(one.path(), NODE).unwrap();
         let other = open(other.path(), NODE).unwrap();
         assert_ne!(one.incarnation(), other.incarnation());
@@ -333,7 +334,8 @@ mod tests {
 
     #[test]
     fn a_full_disk_takes_every_mark() {
-        let (fs, dir) = (SimFs::new(1), Path::new("/data"));
+        let fs = SimFs::new(1);
+        let dir = Path::new("/data");
         let open = |fs: &SimFs| Identity::open_on(Arc::new(fs.clone()), dir, NODE, Incarnation(1)).unwrap();
         let mut identity = open(&fs);
         identity.set_cluster(7).unwrap();

@@ -411,7 +411,8 @@ mod tests {
     fn who_joins_again_has_its_promise_and_no_votes_of_before() {
         let instance = (GROUP, Generation(1));
         let away = replayed(&[(1, hosted()), (1, vote(9)), (1, left(20, 9))]);
-        assert!(!away.instances.is_hosted(instance) && away.groups[&instance].durable.votes.is_empty());
+        assert!(!away.instances.is_hosted(instance));
+        assert!(away.groups[&instance].durable.votes.is_empty());
         assert_eq!(away.instances.departure(instance).unwrap().promised.round, 9);
         let genesis = Genesis::new(vec![(NodeId(1), Default::default())], vec![GROUP], Vec::new());
         let mut instances = away.instances;

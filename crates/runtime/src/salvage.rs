@@ -288,7 +288,8 @@ impl Survivor {
 
     /// Reads the log, except for the entries below these ends.
     fn read_log(&mut self, owner: u64, ends: &BTreeMap<GroupInstance, Slot>) -> Result<(), SalvageError> {
-        let (dir, replayed) = (self.dir.join("log"), &mut self.replayed);
+        let dir = self.dir.join("log");
+        let replayed = &mut self.replayed;
         let mut malformed = None;
         let read = log::read(&ReadOnlyFs, &dir, owner, &mut |_, record| {
             let instance = (record.group, record.generation);

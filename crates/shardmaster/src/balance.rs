@@ -63,7 +63,8 @@ fn wanted(places: &[ShardPlacement], groups: &[GroupId]) -> BTreeMap<GroupId, us
             *count += 1;
         }
     }
-    let (each, more) = (places.len() / counts.len(), places.len() % counts.len());
+    let each = places.len() / counts.len();
+    let more = places.len() % counts.len();
     let mut by_count: Vec<(GroupId, usize)> = counts.into_iter().collect();
     by_count.sort_by_key(|(group, count)| (std::cmp::Reverse(*count), *group));
     let with_more =
@@ -99,7 +100,8 @@ mod tests {
     /// more.
     fn fewest(places: &[ShardPlacement], groups: &[GroupId]) -> usize {
         let have = counts(places, groups);
-        let (each, more) = (places.len() / groups.len(), places.len() % groups.len());
+        let each = places.len() / groups.len();
+        let more = places.len() % groups.len();
         let choices = (0_u32..1 << groups.len()).filter(|choice| choice.count_ones() as usize == more);
         let kept = |choice: u32| -> usize {
             have.iter().enumerate().map(|(i, c)| (*c).min(each + (choice >> i & 1) as usize)).sum()

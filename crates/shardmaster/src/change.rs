@@ -46,7 +46,8 @@ impl Master {
     }
 
     fn members_on(&self, nodes: &[NodeId]) -> Result<Vec<Member>, Refusal> {
-        let (count, max) = (nodes.len() as u64, self.limits.members_max);
+        let count = nodes.len() as u64;
+        let max = self.limits.members_max;
         if count == 0 || count > max {
             return Err(Refusal::ReplicaCount { count, max });
         }
@@ -109,7 +110,8 @@ impl Master {
     }
 
     pub(crate) fn swap(&mut self, a: ShardId, b: ShardId) -> Result<Reply, Refusal> {
-        let (of_a, of_b) = (self.desired_of(a)?, self.desired_of(b)?);
+        let of_a = self.desired_of(a)?;
+        let of_b = self.desired_of(b)?;
         if of_a == of_b {
             return Err(Refusal::NothingToMove);
         }

@@ -159,7 +159,8 @@ mod tests {
     }
 
     fn broken_since(change: impl FnOnce(&mut Master)) -> String {
-        let (mut master, before) = (moving(), moving());
+        let mut master = moving();
+        let before = moving();
         change(&mut master);
         master.check_since(&before).unwrap_err()
     }
@@ -184,7 +185,8 @@ mod tests {
         };
         assert_eq!(broken(retire), "shard 0 is desired at a group that takes no shards");
         let leave_copy = |m: &mut Master| {
-            let (shard, group_ref) = (ShardId(0), of_two(m));
+            let shard = ShardId(0);
+            let group_ref = of_two(m);
             let remnant = OrphanedCopy { shard, group_ref, epoch: Epoch(1), kind: RemnantKind::Frozen };
             m.remnants.insert((shard, group_ref), remnant);
         };

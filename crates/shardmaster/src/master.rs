@@ -83,7 +83,8 @@ impl Master {
         members: &[Member],
         owners: Vec<GroupId>,
     ) -> Master {
-        assert!(shards > 0 && owners.len() == usize::from(shards), "a Genesis names an owner for each shard");
+        assert!(shards > 0, "a Genesis names an owner for each shard");
+        assert_eq!(owners.len(), usize::from(shards), "a Genesis names an owner for each shard");
         assert!(owners.iter().all(|owner| groups.contains(owner)), "a Genesis names each owner as a group");
         assert!(!groups.contains(&SHARDMASTER), "group 0 is the shardmaster's own");
         let group_ref = |group: GroupId| GroupRef { group, generation: Generation(1) };

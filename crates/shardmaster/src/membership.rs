@@ -97,7 +97,8 @@ impl Master {
             }
             desired.remove(node);
         }
-        let (count, max) = (desired.len() as u64, self.limits.members_max);
+        let count = desired.len() as u64;
+        let max = self.limits.members_max;
         if count == 0 || count > max {
             return Err(Refusal::ReplicaCount { count, max });
         }

@@ -83,7 +83,8 @@ impl Move {
     /// still the desired group.
     pub(crate) fn on(&self, from: GroupRef, report: &Report, wanted: bool) -> Step {
         use Phase::{Abandoning, Cancelling, Ordered, Recalling, Thawing};
-        let (source, destination) = (from == self.from, from == self.to);
+        let source = from == self.from;
+        let destination = from == self.to;
         match (report, self.phase) {
             (Report::Moved { .. }, Ordered | Cancelling | Abandoning) if destination => Step::Complete,
             (Report::Abandoned { .. }, Ordered | Cancelling) if destination => Step::Enter(Recalling),

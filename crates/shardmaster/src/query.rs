@@ -249,7 +249,8 @@ impl Master {
 
 impl Move {
     fn migration(&self) -> Migration {
-        let (from, to) = (self.from.group, self.to.group);
+        let from = self.from.group;
+        let to = self.to.group;
         let (state, reason) = match self.phase {
             Phase::Ordered => {
                 (MigrationState::Copying, format!("group {} copies from group {}", to.0, from.0))

@@ -215,7 +215,8 @@ impl Master {
         if let Some(remnant) = self.remnants.get(&(shard, group.group_ref)) {
             return Some(Wait::Remnant { group: row.desired, epoch: remnant.epoch });
         }
-        let (from, to) = (row.owner.group.group, row.desired);
+        let from = row.owner.group.group;
+        let to = row.desired;
         let moves = pairs.get(&(from, to)).copied().unwrap_or_default();
         (moves >= self.limits.moves_per_pair).then_some(Wait::Pair { from, to, moves })
     }

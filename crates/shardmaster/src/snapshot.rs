@@ -174,7 +174,8 @@ fn table<'a, T: Encode + 'a>(
 ) -> impl Iterator<Item = Page> + 'a {
     let mut records = records.map(codec::encode).peekable();
     (0..).map_while(move |index| {
-        let (mut count, mut body) = (1_u64, records.next()?);
+        let mut count = 1_u64;
+        let mut body = records.next()?;
         while let Some(record) = records.next_if(|record| body.len() + record.len() <= PAGE_BYTES) {
             body.extend_from_slice(&record);
             count += 1;
@@ -206,7 +207,8 @@ pub(crate) fn restore(fresh: Master, pages: &mut dyn Iterator<Item = Page>) -> R
         take(&mut master, &page, usize::from(header.scalars.shards))?;
         last = page.key;
     }
-    let (found, written) = (state_hash(&master), header.state_hash);
+    let found = state_hash(&master);
+    let written = header.state_hash;
     if found != written {
         return Err(refused(format!(
             "pages are missing or damaged: state hash {found:032x}, written as {written:032x}"

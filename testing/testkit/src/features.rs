@@ -99,7 +99,8 @@ impl Pairs {
 
 impl fmt::Display for Pairs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (occurred, all) = (self.all().filter(|(.., runs)| *runs > 0).count(), self.all().count());
+        let occurred = self.all().filter(|(.., runs)| *runs > 0).count();
+        let all = self.all().count();
         writeln!(f, "{occurred} of {all} pairs of features occurred together, in this many runs:")?;
         for (feature, row) in Feature::ALL.into_iter().zip(&self.0) {
             let cells: String = row[..=feature as usize].iter().map(|runs| format!("{runs:>8}")).collect();

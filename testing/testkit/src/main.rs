@@ -212,14 +212,19 @@ impl Clocks {
 fn many(arguments: &Arguments, seeds: Range<u64>) -> Result<u8> {
     let began = Instant::now();
     let jobs = arguments.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
-    let (next, running) = (AtomicU64::new(seeds.start), Running::default());
-    let (mut figures, mut failures) = (Figures::default(), Vec::new());
+    let next = AtomicU64::new(seeds.start);
+    let running = Running::default();
+    let mut figures = Figures::default();
+    let mut failures = Vec::new();
     let style = ProgressStyle::with_template("{wide_bar} {pos} of {len} seeds, {eta} left")?;
     let progress = ProgressBar::new(seeds.end - seeds.start).with_style(style);
     let (sender, reports) = mpsc::channel();
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
-            let (sender, next, running, end) = (sender.clone(), &next, &running, seeds.end);
+            let sender = sender.clone();
+            let next = &next;
+            let running = &running;
+            let end = seeds.end;
             scope.spawn(move || {
                 while arguments.budget.is_none_or(|budget| began.elapsed() < budget) {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
@@ -237,7 +242,8 @@ fn many(arguments: &Arguments, seeds: Range<u64>) -> Result<u8> {
                     figures.add(&of_run);
                     failures.extend(failed.inspect(|failure| progress.suspend(|| print(arguments, failure))));
                     if progress.is_hidden() && figures.runs % SEEDS_PER_LINE == 0 {
-                        let (runs, failed) = (figures.runs, failures.len());
+                        let runs = figures.runs;
+                        let failed = failures.len();
                         let _closed =
                             writeln!(io::stderr(), "{runs} of the seeds {seeds:?} are done, {failed} failed");
                     }
@@ -290,7 +296,8 @@ fn run_seed(arguments: &Arguments, seed: u64, running: &Running) -> (Figures, Op
 /// notices it.
 fn hung(arguments: &Arguments, running: &Running, now: Clocks) -> Option<Failure> {
     let (seed, real) = running.lock().iter().find_map(|(seed, began)| {
-        let (real, cpu) = (now.real - began.real, now.cpu.saturating_sub(began.cpu));
+        let real = now.real - began.real;
+        let cpu = now.cpu.saturating_sub(began.cpu);
         (real.min(cpu) >= RUN_TIMEOUT || real >= BLOCKED_TIMEOUT).then_some((*seed, real))
     })?;
     let detail = format!("the run hasn't ended after {} s; a task may be in a busy loop", real.as_secs());
@@ -321,7 +328,8 @@ fn failure(arguments: &Arguments, plan: &Plan, report: &Report, replay: String) 
             again.violation
         ));
     }
-    let (property, detail) = (violation.property, violation.detail);
+    let property = violation.property;
+    let detail = violation.detail;
     Some(Failure { seed: plan.seed, property, detail, replay, last })
 }
 
@@ -371,7 +379,8 @@ fn make_smaller(arguments: &Arguments, plan: &Plan) -> Result<u8> {
     let message = detail.lines().next().unwrap_or_default();
     let text = format!("# {}: {message}\n{}", violation.property, smallest.plan);
     std::fs::write(&arguments.to, text).with_context(|| arguments.to.display().to_string())?;
-    let (before, after) = (plan.parts(), smallest.plan.parts());
+    let before = plan.parts();
+    let after = smallest.plan.parts();
     writeln!(
         io::stdout(),
         "{}: {message}\n{after} of {before} events and steps are left after {} runs: {}",

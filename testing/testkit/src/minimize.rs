@@ -15,7 +15,8 @@ pub struct Minimized {
 
 /// Minimizes a plan that fails. `still_fails` tells whether a smaller plan fails, too.
 pub fn minimize(plan: &Plan, mut still_fails: impl FnMut(&Plan) -> bool) -> Minimized {
-    let (mut plan, mut tried) = (plan.clone(), 0);
+    let mut plan = plan.clone();
+    let mut tried = 0;
     let mut pieces = 2;
     while plan.parts() > 0 {
         pieces = pieces.min(plan.parts());

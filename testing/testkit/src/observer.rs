@@ -106,7 +106,8 @@ impl RunObserver {
 
     /// Takes the violation of the target of a mirror, unless this cluster had an earlier one.
     pub fn adopt_violation(&self, target: &RunObserver) {
-        let (mut own, target) = (self.state.lock(), target.state.lock());
+        let mut own = self.state.lock();
+        let target = target.state.lock();
         if let Some(Violation { property, detail }) = &target.violation
             && own.violated_at.is_none_or(|own| Some(own) > target.violated_at)
         {
@@ -258,11 +259,13 @@ fn at(node: NodeId, (group, generation): GroupInstance) -> At {
 
 impl Observer for RunObserver {
     fn recovered(&self, node: NodeId, life: GroupInstance, replica: &Replica<Payload>, restarted: bool) {
-        let (mut state, at) = (self.state.lock(), at(node, life));
+        let mut state = self.state.lock();
+        let at = at(node, life);
         (0, at.node, replica).hash(&mut state.hash);
         state.leading.remove(&at);
         state.trace_line(|| {
-            let (promised, end) = (replica.promised(), replica.applied_end());
+            let promised = replica.promised();
+            let end = replica.applied_end();
             let word = if restarted { "comes back" } else { "begins" };
             format!("{at} {word}: promised={promised} applied_end={end}")
         });
@@ -270,7 +273,8 @@ impl Observer for RunObserver {
     }
 
     fn left(&self, node: NodeId, life: GroupInstance, since: Slot) {
-        let (mut state, at) = (self.state.lock(), at(node, life));
+        let mut state = self.state.lock();
+        let at = at(node, life);
         (5, at.node).hash(&mut state.hash);
         state.leading.remove(&at);
         state.trace_line(|| format!("{at} has left the group"));
@@ -278,7 +282,8 @@ impl Observer for RunObserver {
     }
 
     fn checkpointed(&self, node: NodeId, life: GroupInstance, end: Slot) {
-        let (mut state, at) = (self.state.lock(), at(node, life));
+        let mut state = self.state.lock();
+        let at = at(node, life);
         state.trace_line(|| format!("{at} checkpoint at {end}"));
         state.observe(&Observation::Checkpointed { at, end });
     }
@@ -302,7 +307,8 @@ impl Observer for RunObserver {
         replica: &Replica<Payload>,
         out: &Output<Payload>,
     ) {
-        let (mut state, at) = (self.state.lock(), at(node, life));
+        let mut state = self.state.lock();
+        let at = at(node, life);
         (1, at.node, now, input, out).hash(&mut state.hash);
         state.figures.steps += 1;
         match input {
@@ -325,14 +331,16 @@ impl Observer for RunObserver {
     }
 
     fn durable(&self, node: NodeId, life: GroupInstance, writes: &[Write<Payload>]) {
-        let (mut state, at) = (self.state.lock(), at(node, life));
+        let mut state = self.state.lock();
+        let at = at(node, life);
         (2, at.node, writes).hash(&mut state.hash);
         state.trace_line(|| format!("{at} {} writes durable", writes.len()));
         state.observe(&Observation::Durable { at, writes });
     }
 
     fn released(&self, node: NodeId, life: GroupInstance, envelopes: &[Envelope<Payload>]) {
-        let (mut state, at) = (self.state.lock(), at(node, life));
+        let mut state = self.state.lock();
+        let at = at(node, life);
         (3, at.node, envelopes).hash(&mut state.hash);
         state.left(at, envelopes);
         state.observe(&Observation::Released { at, envelopes });
@@ -346,7 +354,8 @@ impl Observer for RunObserver {
         entries: &[(Slot, Entry<Payload>)],
         hash: u128,
     ) {
-        let (mut state, at) = (self.state.lock(), at(node, life));
+        let mut state = self.state.lock();
+        let at = at(node, life);
         (4, at.node, hash).hash(&mut state.hash);
         state.observe(&Observation::Applied { at, entries, hash });
     }

@@ -273,8 +273,10 @@ impl Forwarder {
         let here = self.context.directory.node;
         let call = &admitted.call;
         let began = Instant::now();
-        let (mut node, mut turn, mut pause, mut time_limit) =
-            (self.first_node(to, call), None, PAUSE_MIN, TRY);
+        let mut node = self.first_node(to, call);
+        let mut turn = None;
+        let mut pause = PAUSE_MIN;
+        let mut time_limit = TRY;
         let mut last_answer = None;
         // The node of the last try at another node, if that try didn't get there.
         let mut unreachable = None;

@@ -260,7 +260,9 @@ impl Incoming {
         let stopping = self.context.lifecycle.phase() > Phase::Serving;
         let mut traced = frame.traced.into_iter().peekable();
         for call in frame.calls {
-            let (id, group, timeout_ms) = (call.id, GroupId(call.group), call.timeout_ms);
+            let id = call.id;
+            let group = GroupId(call.group);
+            let timeout_ms = call.timeout_ms;
             let admitted =
                 if stopping { Err(Rejected::Stopping) } else { admit(self.context.directory.shards(), call) };
             let op = admitted.as_ref().map_or(Operation::Other, |admitted| admitted.op);
@@ -467,7 +469,8 @@ impl GroupSink {
 
 /// Reserves memory for a large value, reads the value, and answers the call through `sink`.
 async fn read_large(sink: Arc<GroupSink>, call: u64, query: Query, bytes: usize) {
-    let (context, group) = (sink.context.clone(), sink.group);
+    let context = sink.context.clone();
+    let group = sink.group;
     let large = &sink.large;
     let held = large.backlog.hold(COPIES * bytes, sink.connection.clone()).await;
     sleep(large.delay_of(Large::Value, bytes)).await;

@@ -534,7 +534,8 @@ impl Unary {
         request: v1::PutRequest,
     ) -> Result<Response<v1::WriteResponse>, Status> {
         let v1::PutRequest { key, value, session, ttl_ms } = request;
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         let op = match ttl_ms {
             Some(ttl_ms) => Op::PutFor { key, value, ttl_ms },
             None => Op::Put { key, value },
@@ -571,7 +572,8 @@ impl Unary {
         request: v1::CasRequest,
     ) -> Result<Response<v1::WriteResponse>, Status> {
         let v1::CasRequest { key, expected, value, session, ttl_ms } = request;
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         let op = match (expected.map(Vec::from), ttl_ms) {
             (expected, None) => Op::Cas { key, expected, value },
             (None, Some(ttl_ms)) => Op::Claim { key, value, ttl_ms },

@@ -183,7 +183,8 @@ impl Duties {
         let call = |(group, query)| (group, Call::Read { query, consistency: ReadConsistency::Stale });
         let found = self.context.node.ask_all(queries.into_iter().map(call).collect()).await;
         let now = Instant::now();
-        let (mut messages, mut read) = (Vec::new(), Vec::new());
+        let mut messages = Vec::new();
+        let mut read = Vec::new();
         let mut is_complete = found.is_some();
         for (group, found) in asked.into_iter().zip(found.into_iter().flatten()) {
             match found {
@@ -220,7 +221,8 @@ impl Duties {
         let Some(generation) = self.context.node.generation(group) else { return };
         let own = GroupRef { group, generation };
         for duty in duties {
-            let (task, this) = (Task::Pull(group, duty.shard, duty.epoch), self.clone());
+            let task = Task::Pull(group, duty.shard, duty.epoch);
+            let this = self.clone();
             self.begin(task, now, async move { this.moves.pull(own, duty).await });
         }
     }
@@ -310,7 +312,8 @@ impl Duties {
     /// an answer is sent again soon.
     fn take_answers(self: &Arc<Duties>, answered: Vec<(OutboundMessage, Option<TxnAnswer>)>) {
         let now = Instant::now();
-        let (mut commands, mut ended) = (Vec::new(), Vec::new());
+        let mut commands = Vec::new();
+        let mut ended = Vec::new();
         let mut tasks = self.tasks.lock();
         for (OutboundMessage { by, duty }, answer) in answered {
             if let Some(state) = tasks.get_mut(&task_of(by, &duty)) {
@@ -417,7 +420,8 @@ impl Duties {
         read: &[GroupId],
         next: &mut HashMap<GroupId, Instant>,
     ) {
-        let (soon, late) = (began + POLL_INTERVAL, began + LOGGED);
+        let soon = began + POLL_INTERVAL;
+        let late = began + LOGGED;
         let mut due: HashMap<GroupId, Instant> = HashMap::new();
         let mut pauses: HashMap<GroupId, Duration> = HashMap::new();
         self.tasks.lock().retain(|task, state| {

@@ -40,7 +40,9 @@ fn rig(respond: impl Fn(GroupId, &TxnCommand) -> Option<TxnAnswer> + Send + 'sta
     let serving = Serving { prepare_timeout_us: 2_000_000, ..Config::example().serving };
     let duties = Duties::new(parts.groups, parts.crash, &serving);
     let (logged, pending): (Logged, Arc<Mutex<Vec<_>>>) = Default::default();
-    let (log, source, respond) = (logged.clone(), pending.clone(), Box::new(respond) as Respond);
+    let log = logged.clone();
+    let source = pending.clone();
+    let respond = Box::new(respond) as Respond;
     *node.respond.lock() = Some(Box::new(move |(group, call, _)| match call {
         Call::Write { request, .. } => {
             let GroupCommand::Txn(command) = GroupRequest::decode(request).unwrap().command else {
@@ -232,7 +234,8 @@ async fn nobody_waits_for_a_group_that_does_not_answer() {
     let rig = rig(|_, _| None);
     let abort = TxnCommand::Decide { attempt: attempt(2), shard: THERE, decision: Decision::Abort };
     *rig.pending.lock() = vec![(HOME, duty(prepare(1))), (HOME, duty(abort))];
-    let (context, groups) = (&rig.duties.context, &rig.duties.groups);
+    let context = &rig.duties.context;
+    let groups = &rig.duties.groups;
     let get = |key: &[u8]| TxnOp::Get { key: key.to_vec() };
     let key = |group: GroupId| {
         let mut keys = (0_u32..).map(|n| n.to_be_bytes());
@@ -251,7 +254,8 @@ async fn nobody_waits_for_a_group_that_does_not_answer() {
         };
         admit_write(256, codec::encode(&request).into()).ok().unwrap().call
     };
-    let (here, both) = (call(vec![get(&key(HOME))]), call(vec![get(&key(HOME)), get(&key(OTHER))]));
+    let here = call(vec![get(&key(HOME))]);
+    let both = call(vec![get(&key(HOME)), get(&key(OTHER))]);
     rig.poll().await;
     let there = context.directory.table().owner(THERE).unwrap().group;
     groups.reachability.asked(there, Instant::now());
@@ -307,7 +311,8 @@ async fn a_group_with_duties_is_polled_when_a_resend_is_due() {
         _ => Some(TxnAnswer::Done),
     });
     *rig.pending.lock() = vec![(HOME, duty(prepare(1)))];
-    let (began, mut next) = (Instant::now(), HashMap::new());
+    let began = Instant::now();
+    let mut next = HashMap::new();
     rig.duties.poll(&mut next).await;
     assert!(next[&HOME] >= began + LOGGED, "nothing to do before");
     assert!(next[&OTHER] < began + LOGGED, "it owes nothing: that is read in no time");
@@ -321,7 +326,8 @@ async fn a_group_with_duties_is_polled_when_a_resend_is_due() {
 async fn groups_that_owe_nothing_are_asked_again_only_when_there_is_news() {
     let rig = rig(|_, _| None);
     let asked = Arc::new(Mutex::new(0));
-    let (counted, respond) = (asked.clone(), rig.node.respond.lock().take().unwrap());
+    let counted = asked.clone();
+    let respond = rig.node.respond.lock().take().unwrap();
     *rig.node.respond.lock() = Some(Box::new(move |call| {
         *counted.lock() += 1;
         respond(call)

@@ -171,7 +171,8 @@ impl Moves {
     /// Submits a chunk as soon as the pacer and the rate limit allow for it.
     async fn submit(&self, own: GroupRef, command: HandoffCommand) -> Result<HandoffReply, GroupClientError> {
         let HandoffCommand::Chunk(chunk) = &command else { return self.groups.hand_off(own, command).await };
-        let (bytes, items) = (chunk.bytes(), chunk.items.len());
+        let bytes = chunk.bytes();
+        let items = chunk.items.len();
         let speeds = &self.groups.reporter.copy_speeds;
         let capped = self.use_rate(bytes);
         // The writers of a frozen shard wait for its chunks.

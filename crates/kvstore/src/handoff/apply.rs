@@ -57,7 +57,8 @@ fn apply_order(store: &mut Store, order: Order) -> HandoffReply {
 }
 
 fn freeze(store: &mut Store, shard: ShardId, epoch: Epoch, staged: u64) -> HandoffReply {
-    let (limits, log_time) = (store.limits.clone(), store.log_time);
+    let limits = store.limits.clone();
+    let log_time = store.log_time;
     let reply = store.change(shard, |state| state.freeze(epoch, staged, &limits, log_time));
     reply.unwrap_or(HandoffReply::NOTHING)
 }

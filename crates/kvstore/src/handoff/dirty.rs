@@ -159,7 +159,8 @@ mod tests {
 
     #[test]
     fn an_item_has_one_entry_its_latest() {
-        let (shard, row) = (ShardId(0), |client| DirtyItem::Row(ClientId(client)));
+        let shard = ShardId(0);
+        let row = |client| DirtyItem::Row(ClientId(client));
         let mut dirty = Dirty::default();
         for client in [1, 2, 1, 3, 1] {
             dirty.touch(shard, row(client));

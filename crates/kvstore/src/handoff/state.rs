@@ -305,7 +305,8 @@ impl ShardState {
             let shard = &copy.shard;
             let dirty = copy.phase.dirty().map(|dirty| dirty.recomputed(shard.id()));
             let txns = shard.txns().recomputed(shard.id());
-            let (mut data, sessions) = (shard.data().clone(), shard.sessions().clone());
+            let mut data = shard.data().clone();
+            let sessions = shard.sessions().clone();
             data.changelog = data.changelog.map(|changelog| Box::new(changelog.recomputed()));
             let mut again = Shard::from_parts(shard.id(), data, sessions, txns);
             again.set_offset_ms(shard.offset_ms());
@@ -513,7 +514,8 @@ impl ShardState {
         };
         if left <= lag_max {
             let seal = seal(shard, moving.dirty.changes(), log_time);
-            let (departure, dirty) = (moving.departure, moving.dirty.clone());
+            let departure = moving.departure;
+            let dirty = moving.dirty.clone();
             *phase = Phase::Frozen(Arc::new(Frozen { departure, seal, dirty }));
             return HandoffReply::applied(None);
         }
@@ -683,7 +685,8 @@ impl ShardState {
         led_ms: u64,
     ) -> (HandoffReply, Option<LogTime>, Option<ShardCopy>) {
         let nothing = (HandoffReply::NOTHING, None, None);
-        let (id, epoch) = (chunk.shard, chunk.epoch);
+        let id = chunk.shard;
+        let epoch = chunk.epoch;
         let Some(ShardCopy { epoch: found, shard, phase, mirror }) = &mut self.copy else { return nothing };
         let Phase::Staging(staging) = phase else { return nothing };
         let fits = *found == epoch && staging.at == chunk.from && staging.mismatches < MISMATCHES_MAX;
@@ -746,7 +749,9 @@ impl Phase {
             Phase::Serving => PhaseRecord::Serving,
             Phase::Moving(moving) => {
                 let Moving { departure, ceiling, draining, dirty } = &**moving;
-                let (departure, ceiling, draining) = (*departure, *ceiling, *draining);
+                let departure = *departure;
+                let ceiling = *ceiling;
+                let draining = *draining;
                 PhaseRecord::Moving { departure, ceiling, draining, changes: dirty.changes() }
             }
             Phase::Frozen(frozen) => PhaseRecord::Frozen {

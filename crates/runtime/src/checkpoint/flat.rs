@@ -44,7 +44,8 @@ pub(crate) fn write<S: StateMachine>(
     let current = read_current(fs, data_dir)?;
     remove_others(fs, data_dir, current.as_ref())?;
     let number = current.as_ref().map_or(0, |current| current.number) + 1;
-    let (mut groups, mut records) = (Vec::new(), Vec::new());
+    let mut groups = Vec::new();
+    let mut records = Vec::new();
     for GroupState { group, generation, applied_end, state } in states {
         let mut pages = 0;
         for page in state.pages() {

@@ -70,8 +70,11 @@ fn find_chunks(dir: &Path, current: &Current) -> Result<Records, CheckpointError
     let corrupt = || CheckpointError::Corrupt(path.clone());
     let expected = current.files.iter().find(|file| file.path == RECORDS).ok_or_else(corrupt)?;
     let mut file = File::open(&path).map_err(CheckpointError::io(&path))?;
-    let (mut chunks, mut crc, mut offset) = (BTreeMap::new(), 0, 0);
-    let (mut piece, mut used) = (Vec::new(), 0);
+    let mut chunks = BTreeMap::new();
+    let mut crc = 0;
+    let mut offset = 0;
+    let mut piece = Vec::new();
+    let mut used = 0;
     loop {
         if piece.len() - used < CHUNK_BYTES_MAX {
             piece.drain(..used);

@@ -337,7 +337,8 @@ impl<P: Pages> ChunkReader<P> {
         let malformed = || StoreError::new(io::Error::other("a chunk is missing at its recorded position"));
         let place = u128::from_be_bytes(place.try_into().map_err(|_| malformed())?);
         // The casts keep the lower 64 bits.
-        let (offset, length) = ((place >> 64) as u64, place as u64);
+        let offset = (place >> 64) as u64;
+        let length = place as u64;
         if offset.checked_add(length).is_none_or(|end| end > self.length) {
             return Err(malformed());
         }
@@ -355,7 +356,8 @@ impl<P: Pages> Pages for ChunkReader<P> {
         first: &[u8],
         last: &[u8],
     ) -> Box<dyn Iterator<Item = Result<Record, StoreError>> + 'a> {
-        let (first, last) = (first.to_vec(), last.to_vec());
+        let first = first.to_vec();
+        let last = last.to_vec();
         // The store contains each chunk under its last key.
         let chunks = self.store.range(&first, &[u8::MAX; 32]).map(|found| self.read(&found?.1));
         let records = chunks.flat_map(|chunk| match chunk {

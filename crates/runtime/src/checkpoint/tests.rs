@@ -361,7 +361,8 @@ fn a_state_that_comes_back_different_is_noticed() {
 fn p6_a_flat_one_is_whole_or_not_there() {
     let data_dir = Path::new("/data");
     let found = |fs: &SimFs| flat::load(fs, data_dir, fresh).map(facts).unwrap();
-    let (mut old, mut new) = (0, 0);
+    let mut old = 0;
+    let mut new = 0;
     for seed in 0..10 {
         for nth in 1.. {
             let fs = SimFs::new(seed);
@@ -374,7 +375,8 @@ fn p6_a_flat_one_is_whole_or_not_there() {
             match found(&fs) {
                 states_found if states_found == facts(states(2)) => new += 1,
                 states_found => {
-                    assert!(!done && states_found == facts(states(1)), "after operation {nth}, done: {done}");
+                    assert!(!done, "after operation {nth}, done: {done}");
+                    assert_eq!(states_found, facts(states(1)), "after operation {nth}, done: {done}");
                     old += 1;
                 }
             }
@@ -385,5 +387,6 @@ fn p6_a_flat_one_is_whole_or_not_there() {
             }
         }
     }
-    assert!(old > 25 && new > 10, "both came up: {old}, {new}");
+    assert!(old > 25, "both came up: {old}, {new}");
+    assert!(new > 10, "both came up: {old}, {new}");
 }

@@ -60,7 +60,8 @@ impl<P: PageStore> Writer<P> {
     ) -> Result<(), CheckpointError> {
         let GroupState { group, generation, applied_end, state } = state;
         let state_hash = state.state_hash();
-        let (mut pages, mut outcome) = (0, Ok(()));
+        let mut pages = 0;
+        let mut outcome = Ok(());
         state.into_pages(&mut |page| {
             outcome = records_of(group, pages, &page).into_iter().try_for_each(|record| self.put(record));
             pages += 1;
@@ -195,7 +196,8 @@ fn walk(
 fn sum_of_file(path: &Path) -> Result<(u64, u32), CheckpointError> {
     let mut file = File::open(path).map_err(CheckpointError::io(path))?;
     let mut piece = vec![0; CHUNK_BYTES];
-    let (mut length, mut crc) = (0, 0);
+    let mut length = 0;
+    let mut crc = 0;
     loop {
         match file.read(&mut piece).map_err(CheckpointError::io(path))? {
             0 => return Ok((length, crc)),

@@ -92,7 +92,8 @@ impl Drill {
         for (group, known) in &mut self.groups {
             let end = known.found.last().map_or(known.durable, |last| last + 1);
             let first = known.found.first().copied().unwrap_or(known.durable);
-            let (released, durable) = (known.released, known.durable);
+            let released = known.released;
+            let durable = known.durable;
             if first > released || end < durable || !known.found.iter().copied().eq(first..end) {
                 let found = known.found.len();
                 return Err(format!(

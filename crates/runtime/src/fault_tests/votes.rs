@@ -67,7 +67,8 @@ pub fn lives(seed: u64) -> Result<(), String> {
     let mut world = World::default();
     NODES.into_iter().try_for_each(|node| world.host(node, FIRST))?;
     let late = pick(&mut rng);
-    let (made, reported) = (rng.random_range(1..ROUNDS / 2), rng.random_range(ROUNDS / 2..ROUNDS));
+    let made = rng.random_range(1..ROUNDS / 2);
+    let reported = rng.random_range(ROUNDS / 2..ROUNDS);
     for round in 0..ROUNDS {
         if round == made {
             NODES.into_iter().filter(|node| *node != late).try_for_each(|node| world.host(node, second))?;

@@ -137,7 +137,8 @@ impl World {
         if *held == entry {
             return Ok(());
         }
-        let (held, entry) = (held.summary(), entry.summary());
+        let held = held.summary();
+        let entry = entry.summary();
         Err(format!("P4: {first} applied {held} at {slot} of {group}.{generation}, {node} {entry}"))
     }
 }

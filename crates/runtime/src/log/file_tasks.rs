@@ -134,7 +134,8 @@ impl Shared {
             cleared => cleared?,
         }
         file.sync_data()?;
-        let (old, new) = (segment_path(&self.dir, old), segment_path(&self.dir, number));
+        let old = segment_path(&self.dir, old);
+        let new = segment_path(&self.dir, number);
         self.retry_without_handles(|| self.fs.rename(&old, &new))?;
         self.sync_names()?;
         self.ready(Spare { number, recycled_from, file, length });

@@ -143,7 +143,8 @@ impl FirstSector {
         if is_blank(sector) {
             return Ok(FirstSector::Blank);
         }
-        let (is_segment, is_spare) = (sector[..8] == SEGMENT_MAGIC, sector[..8] == SPARE_MAGIC);
+        let is_segment = sector[..8] == SEGMENT_MAGIC;
+        let is_spare = sector[..8] == SPARE_MAGIC;
         let is_whole = crc32c::crc32c(&sector[8..CRC_AT]) == u32_at(sector, CRC_AT);
         let version = u32_at(sector, 8);
         match (is_segment || is_spare, is_whole) {
@@ -543,11 +544,13 @@ mod tests {
         assert_eq!(read_sector(&sector, 8, 1024, SectorKind::First), None);
         assert_eq!(read_sector(&sector, 7, 512, SectorKind::First), None);
         assert_eq!(read_sector(&sector, 7, 1024, SectorKind::Later), None);
-        assert!(is_unwritten(&sector, 7, 1024) && !is_unwritten(&sector, 0, 1024));
+        assert!(is_unwritten(&sector, 7, 1024));
+        assert!(!is_unwritten(&sector, 0, 1024));
         for at in 0..SECTOR_BYTES {
             let mut damaged = sector.clone();
             damaged[at] ^= 1 << (at % 8);
-            assert!(!is_of(&damaged, 7, 1024) && !is_unwritten(&damaged, 7, 1024), "byte {at}");
+            assert!(!is_of(&damaged, 7, 1024), "byte {at}");
+            assert!(!is_unwritten(&damaged, 7, 1024), "byte {at}");
         }
     }
 
@@ -555,12 +558,11 @@ mod tests {
     fn a_sector_of_zeros_is_not_blank_once_it_is_written() {
         let mut sector = Vec::new();
         put_sector(&mut sector, 7, 512, SectorKind::Later, &[]);
-        assert!(!is_blank(&sector) && is_of(&sector, 7, 512));
-        assert!(
-            is_blank(&[0; 700])
-                && is_unwritten(&[0; SECTOR_BYTES], 7, 512)
-                && !is_of(&[0; SECTOR_BYTES], 7, 512)
-        );
+        assert!(!is_blank(&sector));
+        assert!(is_of(&sector, 7, 512));
+        assert!(is_blank(&[0; 700]));
+        assert!(is_unwritten(&[0; SECTOR_BYTES], 7, 512));
+        assert!(!is_of(&[0; SECTOR_BYTES], 7, 512));
     }
 
     #[test]

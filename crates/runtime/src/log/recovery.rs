@@ -96,7 +96,8 @@ pub(super) fn recover(
     for (at, used) in live.iter().enumerate() {
         let successor = live.get(at + 1).map(|next| next.header.predecessor);
         let end = scan.segment(&used.header, successor)?;
-        let (number, salt) = (used.number, used.header.salt);
+        let number = used.number;
+        let salt = used.header.salt;
         if successor.is_none() && goes_on {
             while let Err(error) = scan.write_again(&used.header, &end) {
                 // If the disk is too full even for this, delete a spare, unless it is a segment whose header
@@ -114,7 +115,8 @@ pub(super) fn recover(
         predecessor = Predecessor { number, end: end.offset, last_frame: end.frame, salt };
         files.push(SegmentFile { number, salt, end: end.offset, length: used.length });
         if end.torn {
-            let (segment, frame) = (SegmentNo(number), FrameNo(end.frame + 1));
+            let segment = SegmentNo(number);
+            let frame = FrameNo(end.frame + 1);
             scan.recovery.torn_tail = Some(TornTail { segment, offset: end.offset, frame });
         }
     }
@@ -256,7 +258,8 @@ fn check_chain(live: &[Used], owner: u64) -> Result<(), LogError> {
         }
     }
     for pair in live.windows(2) {
-        let (before, header) = (&pair[0].header, &pair[1].header);
+        let before = &pair[0].header;
+        let header = &pair[1].header;
         if header.number != before.number + 1 {
             return Err(corrupt(before.number + 1, 0, Reason::Missing));
         }

@@ -642,8 +642,11 @@ impl Writer {
     fn roll(&mut self, spare: Spare, salt: u64) {
         assert_eq!(spare.number, self.newest.number + 1, "P6: segments follow each other");
         self.left = Some(self.newest());
-        let (number, owner, predecessor) = (spare.number, self.owner, self.newest);
-        let (first_live, recycled_from) = (self.first_live, spare.recycled_from);
+        let number = spare.number;
+        let owner = self.owner;
+        let predecessor = self.newest;
+        let first_live = self.first_live;
+        let recycled_from = spare.recycled_from;
         let header = SegmentHeader { number, salt, owner, predecessor, first_live, recycled_from };
         self.header = header.encode();
         self.newest = Predecessor { number, end: SEGMENT_HEADER_BYTES as u64, salt, ..predecessor };
@@ -667,7 +670,8 @@ impl Writer {
     /// Writes a frame and returns its end. Nothing else may be written before the frame is synced.
     fn write(&mut self, frame: &mut Frame, kind: Kind) -> Result<u64, WriteError> {
         assert_eq!(frame.number, self.newest.last_frame + 1, "P0: frames become durable in order");
-        let (start, salt) = (self.newest.end, self.newest.salt);
+        let start = self.newest.end;
+        let salt = self.newest.salt;
         let end = frame_end(start, frame.buffer.len());
         let Some(file) = self.file.as_ref() else {
             return Err(self.fatal("writing", io::Error::other("no segment was begun")));
@@ -687,7 +691,8 @@ impl Writer {
         if start == SEGMENT_HEADER_BYTES as u64 {
             self.sectors.extend_from_slice(&self.header);
         }
-        let (mut offset, mut place) = (start - self.sectors.len() as u64, SectorKind::First);
+        let mut offset = start - self.sectors.len() as u64;
+        let mut place = SectorKind::First;
         let mut rest = frame.buffer.as_slice();
         let mut written = Ok(());
         while !rest.is_empty() && written.is_ok() {

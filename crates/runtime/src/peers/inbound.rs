@@ -270,7 +270,8 @@ pub(crate) fn take(network: &Arc<Network>, peer: NodeId, frame: v1::PeerFrame) -
     };
     let held: Vec<Arrival> = held_by(peer, &frame, true).collect();
     network.rooms.record(peer, frame.room);
-    let (mut arrivals, mut late) = (Vec::with_capacity(frame.envelopes.len()), Vec::new());
+    let mut arrivals = Vec::with_capacity(frame.envelopes.len());
+    let mut late = Vec::new();
     let mut bytes = 0;
     let frame_bytes: usize = frame.envelopes.iter().map(|envelope| envelope.message.len()).sum();
     for envelope in frame.envelopes {
@@ -312,7 +313,8 @@ pub(crate) fn take(network: &Arc<Network>, peer: NodeId, frame: v1::PeerFrame) -
     arrivals.extend(frame.catch_ups.into_iter().map(|report| Arrival::CatchUp { from: peer, report }));
     network.arrivals.extend(arrivals, bytes);
     for arrival in late {
-        let (network, delay) = (network.clone(), network.env.rng().random_range(Duration::ZERO..=LATE_MAX));
+        let network = network.clone();
+        let delay = network.env.rng().random_range(Duration::ZERO..=LATE_MAX);
         network.env.clone().spawn(async move {
             tokio::time::sleep(delay).await;
             network.arrivals.extend(vec![arrival], 0);

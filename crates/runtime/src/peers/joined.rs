@@ -47,7 +47,8 @@ mod tests {
 
     #[test]
     fn who_joined_is_known_after_a_restart() {
-        let (fs, dir) = (SimFs::new(1), Path::new("/data"));
+        let fs = SimFs::new(1);
+        let dir = Path::new("/data");
         fs.create_dir(dir).unwrap();
         assert_eq!(load(&fs, dir), []);
         let peer = Peer { node: NodeId(4), incarnation: Incarnation(44), address: "d:1".to_string() };

@@ -278,7 +278,8 @@ mod tests {
         let mut memory = open(&fs, 300);
         let start = Start { boot: 7, number: 77 };
         let claim = DurableVotes { promised: Ballot { round: 4, node: PEER }, accepted: Slot(9) };
-        assert!(memory.set_formats(PEER, Formats(1)) && !memory.set_formats(PEER, Formats(1)));
+        assert!(memory.set_formats(PEER, Formats(1)));
+        assert!(!memory.set_formats(PEER, Formats(1)));
         memory.record_live_votes(PEER, LIFE, claim);
         assert_eq!(memory.of(PEER), None, "who wasn't admitted isn't known");
         memory.greet(PEER, start);
@@ -309,7 +310,8 @@ mod tests {
         let copy = Start { boot: 4, number: 99 };
         memory.greet(PEER, copy);
         assert!(!memory.take_leave(PEER, third), "a stream of the one before ends");
-        assert!(memory.take_leave(PEER, copy) && !memory.take_leave(PEER, copy));
+        assert!(memory.take_leave(PEER, copy));
+        assert!(!memory.take_leave(PEER, copy));
         assert_eq!(memory.greeted(PEER), Some(third), "as if the copy had never been there");
     }
 

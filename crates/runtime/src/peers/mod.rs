@@ -272,7 +272,8 @@ impl Network {
         let claim = Start { boot: hello.boot, number: hello.start };
         let mut memory = self.memory.lock();
         if let Some(known) = memory.of(node).map(|known| known.start) {
-            let (boot, known_boot) = (claim.boot, known.boot);
+            let boot = claim.boot;
+            let known_boot = known.boot;
             if known_boot > boot {
                 let why = format!("says boot {boot}, but boot {known_boot} was here");
                 return Err(Refused::Copy { node, why });
@@ -346,7 +347,8 @@ impl Network {
         self.greetings.send_replace(());
         let lease_us = granted_us(&self.limits);
         if let Some(theirs) = hello.lease_us.filter(|theirs| *theirs != lease_us) {
-            let (theirs_ms, ours_ms) = (theirs / 1000, lease_us / 1000);
+            let theirs_ms = theirs / 1000;
+            let ours_ms = lease_us / 1000;
             tracing::warn!(%peer, theirs_ms, ours_ms, "timing.lease differs between nodes: the shorter one applies");
         }
         if hello.to == self.myself.node.0 {
@@ -358,7 +360,8 @@ impl Network {
     /// remembers more than this node does, this data directory is an older copy.
     pub(crate) fn check_own_start(&self, hello: &v1::PeerHello) {
         let peer = NodeId(hello.node);
-        let (heard, mine) = (hello.heard_boot, self.myself.start);
+        let heard = hello.heard_boot;
+        let mine = self.myself.start;
         if heard > mine.boot {
             self.report_copy(&format!(
                 "{peer} heard boot {heard} of this node, which is at boot {}",
@@ -469,8 +472,10 @@ pub(crate) struct Rooms {
 
 impl Default for Rooms {
     fn default() -> Rooms {
-        let (memory, disk_full) = (AtomicU64::new(UNLIMITED), AtomicBool::new(false));
-        let (headroom, groups) = (AtomicU64::new(UNLIMITED), AtomicU64::new(0));
+        let memory = AtomicU64::new(UNLIMITED);
+        let disk_full = AtomicBool::new(false);
+        let headroom = AtomicU64::new(UNLIMITED);
+        let groups = AtomicU64::new(0);
         Rooms { memory, disk_full, headroom, groups, peers: Mutex::default() }
     }
 }
@@ -556,7 +561,9 @@ mod tests {
     /// A hello from node 2 to node 1.
     fn hello(boot: u64, start: u64) -> v1::PeerHello {
         let own = network().hello(Some(NodeId(1)));
-        let (node, incarnation, address) = (2, 200, "b:1".to_string());
+        let node = 2;
+        let incarnation = 200;
+        let address = "b:1".to_string();
         v1::PeerHello { node, incarnation, address, boot, start, ..own }
     }
 
@@ -578,10 +585,8 @@ mod tests {
         assert_eq!(network.admit(&older, &MetadataMap::new()).unwrap(), NodeId(2));
         network.greeted(&older);
         assert_eq!(proof(&network), None);
-        assert!(
-            network.memory.lock().is_older(Some(NodeId(2)))
-                && !network.memory.lock().is_older(Some(NodeId(3)))
-        );
+        assert!(network.memory.lock().is_older(Some(NodeId(2))));
+        assert!(!network.memory.lock().is_older(Some(NodeId(3))));
     }
 
     #[test]
@@ -602,7 +607,8 @@ mod tests {
     #[test]
     fn a_start_that_was_before_or_is_there_twice_is_that_of_a_copy() {
         let network = network();
-        let (first, second) = (hello(5, 55), hello(6, 66));
+        let first = hello(5, 55);
+        let second = hello(6, 66);
         for seen in [&first, &second] {
             network.admit(seen, &MetadataMap::new()).unwrap();
             network.memory.lock().settle(NodeId(2), Start { boot: seen.boot, number: seen.start });
@@ -648,7 +654,8 @@ mod tests {
         let rooms = Rooms::default();
         assert_eq!((rooms.encode_own(), rooms.least(|_| true)), (v1::PeerRoom::default(), UNLIMITED));
         rooms.set_own(7, false);
-        let (large, full) = (Rooms::default(), Rooms::default());
+        let large = Rooms::default();
+        let full = Rooms::default();
         large.set_own(100, true);
         full.set_own(0, true);
         rooms.record(NodeId(2), Some(large.encode_own()));

@@ -336,7 +336,8 @@ async fn learn_formats(network: Arc<Network>, peer: NodeId, outbox: Arc<Outbox>)
 
 /// Keeps one stream to `peer` open until the outbox is closed.
 async fn keep_sending(network: Arc<Network>, peer: NodeId, outbox: Arc<Outbox>, warns: bool) {
-    let (mut pause, mut within) = (RETRY_FIRST, IDENTIFY_FIRST);
+    let mut pause = RETRY_FIRST;
+    let mut within = IDENTIFY_FIRST;
     let mut silent = Instant::now();
     let mut warned = false;
     while !outbox.is_closed() {
@@ -414,7 +415,8 @@ async fn starts_again(network: &Network, peer: NodeId, boot: u64) {
 /// The reason why a peer rejected this node's stream. Peers with an older release, whose hello doesn't name a
 /// receiver, report only here that they know a later start of this node.
 fn refused(network: &Network, peer: NodeId, status: &Status) -> String {
-    let (me, boot) = (network.myself.node, network.myself.start.boot);
+    let me = network.myself.node;
+    let boot = network.myself.start.boot;
     let says = format!("{me} says boot {boot}, but boot ");
     if status.code() == Code::FailedPrecondition && status.message().starts_with(&says) {
         network.report_copy(&format!("{peer} heard of a later start of this node: {}", status.message()));

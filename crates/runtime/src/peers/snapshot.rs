@@ -177,7 +177,8 @@ impl Download {
         room_bytes: u64,
         unload: impl FnOnce(Slot) -> F,
     ) -> Result<(Slot, S), FetchError> {
-        let (env, progress) = (self.network.env.clone(), self.progress.clone());
+        let env = self.network.env.clone();
+        let progress = self.progress.clone();
         let fs = env.fs();
         let written = self.consume(move |chunks| {
             let mut spool = Spool::create(fs, dir, room_bytes)?;

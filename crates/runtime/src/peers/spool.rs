@@ -92,7 +92,8 @@ mod tests {
 
     #[test]
     fn damage_is_detected_and_no_file_remains() {
-        let (fs, dir) = (Arc::new(SimFs::new(1)), PathBuf::from("/data"));
+        let fs = Arc::new(SimFs::new(1));
+        let dir = PathBuf::from("/data");
         let pages = |byte| vec![Page { key: vec![byte], body: vec![byte; 5000] }];
         let mut spool = Spool::create(fs.clone(), dir.clone(), 20_000).unwrap();
         spool.push(&pages(1)).unwrap();

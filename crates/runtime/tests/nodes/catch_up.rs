@@ -132,7 +132,8 @@ async fn one_snapshot_is_enough_although_the_group_writes_faster_than_the_link()
     sleep(Duration::from_secs(1)).await;
     let leader = scene.replica(scene.leader).await;
     assert_eq!((scene.snapshots(), leader.promised, leader.slowdown), (1, ballot, None));
-    assert!(leader.log_bytes <= 64 << 10 && scene.written.get() > 50);
+    assert!(leader.log_bytes <= 64 << 10);
+    assert!(scene.written.get() > 50);
     scene.finish().await;
 }
 
@@ -174,7 +175,8 @@ async fn a_stalled_transfer_is_reported_and_holds_up_neither_writers_nor_memory(
     let is_reported = async || scene.replica(scene.follower).await.not_gaining;
     scene.while_writing(scene.cluster.until("the follower isn't reported", is_reported)).await;
     let leader = scene.replica(scene.leader).await;
-    assert!(leader.slowdown.is_none() && leader.log_bytes <= 1152 << 10, "{leader:?}");
+    assert!(leader.slowdown.is_none(), "{leader:?}");
+    assert!(leader.log_bytes <= 1152 << 10, "{leader:?}");
     scene.limit_links(10_000_000);
     scene.finish().await;
 }
@@ -203,7 +205,8 @@ async fn the_wait_in_a_long_queue_is_reported() {
         sleep(SLOW).await;
     }
     let leader = scene.replica(scene.leader).await;
-    assert!(leader.queued_requests == 5 && (400..=510).contains(&leader.queue_wait_ms), "{leader:?}");
+    assert_eq!(leader.queued_requests, 5, "{leader:?}");
+    assert!((400..=510).contains(&leader.queue_wait_ms), "{leader:?}");
     stall(false);
     sleep(SLOW).await;
     assert_eq!(scene.replica(scene.leader).await.queue_wait_ms, 0);
@@ -216,7 +219,8 @@ async fn a_snapshot_that_is_damaged_after_the_state_was_unloaded_costs_no_data()
         let mut scene = Scene::new(SLOW).await;
         scene.fall_behind().await;
         scene.until_phase(CatchUpPhase::Loading).await;
-        let (cluster, follower) = (&scene.cluster, scene.follower);
+        let cluster = &scene.cluster;
+        let follower = scene.follower;
         let handle = cluster.handle(follower);
         let checkpoints = count(&handle.counters().checkpoints);
         cluster.machine(follower).unwrap().disk().flip_bit(&cluster.dir(follower).join("snapshot.tmp"), 9, 0);
@@ -241,7 +245,8 @@ async fn a_snapshot_that_is_damaged_after_the_state_was_unloaded_costs_no_data()
 async fn a_node_that_loses_power_at_any_moment_of_a_catch_up_keeps_its_state() {
     let mut scene = Scene::new(SLOW).await;
     scene.limit_links(10_000_000);
-    let (mut rng, mut phases) = (StdRng::seed_from_u64(1), Vec::new());
+    let mut rng = StdRng::seed_from_u64(1);
+    let mut phases = Vec::new();
     for _ in 0..50 {
         scene.fall_behind().await;
         scene.until_phase(CatchUpPhase::Receiving).await;
@@ -251,7 +256,8 @@ async fn a_node_that_loses_power_at_any_moment_of_a_catch_up_keeps_its_state() {
         scene.cluster.crash_node(scene.follower);
         scene.cluster.start_node(scene.follower).await;
         let replica = scene.replica(scene.follower).await;
-        assert!(replica.applied_end >= saved && replica.state_bytes > 2 << 20, "{replica:?}");
+        assert!(replica.applied_end >= saved, "{replica:?}");
+        assert!(replica.state_bytes > 2 << 20, "{replica:?}");
     }
     for phase in [CatchUpPhase::Receiving, CatchUpPhase::Loading, CatchUpPhase::Done] {
         assert!(phases.contains(&phase), "no crash in {phase:?}");
@@ -305,7 +311,8 @@ async fn entries_for_a_node_that_is_down_give_way_when_memory_is_scarce() {
     }
     sleep(3 * SLOW).await;
     let replica = cluster.replica(leader, GROUP).await.unwrap();
-    assert!(replica.slowdown.is_none() && replica.log_bytes < 30_000, "{replica:?}");
+    assert!(replica.slowdown.is_none(), "{replica:?}");
+    assert!(replica.log_bytes < 30_000, "{replica:?}");
     cluster.finish().await;
 }
 

@@ -21,7 +21,8 @@ async fn write_new(cluster: &Cluster, number: u64) -> Result<(), RefusedReason> 
 
 async fn write_with(cluster: &Cluster, number: u64, formats: Formats) -> Result<(), RefusedReason> {
     let leader = cluster.leader().await;
-    let (id, request) = (id_of(number), number.to_le_bytes().to_vec().into());
+    let id = id_of(number);
+    let request = number.to_le_bytes().to_vec().into();
     let flags = WriteFlags { formats, ..WriteFlags::default() };
     match ask(cluster.handle(leader), GROUP, Call::Write { id, request, sent_at: 0, flags }).await {
         CallResult::Reply(_) => Ok(()),
@@ -48,7 +49,8 @@ async fn an_old_node_does_not_block_formats_that_are_in_use() {
     cluster.settle().await;
     cluster.stop_node(old).await;
     assert_eq!(write_new(&cluster, 2).await, Err(RefusedReason::OldRelease(NodeId(old))));
-    let (id, request) = (id_of(3), 3_u64.to_le_bytes().to_vec().into());
+    let id = id_of(3);
+    let request = 3_u64.to_le_bytes().to_vec().into();
     let flags = WriteFlags { formats: Formats::NUMBERS, formats_in_use: true, ..WriteFlags::default() };
     let result =
         ask(cluster.handle(cluster.leader().await), GROUP, Call::Write { id, request, sent_at: 0, flags })

@@ -76,7 +76,8 @@ async fn reads_of_what_is_locked_are_answered_once_it_is_not() {
     // This request is applied, but doesn't unlock anything.
     assert_eq!(replied(ask(leader, GROUP, write(3, &[])).await), 3);
     tokio::time::sleep(Duration::from_millis(200)).await;
-    assert!(by_round.try_recv().is_err() && by_lease.try_recv().is_err(), "it is locked");
+    assert!(by_round.try_recv().is_err(), "it is locked");
+    assert!(by_lease.try_recv().is_err(), "it is locked");
     let mut third = begin(leader, GROUP, read(ReadConsistency::Quorum));
     tokio::time::sleep(Duration::from_millis(200)).await;
     let over = ask(leader, GROUP, read(ReadConsistency::Quorum)).await;
@@ -262,7 +263,8 @@ async fn heartbeats_of_all_groups_go_out_together() {
 
 /// Returns after ten consecutive pairs of heartbeats, each with no message received between the two.
 async fn ten_pairs_of_heartbeats(mut trace: TraceReader) {
-    let (mut beats, mut in_a_row) = (0, 0);
+    let mut beats = 0;
+    let mut in_a_row = 0;
     while in_a_row < 10 {
         let line = trace.next().await.unwrap().to_string();
         if line.contains("expired Heartbeat") {

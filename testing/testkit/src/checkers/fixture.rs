@@ -64,7 +64,8 @@ pub(super) fn ending() -> Ending {
 }
 
 pub(super) fn put(client: u64, invoked: u64, returned: u64, key: &str, value: &str) -> Operation {
-    let (key, length) = (key.as_bytes().to_vec(), value.len() as u64);
+    let key = key.as_bytes().to_vec();
+    let length = value.len() as u64;
     let op = TxnOp::Put { key, value: value.as_bytes().to_vec() };
     Operation::single(client, invoked, returned, op, TxnResult::Written { length })
 }
@@ -92,7 +93,8 @@ struct Node {
 impl Three {
     /// Runs until this number of entries is chosen. A node crashes half way.
     pub(super) fn run(entries: u64, see: &mut See<'_>) -> Result<(), Violation> {
-        let (nodes, rng) = (BTreeMap::new(), Prng::new(7));
+        let nodes = BTreeMap::new();
+        let rng = Prng::new(7);
         let mut three = Three { nodes, network: VecDeque::new(), now_us: 0, rng, chosen_end: FIRST_SLOT };
         for node in [1, 2, 3] {
             three.begin(node, Durable::default(), false, see)?;
@@ -119,7 +121,10 @@ impl Three {
         restarted: bool,
         see: &mut See<'_>,
     ) -> Result<(), Violation> {
-        let (state_end, trimmed_end, durable, membership) = (FIRST_SLOT, FIRST_SLOT, disk.clone(), None);
+        let state_end = FIRST_SLOT;
+        let trimmed_end = FIRST_SLOT;
+        let durable = disk.clone();
+        let membership = None;
         let recovered = Recovered { durable, state_end, trimmed_end, restarted, membership };
         let replica = Replica::recover(config(node), recovered);
         see(&Observation::Recovered { at: at(node), replica: &replica })?;

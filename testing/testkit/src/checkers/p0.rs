@@ -68,7 +68,8 @@ impl Checker for P0 {
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
         match *seen {
             Observation::Recovered { at, replica } => {
-                let (written, held) = (VecDeque::new(), VecDeque::new());
+                let written = VecDeque::new();
+                let held = VecDeque::new();
                 let monitor = Monitor::of(replica);
                 self.lives.insert(
                     at,

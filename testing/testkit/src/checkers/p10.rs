@@ -87,7 +87,8 @@ mod tests {
     use crate::checkers::fixture::{ending, property};
 
     fn call(invoked_us: u64, returned_us: Option<u64>, failed: Option<&str>) -> CallRecord {
-        let (what, failed) = ("client 1: get a".into(), failed.map(str::to_string));
+        let what = "client 1: get a".into();
+        let failed = failed.map(str::to_string);
         CallRecord {
             what,
             invoked_us,
@@ -151,7 +152,8 @@ mod tests {
 
     #[test]
     fn only_a_node_with_a_copied_disk_may_stop_voting() {
-        let (mut p10, node) = (P10::default(), NodeId(1));
+        let mut p10 = P10::default();
+        let node = NodeId(1);
         let stopped = Observation::StoppedVoting { node, reason: "older copy" };
         assert_eq!(property(&p10.observe(&stopped)), Some("P10"));
         p10.observe(&Observation::Replaced { node }).unwrap();

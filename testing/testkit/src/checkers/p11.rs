@@ -344,7 +344,8 @@ mod tests {
         let log = ShardLog { first: Pairs::new(), changes, last: Pairs::new(), revision: 1 };
         let mut p11 = P11 { shard_count: 1, shards: [(ShardId(0), log)].into(), ..P11::default() };
         let watching = Watching { keys: ALL_KEYS, from_start, previous: false };
-        let (cursor, ending) = (Cursor::new(0, [(ShardId(0), 2)].into()), ending());
+        let cursor = Cursor::new(0, [(ShardId(0), 2)].into());
+        let ending = ending();
         let events: Vec<_> = events.iter().map(|(kind, version)| event(*kind, *version)).collect();
         let got = events.iter().map(|event| Watched::Got(event, Some(&cursor)));
         let all = [Watched::Began(&watching)].into_iter().chain(got);

@@ -102,7 +102,8 @@ impl P12 {
         for (key, (since, ttl)) in self.keys.extract_if(.., is_gone) {
             self.expired += 1;
             let jumped: Duration = self.jumps.iter().filter(|(at, _)| *at >= since).map(|(_, by)| *by).sum();
-            let (lived, drift) = (since.elapsed(), ttl / 100);
+            let lived = since.elapsed();
+            let drift = ttl / 100;
             if lived + drift + jumped + ROUNDING < ttl {
                 let key = key.escape_ascii();
                 return violation(

@@ -40,7 +40,9 @@ impl P3 {
         let Some(checker) = self.groups.get_mut(&at.group) else { return Ok(()) };
         for write in writes {
             if let Write::Accepted { slot, ballot, entry } = write {
-                let (slot, ballot, entry) = (*slot, *ballot, entry.clone());
+                let slot = *slot;
+                let ballot = *ballot;
+                let entry = entry.clone();
                 let message = Message::Accept { ballot, slot, entry, chosen_end: Slot::default() };
                 checker.sent((ballot.node, 0), &Envelope { from: ballot.node, to: at.node, message })?;
             }
@@ -91,7 +93,8 @@ mod tests {
     }
 
     fn step(p3: &mut P3, node: u32, out: Output<Payload>) -> Option<&'static str> {
-        let (replica, input) = (fresh(node), Input::Start);
+        let replica = fresh(node);
+        let input = Input::Start;
         property(&p3.observe(&Observation::Stepped {
             at: at(node),
             input: &input,

@@ -121,7 +121,8 @@ mod tests {
 
     #[test]
     fn a_right_run_passes_and_hands_on_what_is_chosen() {
-        let (mut p4, mut chosen) = (P4::default(), Vec::new());
+        let mut p4 = P4::default();
+        let mut chosen = Vec::new();
         Three::run(200, &mut |seen| {
             p4.observe(seen)?;
             chosen.extend(p4.take_chosen().into_iter().map(|(_, slot, _)| slot));

@@ -127,7 +127,8 @@ mod tests {
         let mut p8 = P8::default();
         let epochs = |phase: Phase| phase.map(|(epoch, phase)| (Epoch(epoch), phase));
         let seen = turns.iter().try_for_each(|(id, before, after)| {
-            let (before, after) = (epochs(*before), epochs(*after));
+            let before = epochs(*before);
+            let after = epochs(*after);
             p8.observe(&Observation::Turned { group: group(*id), shard: SHARD, before, after })
         });
         (p8, property(&seen))

@@ -76,7 +76,8 @@ fn appended_once(key: &[u8], tally: &KeyWrites<'_>, content: &[u8]) -> Result<()
         let most = if *effect == Some(false) { 0 } else { most };
         let found = occurrences(content, token);
         if found < least || found > most {
-            let (key, token) = (shown(key), shown(token));
+            let key = shown(key);
+            let token = shown(token);
             let detail =
                 format!("{key} holds {token} {found} times; it is to be there {least} to {most} times");
             return violation("P9", detail);

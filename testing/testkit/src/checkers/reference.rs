@@ -211,7 +211,8 @@ impl Reference {
 
     fn apply_bytes(&mut self, group: GroupRef, slot: Slot, batch: &[u8], derived: &mut Vec<Derived>) {
         let Some(Group { state, .. }) = self.groups.get_mut(&group) else { return };
-        let (store, mut replies) = (state.machine_mut(), Vec::new());
+        let store = state.machine_mut();
+        let mut replies = Vec::new();
         let undecided = bundles(store);
         store.apply(slot, batch, &mut replies);
         for (_, members) in undecided.iter().filter(|(attempt, _)| store.bundled(attempt).is_empty()) {
@@ -243,7 +244,8 @@ impl Reference {
             return;
         }
         for shard in (0..store.shard_count()).map(ShardId) {
-            let (before, after) = (known.get(&shard).copied(), now.get(&shard).copied());
+            let before = known.get(&shard).copied();
+            let after = now.get(&shard).copied();
             if before != after {
                 derived.push(Derived::Turned { group, shard, before, after });
             }
@@ -263,7 +265,9 @@ fn bundles(store: &Store) -> Vec<(Attempt, Vec<RequestId>)> {
 
 /// Counts a bundle, from the replies of the batch that decided it.
 fn fates(members: &[RequestId], replies: &[(RequestId, Reply)]) -> BundleFigures {
-    let (mut executed, mut refused, mut deferred) = (0, 0, 0);
+    let mut executed = 0;
+    let mut refused = 0;
+    let mut deferred = 0;
     for member in members {
         match replies.iter().find(|(id, _)| id == member) {
             Some((_, Reply::Refused(_))) => refused += 1,
@@ -311,7 +315,8 @@ mod tests {
     }
 
     fn handoff(sequence: u64, command: HandoffCommand) -> Vec<u8> {
-        let (client, sequence) = (ClientId(8), Sequence(sequence));
+        let client = ClientId(8);
+        let sequence = Sequence(sequence);
         GroupRequest { client, sequence, command: command.into() }.encode()
     }
 
@@ -327,7 +332,8 @@ mod tests {
     fn a_batch_is_followed_request_by_request_to_the_state_that_it_makes_whole() {
         let genesis = Genesis::spread(Limits::default(), 2, &[GroupId(1)]).unwrap();
         let to = GroupRef { group: GroupId(2), generation: Generation(1) };
-        let (shard, epoch) = (shard_of(b"k", 2), Epoch(2));
+        let shard = shard_of(b"k", 2);
+        let epoch = Epoch(2);
         let batch = entry(&[
             put(1),
             put(1),

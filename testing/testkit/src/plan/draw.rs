@@ -403,7 +403,9 @@ mod tests {
                             .chain(b)
                             .all(|node| (1..=plan.shape.nodes + plan.shape.spares).contains(node))
                     );
-                    assert!(a.iter().all(|node| !b.contains(node)) && !a.is_empty() && !b.is_empty());
+                    assert!(a.iter().all(|node| !b.contains(node)));
+                    assert!(!a.is_empty());
+                    assert!(!b.is_empty());
                 }
             }
         }

@@ -490,7 +490,8 @@ fn place(mut words: Words<'_>) -> Read<(u32, Vec<u32>)> {
 
 fn shape(mut words: Words<'_>) -> Read<Shape> {
     let nodes = number(words.field("nodes")?)?;
-    let (groups, shards) = (number(words.field("groups")?)?, number(words.field("shards")?)?);
+    let groups = number(words.field("groups")?)?;
+    let shards = number(words.field("shards")?)?;
     let spares = match words.words.clone().next() {
         Some(_) => number(words.field("spares")?)?,
         None => 0,
@@ -503,7 +504,8 @@ fn network(mut words: Words<'_>) -> Read<Network> {
     let delay = words.field("delay")?;
     let (min, max) = delay.split_once("..").ok_or_else(|| format!("`{delay}` isn't a range"))?;
     let delay_us = (with_unit(min, "us")?, with_unit(max, "us")?);
-    let (lost, doubled) = (number(words.field("lost")?)?, number(words.field("doubled")?)?);
+    let lost = number(words.field("lost")?)?;
+    let doubled = number(words.field("doubled")?)?;
     let reordered = number(words.field("reordered")?)?;
     words.end()?;
     Ok(Network { delay_us, lost, doubled, reordered })
@@ -524,7 +526,8 @@ fn speeds(mut words: Words<'_>) -> Read<Speeds> {
 }
 
 fn setting(mut words: Words<'_>) -> Read<(String, String)> {
-    let (name, value) = (words.key()?, words.key()?);
+    let name = words.key()?;
+    let value = words.key()?;
     resources::key(&name)?.parse_word(&value)?;
     words.end()?;
     Ok((name, value))
@@ -532,7 +535,8 @@ fn setting(mut words: Words<'_>) -> Read<(String, String)> {
 
 fn load(mut words: Words<'_>) -> Read<Load> {
     let writers = number(words.field("writers")?)?;
-    let (puts, bytes) = (number(words.field("puts")?)?, number(words.field("bytes")?)?);
+    let puts = number(words.field("puts")?)?;
+    let bytes = number(words.field("bytes")?)?;
     let away = words.words.clone().next().map(|_| number(words.field("away")?)).transpose()?;
     words.end()?;
     Ok(Load { writers, puts, bytes, away })

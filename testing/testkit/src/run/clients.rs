@@ -64,7 +64,8 @@ impl Calls {
     ) -> Option<T> {
         let number = {
             let mut calls = self.records.lock();
-            let (invoked_us, timeout_us) = (cluster.now_us(), cluster.timeout_us());
+            let invoked_us = cluster.now_us();
+            let timeout_us = cluster.timeout_us();
             let last_miss_us =
                 client.and_then(|client| self.misses_us.lock().get(&client.session().0).copied());
             calls.push(CallRecord {
@@ -135,7 +136,8 @@ impl Clients {
         let recorder = Recorder::default();
         let calls = Calls::default();
         let mut working = JoinSet::new();
-        let (holders, watchers) = (Holders::default(), Watchers::default());
+        let holders = Holders::default();
+        let watchers = Watchers::default();
         let keys = keys_in(plan);
         let snapshots = Snapshots::new(recorder.clone(), keys.clone());
         for (number, steps) in &plan.clients {

@@ -38,7 +38,8 @@ const POLL: Duration = Duration::from_millis(20);
 /// Returns the configurations of the nodes.
 pub(super) fn configs(plan: &Plan) -> Vec<Config> {
     let limits = Limits { keep_bytes_min: 0, keep_bytes_max: plan.log.keep_bytes, ..Limits::default() };
-    let (shape, checkpoint_log_bytes) = (plan.shape, plan.log.checkpoint_bytes);
+    let shape = plan.shape;
+    let checkpoint_log_bytes = plan.log.checkpoint_bytes;
     let config = |config: Config| {
         // Half of the seeds treat each state as too large to be held twice.
         let spool_bytes = if plan.seed % 4 < 2 { config.bounds.spool_bytes } else { 0 };
@@ -53,7 +54,8 @@ pub(super) fn configs(plan: &Plan) -> Vec<Config> {
 /// The configuration of a node that knows only itself and the first nodes. If it isn't one of them, it joins their
 /// cluster.
 fn joining(mut config: Config, founders: u32) -> Config {
-    let (me, joins) = (config.node, config.node > founders);
+    let me = config.node;
+    let joins = config.node > founders;
     config.nodes.retain(|node| node.id <= founders || node.id == me);
     Config { joins, ..config }
 }
@@ -235,7 +237,8 @@ impl Cluster {
     pub(super) async fn client_within(&self, timeout: Duration) -> Result<Client, Error> {
         let number = self.observer.next_client();
         let seed = Some(self.seed.wrapping_mul(1_000).wrapping_add(number));
-        let (endpoints, access) = (self.endpoints.clone(), self.access.clone());
+        let endpoints = self.endpoints.clone();
+        let access = self.access.clone();
         Client::connect(ClientOptions { endpoints, timeout, access, seed, ..ClientOptions::default() }).await
     }
 
@@ -267,7 +270,8 @@ impl Cluster {
 
     /// Requests a change from the shardmaster, in the background. The shardmaster may refuse.
     pub(super) fn order(self: &Arc<Self>, change: &Action) {
-        let (cluster, change) = (self.clone(), change.clone());
+        let cluster = self.clone();
+        let change = change.clone();
         self.orders.lock().spawn(async move {
             let Ok(client) = cluster.client().await else { return };
             let master = client.shardmaster();

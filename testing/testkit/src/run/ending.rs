@@ -109,7 +109,9 @@ async fn members(cluster: &Cluster) -> Option<String> {
     let asked = async { cluster.client().await?.shardmaster().members().await };
     match asked.await {
         Ok(response) => response.groups.iter().find(|group| !group.settled).map(|group| {
-            let (id, voters, desired) = (group.group, &group.voters, &group.desired);
+            let id = group.group;
+            let voters = &group.voters;
+            let desired = &group.desired;
             format!("group {id} has members {voters:?} and should have {desired:?}: {}", group.progress)
         }),
         Err(error) => Some(format!("the shardmaster doesn't tell: {error}")),

@@ -63,7 +63,8 @@ impl<'a> Faults<'a> {
             FaultKind::Doubled(percent(doubled)),
             FaultKind::Shuffled(percent(reordered)),
         ];
-        let (in_force, next_fault) = ((0..).zip(of_network).collect(), FIRST_EVENT);
+        let in_force = (0..).zip(of_network).collect();
+        let next_fault = FIRST_EVENT;
         let (ends_ms, copies) = Default::default();
         Faults { plan, world, cluster, supervisor, in_force, next_fault, ends_ms, copies }
     }
@@ -262,7 +263,8 @@ impl<'a> Faults<'a> {
     }
 
     async fn is_noticed(&self, node: u32) -> bool {
-        let (address, access) = (&self.cluster.endpoints[node as usize - 1], &self.cluster.access);
+        let address = &self.cluster.endpoints[node as usize - 1];
+        let access = &self.cluster.access;
         let deadline = Instant::now() + NOTICED_WITHIN;
         while Instant::now() < deadline {
             let asking = async {

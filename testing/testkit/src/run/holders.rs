@@ -126,7 +126,8 @@ impl Holders {
 /// Deletes a lock while readers use up the rate of its tenant. The holder must notice it soon.
 pub(super) async fn check_removal(cluster: &Cluster) {
     let check = async {
-        let (holder, other) = (cluster.client_within(WAIT).await?, cluster.client_within(WAIT).await?);
+        let holder = cluster.client_within(WAIT).await?;
+        let other = cluster.client_within(WAIT).await?;
         let claim = holder.lock(REMOVED_LOCK, ClaimOptions { ttl: WAIT, wait: WAIT }).await?;
         let mut readers = JoinSet::new();
         for reader in std::iter::repeat_n(other.clone(), READERS) {
@@ -152,7 +153,8 @@ mod tests {
     #[test]
     fn a_second_holder_and_a_token_that_does_not_grow_are_noticed() {
         let holders = Holders::default();
-        assert!(holders.enter("a", 1, 5).is_ok() && holders.enter("b", 2, 1).is_ok());
+        assert!(holders.enter("a", 1, 5).is_ok());
+        assert!(holders.enter("b", 2, 1).is_ok());
         assert_eq!(holders.enter("a", 2, 6).unwrap_err().property, "P13");
         holders.leave("a", 5);
         assert!(holders.enter("a", 1, 7).is_err(), "somebody else has it");

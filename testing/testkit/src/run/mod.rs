@@ -174,7 +174,8 @@ fn checkers(plan: &Plan, options: &Options, awaits_backup: bool) -> Checkers {
 
 async fn through(plan: &Plan, observer: &Arc<RunObserver>, restored: Option<Backup>) -> Option<Backup> {
     let world = world(plan, observer).await;
-    let (mut configs, mut backup) = (cluster::configs(plan), None);
+    let mut configs = cluster::configs(plan);
+    let mut backup = None;
     for config in &mut configs {
         config.awaits_backup = restored.is_some();
     }

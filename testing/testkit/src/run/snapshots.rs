@@ -82,7 +82,8 @@ impl Snapshots {
         snapshot: &Snapshot,
         is_backup: bool,
     ) -> Result<Vec<SnapshotEntry>, Error> {
-        let (mut scan, mut entries) = (snapshot.scan(b"", false), Vec::new());
+        let mut scan = snapshot.scan(b"", false);
+        let mut entries = Vec::new();
         while let Some(page) = scan.next_page().await? {
             entries.extend(page);
         }
@@ -121,7 +122,8 @@ impl Snapshots {
 
 impl Backup {
     async fn read(snapshot: &Snapshot) -> Result<Backup, Error> {
-        let (mut backup, mut parts) = (snapshot.backup(BackupPosition::default()), Vec::new());
+        let mut backup = snapshot.backup(BackupPosition::default());
+        let mut parts = Vec::new();
         while let Some(part) = backup.next_part().await? {
             parts.push(part);
         }

@@ -28,7 +28,8 @@ pub(super) async fn work(cluster: Arc<Cluster>, recorder: Recorder, seed: u64, e
     let is_over = || cluster.now_us() >= end_ms * 1_000;
     let write = async |name, number: u64| {
         let Ok(client) = cluster.client().await else { return };
-        let (client, mut rng) = (recorder.wrap(client), Prng::new(seed ^ number << 56));
+        let client = recorder.wrap(client);
+        let mut rng = Prng::new(seed ^ number << 56);
         for step in (0..).take_while(|_| !is_over()) {
             let _may_fail =
                 write_once(&cluster, &client, (name, &format!("t{number}.{step};")), &mut rng).await;
@@ -136,7 +137,8 @@ pub(super) async fn keep_pushing(client: &Client, keys_max: u64) {
 
 /// Adds keys until the tenant is full, and returns their number.
 pub(super) async fn fill(cluster: &Cluster, client: &Client, keys_max: u64) -> Result<u64, Error> {
-    let (mut keys, deadline) = (cluster.scan("keys/").await?, Instant::now() + TIMEOUT);
+    let mut keys = cluster.scan("keys/").await?;
+    let deadline = Instant::now() + TIMEOUT;
     for key in (0..KEYS).map(|number| key("keys", number)) {
         while let Err(error) = client.put(&key, b"refill").await {
             if !error.is_quota_exceeded() {

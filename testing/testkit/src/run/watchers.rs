@@ -95,7 +95,9 @@ impl Watchers {
                 Ok(Err(error)) if error.kind != ErrorKind::Unavailable => return Err(error),
                 Ok(Err(_)) | Err(_) => continue,
             };
-            let (kind, key, version) = (event.kind, event.key.escape_ascii(), event.version);
+            let kind = event.kind;
+            let key = event.key.escape_ascii();
+            let version = event.version;
             cluster.observer.trace_line(|| format!("client {number} gets {kind:?} {key} {version}"));
             cluster.observer.count(|figures| figures.watch_events += 1);
             let cursor = watch.cursor().and_then(|cursor| Cursor::decode(&cursor.to_bytes()));

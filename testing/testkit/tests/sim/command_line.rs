@@ -27,14 +27,13 @@ fn a_name_that_is_none_is_answered_with_those_that_are() {
 fn no_seed_begins_after_the_budget_and_those_that_ran_are_named() {
     let none = sim(&["--seeds", "7..9", "--budget", "0s"]);
     let stdout = String::from_utf8_lossy(&none.stdout);
-    assert!(stdout.starts_with("seeds 7..7 of 7..9 ") && stdout.contains("\n0 runs"), "{stdout}");
+    assert!(stdout.starts_with("seeds 7..7 of 7..9 "), "{stdout}");
+    assert!(stdout.contains("\n0 runs"), "{stdout}");
     let seeds = format!("{:?}", light_seeds());
     let all = sim(&["--seeds", &seeds, "--budget", "5m"]);
     let stdout = String::from_utf8_lossy(&all.stdout);
-    assert!(
-        stdout.starts_with(&format!("seeds {seeds} of {seeds} ")) && stdout.contains("\n2 runs"),
-        "{stdout}"
-    );
+    assert!(stdout.starts_with(&format!("seeds {seeds} of {seeds} ")), "{stdout}");
+    assert!(stdout.contains("\n2 runs"), "{stdout}");
     assert_eq!(sim(&["--seed", "7", "--budget", "5m"]).status.code(), Some(2), "for many seeds only");
 }
 
@@ -57,7 +56,8 @@ fn a_seed_that_catches_a_bug_is_told_with_the_way_to_see_it_again() {
     let failed = stdout.lines().find(|line| line.starts_with("seed ")).unwrap_or_else(|| panic!("{stdout}"));
     let seed = failed.split([' ', ':']).nth(1).unwrap_or_default();
     let replay = format!("cargo x replay sim {seed} --mutant caught-up-is-vote");
-    assert!(failed.contains(": P") && stdout.lines().any(|line| line.ends_with(&replay)), "{stdout}");
+    assert!(failed.contains(": P"), "{stdout}");
+    assert!(stdout.lines().any(|line| line.ends_with(&replay)), "{stdout}");
     assert_eq!(output.status.code(), Some(1));
     assert_eq!(sim(&["--seed", seed]).status.code(), Some(0), "without the bug");
 }

@@ -45,7 +45,8 @@ struct Waiters {
 impl Waiters {
     async fn add(&mut self, client: &Client) {
         let number = self.tasks.len();
-        let (client, order) = (client.clone(), self.order.clone());
+        let client = client.clone();
+        let order = self.order.clone();
         self.tasks.spawn(async move {
             let claim = client.lock(LOCK, ClaimOptions::default()).await.expect("the lock is obtained");
             order.lock().push(number);

@@ -76,10 +76,8 @@ fn light_plan() -> Plan {
 fn the_scripts_run_without_a_violation() {
     for (name, plan) in plans("golden/sim") {
         let report = assert_right(&name, &plan);
-        assert!(
-            report.figures.operations > 0 && report.figures.unknown < report.figures.operations,
-            "{name} shows nothing"
-        );
+        assert!(report.figures.operations > 0, "{name} shows nothing");
+        assert!(report.figures.unknown < report.figures.operations, "{name} shows nothing");
         assert_eq!(report.figures.noticed, report.figures.copies, "{name}: an older copy isn't noticed");
     }
 }

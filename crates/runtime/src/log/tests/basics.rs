@@ -182,7 +182,8 @@ fn opening_changes_nothing_and_a_life_without_a_commit_leaves_nothing() {
     for _ in 0..3 {
         let mut opened = open(&fs);
         assert_eq!(opened.recovery.segments, 1);
-        assert!(!opened.log.mark() && !opened.log.work());
+        assert!(!opened.log.mark());
+        assert!(!opened.log.work());
     }
     assert_eq!(fs.paths(), paths);
 }

@@ -151,7 +151,8 @@ fn a_sector_lost_below_a_mark_is_no_tear() {
     log.mark();
     drop(log);
     let (start, length) = frames_of(&fs, 1)[1];
-    assert!(length == 4096 && frames_of(&fs, 1).len() == 3);
+    assert_eq!(length, 4096);
+    assert_eq!(frames_of(&fs, 1).len(), 3);
     for sector in 0..8 {
         let fs = fs.fork(0);
         fs.edit(&segment(1), |bytes| bytes[start + sector * 512..][..512].fill(0));

@@ -146,7 +146,9 @@ fn lives(seed: u64, nth: Option<u64>, loss: Loss) -> (u64, Owner) {
 #[test]
 #[ignore = "slow: tries every place for the fault"]
 fn a_crash_at_every_operation_loses_nothing_that_was_durable() {
-    let (mut points, mut recycled, mut torn) = (0, 0, 0);
+    let mut points = 0;
+    let mut recycled = 0;
+    let mut torn = 0;
     for seed in 0..10 {
         let (operations, _) = lives(seed, None, Loss::Random);
         for nth in 1..=operations {
@@ -157,7 +159,9 @@ fn a_crash_at_every_operation_loses_nothing_that_was_durable() {
         points += operations;
     }
     println!("{points} crashes, {recycled} in recycled segments, {torn} torn frames there");
-    assert!(points >= 1200 && recycled >= 500 && torn >= 15, "{points}, {recycled}, {torn}");
+    assert!(points >= 1200, "{points}, {recycled}, {torn}");
+    assert!(recycled >= 500, "{points}, {recycled}, {torn}");
+    assert!(torn >= 15, "{points}, {recycled}, {torn}");
 }
 
 #[test]
@@ -173,7 +177,8 @@ fn a_crash_that_loses_all_or_only_the_process_is_survived_too() {
 #[test]
 #[ignore = "slow: many crashes"]
 fn many_lives_that_each_end_in_a_crash_lose_nothing() {
-    let (mut recycled, mut torn) = (0, 0);
+    let mut recycled = 0;
+    let mut torn = 0;
     for seed in 0..40 {
         let mut fs = SimFs::new(seed);
         let mut owner = Owner::default();
@@ -187,5 +192,6 @@ fn many_lives_that_each_end_in_a_crash_lose_nothing() {
         torn += owner.torn;
     }
     println!("{recycled} crashes in recycled segments, {torn} torn frames there");
-    assert!(recycled >= 50 && torn >= 5, "{recycled}, {torn}");
+    assert!(recycled >= 50, "{recycled}, {torn}");
+    assert!(torn >= 5, "{recycled}, {torn}");
 }

@@ -5,7 +5,8 @@ use crate::fs::sim::Loss;
 
 #[test]
 fn a_failed_sync_is_fatal_wherever_it_comes() {
-    let (mut fired, mut more) = (0, 0);
+    let mut fired = 0;
+    let mut more = 0;
     for nth in 1..200 {
         let fs = SimFs::new(6);
         let mut opened = open(&fs);
@@ -35,7 +36,8 @@ fn a_failed_sync_is_fatal_wherever_it_comes() {
         assert_eq!(log.commit_inline(states), Committed::Failed);
         log.append(vote(99, 1).as_record(), false);
         assert!(log.commit(states) > durable, "it never covers what comes later");
-        assert!(!log.work() && !log.mark());
+        assert!(!log.work());
+        assert!(!log.mark());
         assert_eq!(log.durable(), durable);
         let lost = fs.fork(nth).crash(Loss::Random);
         let found = votes(&open(&lost).records);
@@ -47,7 +49,8 @@ fn a_failed_sync_is_fatal_wherever_it_comes() {
         more += u64::from(read.last().is_some_and(|last| last.slot.unwrap().0 + 1 > acknowledged));
         assert_eq!(votes(&open(&fs.crash(Loss::All)).records).last(), read.last());
     }
-    assert!(fired > 50 && more > 20, "{fired}, {more}");
+    assert!(fired > 50, "{fired}, {more}");
+    assert!(more > 20, "{fired}, {more}");
 }
 
 #[test]
@@ -85,15 +88,18 @@ fn a_write_that_finds_no_room_is_done_again_and_counts_only_then() {
             log.append(vote(slot, 700 + slot as usize * 100).as_record(), false);
             if let Committed::Queued(frame) = log.commit_inline(states) {
                 refused += 1;
-                assert!(log.disk_full() && log.room() == Room::None);
+                assert!(log.disk_full());
+                assert_eq!(log.room(), Room::None);
                 let lost = fs.fork(slot).crash(Loss::Random);
                 let found = votes(&open(&lost).records).last().and_then(|last| last.slot);
-                assert!(found.is_none_or(|last| last.0 + 1 >= slot) && (found.is_some() || slot == 0));
+                assert!(found.is_none_or(|last| last.0 + 1 >= slot));
+                assert!(found.is_some() || slot == 0);
                 while log.durable() < frame {
                     log.work();
                 }
             }
-            assert!(!log.has_failed() && !log.disk_full());
+            assert!(!log.has_failed());
+            assert!(!log.disk_full());
             if slot % 9 == 8 {
                 log.release(GROUP, LIFE, Slot(slot - 3));
             }
@@ -195,17 +201,22 @@ fn a_full_disk_without_spares_stalls_and_goes_on_without_loss() {
             Committed::Failed => panic!("a full disk is no failure"),
         }
     };
-    assert!(log.disk_full() && !log.has_failed());
+    assert!(log.disk_full());
+    assert!(!log.has_failed());
     log.append(vote(slot, 80_000).as_record(), false);
     let large = log.commit(states);
-    assert!(!log.work() && log.durable() < queued);
+    assert!(!log.work());
+    assert!(log.durable() < queued);
     // There is space for spares, but not for the large frame.
     fs.set_capacity(Some(fs.used_bytes() + 3 * SEGMENT_BYTES as u64));
     while log.work() {}
-    assert!(log.durable() >= queued && log.durable() < large && log.disk_full());
+    assert!(log.durable() >= queued);
+    assert!(log.durable() < large);
+    assert!(log.disk_full());
     fs.set_capacity(None);
     while log.work() {}
-    assert!(log.durable() >= large && !log.disk_full());
+    assert!(log.durable() >= large);
+    assert!(!log.disk_full());
     drop(log);
     let fs = fs.crash(Loss::All);
     assert_eq!(votes(&open(&fs).records).len() as u64, slot + 1);
@@ -229,7 +240,8 @@ fn spares_that_are_only_kept_are_given_back_to_a_frame_that_needs_the_room() {
     log.work();
     assert!(log.disk_full());
     while log.work() {}
-    assert!(log.durable() >= large && fs.used_bytes() <= used);
+    assert!(log.durable() >= large);
+    assert!(fs.used_bytes() <= used);
     fs.set_capacity(None);
     for slot in 61..90 {
         put(&mut log, &vote(slot, 700));

@@ -63,7 +63,8 @@ fn number_at(bytes: &[u8], at: usize, width: usize) -> u64 {
 #[test]
 fn fuzz_the_newest_segment() {
     let (fs, newest) = disk();
-    let (whole, before) = (bytes_of(&fs, newest), opened(&fs, newest, None).unwrap());
+    let whole = bytes_of(&fs, newest);
+    let before = opened(&fs, newest, None).unwrap();
     let frames = frames(&whole);
     Target::new("log_newest", vec![whole.clone()]).memory(|_| 1 << 20).run(|bytes| {
         let after = opened(&fs, newest, Some(bytes));
@@ -83,7 +84,8 @@ fn fuzz_the_newest_segment() {
 #[test]
 fn fuzz_an_older_segment() {
     let (fs, newest) = disk();
-    let (older, before) = (newest - 1, opened(&fs, newest, None).unwrap());
+    let older = newest - 1;
+    let before = opened(&fs, newest, None).unwrap();
     Target::new("log_older", vec![bytes_of(&fs, older)]).memory(|_| 1 << 20).run(|bytes| {
         let after = opened(&fs, older, Some(bytes));
         if let Ok(after) = &after {
@@ -102,7 +104,8 @@ fn forge(bytes: &mut [u8]) {
     }
     let crc = crc32c::crc32c(&bytes[8..SECTOR_BYTES - 4]);
     bytes[SECTOR_BYTES - 4..SECTOR_BYTES].copy_from_slice(&crc.to_le_bytes());
-    let (salt, before) = (number_at(bytes, 24, 8), number_at(bytes, 80, 8));
+    let salt = number_at(bytes, 24, 8);
+    let before = number_at(bytes, 80, 8);
     let mut frame_end = 0;
     let sectors = (0..).step_by(SECTOR_BYTES).zip(bytes.chunks_exact_mut(SECTOR_BYTES)).skip(1);
     for (at, bytes) in sectors {

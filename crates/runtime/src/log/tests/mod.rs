@@ -33,7 +33,9 @@ const SEGMENT_BYTES: usize = 32 << 10;
 
 /// Options without threads, with two spares created in advance, at most five spares kept, and seeded salts.
 fn options() -> LogOptions {
-    let (segment_bytes, spares, spares_max) = (SEGMENT_BYTES as u64, 2, 5);
+    let segment_bytes = SEGMENT_BYTES as u64;
+    let spares = 2;
+    let spares_max = 5;
     let salt_seed = Some(7);
     LogOptions { segment_bytes, spares, spares_max, threads: false, salt_seed, ..LogOptions::new(OWNER) }
 }
@@ -48,7 +50,8 @@ fn segment(number: u64) -> PathBuf {
 
 /// Offset and length of each frame of a segment.
 fn frames(bytes: &[u8]) -> Vec<(usize, usize)> {
-    let (salt, mut at) = (u64_at(bytes, 24), SECTOR_BYTES);
+    let salt = u64_at(bytes, 24);
+    let mut at = SECTOR_BYTES;
     let mut frames = Vec::new();
     while let Some(header) = bytes.get(at..).and_then(|rest| Header::read(rest, salt, at as u64)) {
         frames.push((at, header.frame_bytes()));

@@ -49,7 +49,8 @@ fn a_log_on_a_real_disk_survives_restarts() {
 #[test]
 fn the_real_file_system_keeps_its_promises() {
     let dir = tempfile::tempdir().unwrap();
-    let (fs, path) = (RealFs, dir.path().join("a"));
+    let fs = RealFs;
+    let path = dir.path().join("a");
     let file = fs.create(&path).unwrap();
     assert!(fs.create(&path).is_err());
     file.preallocate(3 << 20).unwrap();
@@ -72,7 +73,8 @@ fn the_real_file_system_keeps_its_promises() {
 #[test]
 fn writes_of_whole_sectors_and_others_are_read_alike() {
     let dir = tempfile::tempdir().unwrap();
-    let (fs, path) = (RealFs, dir.path().join("a"));
+    let fs = RealFs;
+    let path = dir.path().join("a");
     let file = fs.create(&path).unwrap();
     file.preallocate(1 << 20).unwrap();
     let mut expected = vec![0; 1 << 20];

@@ -65,7 +65,8 @@ fn a_steady_load_recycles_nearly_all_and_takes_no_more_room_than_before() {
         let fs = SimFs::new(3);
         let mut log = open(&fs).log;
         log.set_spares_max(spares_max);
-        let (mut peak, mut recycled) = (0, 0);
+        let mut peak = 0;
+        let mut recycled = 0;
         for round in 0..20 {
             recycled += work(&fs, &mut log, round * 25..round * 25 + 25, |_| 700);
             peak = peak.max(fs.used_bytes());
@@ -120,7 +121,8 @@ fn a_recycled_spare_holds_zeros_and_its_last_life_only() {
 fn an_old_frame_at_the_very_place_of_the_next_one_is_none() {
     let (fs, slot) = recycled_log();
     let (newest, end) = end_of_newest(&fs);
-    let (bytes, before) = (fs.contents(&segment(newest)), header(&fs, newest).recycled_from);
+    let bytes = fs.contents(&segment(newest));
+    let before = header(&fs, newest).recycled_from;
     let old = Header::read(&bytes[end..], before, end as u64).expect("old frames begin where new ones do");
     assert!(is_of(&bytes[end + 512..], before, end as u64 + 512), "and are whole");
     let opened = open(&fs);
@@ -149,7 +151,8 @@ fn a_frame_torn_over_an_old_one_is_dropped_whichever_sectors_are_missing() {
         sectors
     };
     let sectors = whole.len() / SECTOR_BYTES;
-    assert!(sectors == 5 && before.len() > end + whole.len());
+    assert_eq!(sectors, 5);
+    assert!(before.len() > end + whole.len());
     for there in 0..1 << sectors {
         let mut bytes = before.clone();
         for sector in (0..sectors).filter(|sector| there >> sector & 1 == 1) {
@@ -205,7 +208,8 @@ fn a_flipped_bit_in_the_last_frame_of_a_recycled_segment_is_corruption() {
 
 #[test]
 fn power_that_goes_while_segments_are_recycled_leaves_a_log_that_goes_on() {
-    let (mut points, mut left) = (0, 0);
+    let mut points = 0;
+    let mut left = 0;
     for loss in [Loss::Random, Loss::All, Loss::Nothing] {
         for nth in 1.. {
             let fs = SimFs::new(nth);
@@ -237,7 +241,8 @@ fn power_that_goes_while_segments_are_recycled_leaves_a_log_that_goes_on() {
             }
         }
     }
-    assert!(points > 25 && left > 3, "{points}, {left}");
+    assert!(points > 25, "{points}, {left}");
+    assert!(left > 3, "{points}, {left}");
 }
 
 #[test]
@@ -285,7 +290,8 @@ fn a_live_segment_that_reads_as_a_spare_is_missed() {
     let first_live = header(&fs, newest).first_live;
     assert!(first_live < newest);
     for number in first_live..=newest {
-        let (salt, before) = (header(&fs, number).salt, header(&fs, number).recycled_from);
+        let salt = header(&fs, number).salt;
+        let before = header(&fs, number).recycled_from;
         for (named, recycled_from) in [(newest + 9, salt), (number, salt), (number, before)] {
             let fs = fs.fork(0);
             let spare = SpareHeader { number: named, recycled_from };

@@ -31,7 +31,8 @@ fn no_write_changes_a_physical_sector_in_part() {
             let bytes = fs.contents(&segment(number));
             let FirstSector::Segment(header) = first_sector(&bytes) else { continue };
             let ends: Vec<_> = frames(&bytes).into_iter().map(|(at, length)| at + length).collect();
-            assert!(!ends.is_empty() && ends.iter().all(|end| end.is_multiple_of(PHYSICAL_SECTOR_BYTES)));
+            assert!(!ends.is_empty());
+            assert!(ends.iter().all(|end| end.is_multiple_of(PHYSICAL_SECTOR_BYTES)));
             recycled += u64::from(header.recycled_from != 0);
         }
     }
@@ -97,11 +98,13 @@ fn what_fills_a_frame_says_nothing_to_readers_that_know_no_filler() {
             let mut replayed = Replayed::default();
             for record in Records::new(filler) {
                 let record = record.unwrap();
-                assert!(record.is_filler() && record.slot.is_none());
+                assert!(record.is_filler());
+                assert!(record.slot.is_none());
                 replayed.replay((record.group, record.generation), record.bytes).unwrap();
                 filled += 1;
             }
-            assert!(replayed.groups.is_empty() && replayed.genesis.is_none());
+            assert!(replayed.groups.is_empty());
+            assert!(replayed.genesis.is_none());
             assert_eq!(replayed.instances, Default::default());
         }
     }

@@ -71,7 +71,8 @@ fn what_comes_during_a_sync_becomes_one_frame_and_counts_as_unsynced() {
         })
         .collect();
     assert!(frames.iter().all(|frame| *frame == second.0 + 1), "{frames:?}");
-    assert!(log.unsynced_bytes() > 190 && log.durable() == first);
+    assert!(log.unsynced_bytes() > 190);
+    assert_eq!(log.durable(), first);
     log.append(vote(20, 10).as_record(), false);
     let Committed::Queued(last) = log.commit_inline(states) else { panic!("waits behind no other sync") };
     fs.hold_syncs(false);
@@ -184,7 +185,8 @@ fn power_may_go_at_any_time_under_threads() {
         drop(log);
         assert!(fatal.lock().len() <= 1);
         let slots: Vec<_> = votes(&open(&fs).records).iter().map(|record| record.slot.unwrap().0).collect();
-        let (first, end) = (slots.first().copied().unwrap_or(0), slots.last().map_or(0, |last| last + 1));
+        let first = slots.first().copied().unwrap_or(0);
+        let end = slots.last().map_or(0, |last| last + 1);
         assert_eq!(slots, (first..end).collect::<Vec<_>>(), "seed {seed}");
         assert!(end >= acknowledged, "seed {seed}: {end} of {acknowledged}");
         assert!(first <= (frames.len() as u64).saturating_sub(10), "seed {seed}: {first} is the first");

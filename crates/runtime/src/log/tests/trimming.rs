@@ -25,7 +25,8 @@ fn released_segments_go_with_the_next_frame_and_live_records_stay() {
     let fs = SimFs::new(5);
     let mut log = open(&fs).log;
     fill(&mut log, 0..60);
-    let (segments, bytes) = (log.segments(), log.disk_bytes());
+    let segments = log.segments();
+    let bytes = log.disk_bytes();
     log.release(GROUP, LIFE, Slot(40));
     assert!(log.segments() < segments);
     assert_eq!(log.disk_bytes(), bytes, "not before it is durable that they may go");
@@ -37,7 +38,8 @@ fn released_segments_go_with_the_next_frame_and_live_records_stay() {
     let opened = open(&fs);
     let slots = slots_of(&opened.records, GROUP);
     assert_eq!(slots, (slots[0]..60).collect::<Vec<_>>());
-    assert!(slots[0] > 30 && slots[0] <= 40);
+    assert!(slots[0] > 30);
+    assert!(slots[0] <= 40);
     assert_eq!(opened.records[0].1, state("of all"));
 }
 
@@ -162,6 +164,7 @@ fn the_idle_log_stays_small_over_many_restarts() {
             log.reappended(GROUP, LIFE, pinned.since);
         }
         log.mark();
-        assert!(log.segments() <= 4 && log.disk_bytes() < 8 * SEGMENT_BYTES as u64);
+        assert!(log.segments() <= 4);
+        assert!(log.disk_bytes() < 8 * SEGMENT_BYTES as u64);
     }
 }

@@ -96,7 +96,8 @@ fn add_watchers(plan: &mut Plan, rng: &mut Prng) {
         let keys = *rng.pick(&["*", "*", "*", "r*", "l*", "e*", "r0", "log0"]);
         let watching =
             Watching { keys: watched_keys(keys), from_start: rng.chance(400), previous: rng.chance(300) };
-        let (kills, pause_ms) = (rng.below(4), *rng.pick(&[100, plan.calm_ms / 3]));
+        let kills = rng.below(4);
+        let pause_ms = *rng.pick(&[100, plan.calm_ms / 3]);
         let mut wait = || Step::Wait(rng.between(1, pause_ms));
         let mut steps = vec![wait(), Step::Watch(watching.clone())];
         for _ in 0..kills {
@@ -109,7 +110,8 @@ fn add_watchers(plan: &mut Plan, rng: &mut Prng) {
 /// Adds one or two clients that take snapshots. The first client ends with a backup.
 fn add_snapshots(plan: &mut Plan, rng: &mut Prng) {
     for client in (30..).take(*rng.pick(&[1, 1, 2])) {
-        let (mut steps, pause_ms) = (Vec::new(), *rng.pick(&[100, plan.calm_ms / 3]));
+        let mut steps = Vec::new();
+        let pause_ms = *rng.pick(&[100, plan.calm_ms / 3]);
         for _ in 0..rng.between(1, 4) {
             steps.extend([
                 Step::Wait(rng.between(1, pause_ms)),
@@ -178,7 +180,8 @@ fn add_large_transactions(plan: &mut Plan) {
 /// Adds two clients that write and delete batches of keys in one shard each, and look for half batches.
 fn add_batches(plan: &mut Plan, rng: &mut Prng) {
     for client in [40, 41] {
-        let (prefix, count) = (format!("{{k{client}}}"), *rng.pick(&[2, 16, 128]));
+        let prefix = format!("{{k{client}}}");
+        let count = *rng.pick(&[2, 16, 128]);
         let ends = Step::Look(vec![format!("{prefix}0"), format!("{prefix}{}", count - 1)]);
         let mut steps = Vec::new();
         for _ in 0..rng.between(1, 4) {

@@ -41,14 +41,16 @@ struct File {
 /// Returns a version of the new timeline.
 pub(super) async fn check(sites: &mut [Site; 2], operator: &Operator, old: Side) -> Result<u64, String> {
     operator.observer.begin_failover();
-    let (plan, clusters) = (sites[0].plan.clone(), sites.each_ref().map(Site::cluster));
+    let plan = sites[0].plan.clone();
+    let clusters = sites.each_ref().map(Site::cluster);
     let client = sites[old as usize]
         .cluster()
         .client_within(CHECK_TIMEOUT)
         .await
         .map_err(|error| error.to_string())?;
     client.get(LAST.as_bytes(), Consistency::Linearizable).await.map_err(|error| error.to_string())?;
-    let (acknowledged, mut file) = (RefCell::default(), File::default());
+    let acknowledged = RefCell::default();
+    let mut file = File::default();
     let prolonged = RefCell::default();
     let others = async {
         let expiry = async {
@@ -80,7 +82,8 @@ pub(super) async fn check(sites: &mut [Site; 2], operator: &Operator, old: Side)
         (synced_ms, _) = async { tokio::join!(recover, suffer_faults(sites)) } => synced_ms?,
         () = others => unreachable!("the clients write until they are stopped"),
     };
-    let (acknowledged, pair) = (acknowledged.take(), both(sites));
+    let acknowledged = acknowledged.take();
+    let pair = both(sites);
     let failed = |error: client::Error| format!("a call fails after the failover: {error}");
     let mut values: Values = pair.scan(PREFIX).await.map_err(failed)?;
     check_moment(

@@ -142,8 +142,9 @@ async fn switch_under_load(
     for (side, cluster) in Side::BOTH.into_iter().zip(&clusters) {
         let mut ending = ending::reach(cluster, Clients::none(), 0).await;
         if side == Side::Source {
-            let (history, snapshots, calls) =
-                (clients.recorder.history(), clients.snapshots.reads(), clients.calls.taken());
+            let history = clients.recorder.history();
+            let snapshots = clients.snapshots.reads();
+            let calls = clients.calls.taken();
             ending = Ending { history, snapshots, calls, contents: contents.clone(), healed_us, ..ending };
         }
         cluster.observer.observe(&Observation::Ended(&ending));

@@ -88,7 +88,8 @@ impl Operator {
     pub(super) async fn switch_and_kill(&self) -> String {
         let switch = async |pauses_ms| loop {
             sleep(self.time(pauses_ms)).await;
-            let (to, pause) = (Side::BOTH[self.below(2) as usize], self.time(&[300, 3_000, 3_000]));
+            let to = Side::BOTH[self.below(2) as usize];
+            let pause = self.time(&[300, 3_000, 3_000]);
             match self.attempt(async |process| process.switch_over(to, pause).await).await {
                 Ok(pause) => {
                     self.observer.count(|figures| figures.switchovers += u64::from(pause.flatten().is_some()))
