@@ -24,6 +24,7 @@ const OTHER_CRATES: &[&str] = &[
     "crates/service",
     "crates/wire",
     "testing/simulated",
+    "testing/testkit",
     "tools/kvmirror",
     "tools/kvmon",
     "tools/kvredis",

@@ -255,7 +255,9 @@ impl Clients {
 /// Checks the guarantees that hold only without faults. The clients of the plan have finished.
 pub(super) async fn check_calm_guarantees(plan: &Plan, cluster: &Cluster) {
     if plan.is_held {
-        upgrade::check_hold(cluster).await;
+        for breach in upgrade::breaches(&cluster.access, &cluster.endpoints).await {
+            cluster.violated("P21", breach);
+        }
     }
     filling::check_drain(cluster, plan).await;
     if let Some(keys_max) = plan.keys_max {

@@ -140,7 +140,10 @@ impl Cluster {
             self.observer.violated(Violation { property: "P10", detail });
         }
         if self.is_held && served.is_ok() {
-            upgrade::hold(&self).await;
+            let has_arrived = upgrade::hold(&self.access, &self.endpoints, self.bound()).await;
+            if !has_arrived {
+                self.violated("P21", "a hold doesn't reach all nodes".to_owned());
+            }
         }
         self.began = Instant::now();
         self.observer.trace_line(|| "---- the cluster is ready".to_string());
