@@ -124,6 +124,7 @@ impl<'a, E: FnMut(Option<RequestStamp>) -> Bytes> Calling<'a, E> {
             Ok((key, engine.take_event(key)))
         })?;
         let mut calling = Calling { shared, key: Some(key), encode };
+        // Usually there is room at once, and the call is sent before its first poll. Otherwise `poll` sends it.
         if let Some(Event::Granted(stamp)) = event {
             calling.submit(key, stamp, now);
         }
@@ -131,6 +132,7 @@ impl<'a, E: FnMut(Option<RequestStamp>) -> Bytes> Calling<'a, E> {
     }
 
     fn submit(&mut self, key: Key, stamp: Option<RequestStamp>, now: Instant) {
+        // Encoding copies the value, so it happens outside the engine's lock.
         let body = (self.encode)(stamp);
         self.shared.with(|engine| engine.submit(key, body, now));
     }

@@ -221,6 +221,7 @@ async fn serve(shared: &Shared, link: LinkId, opened: Opened) -> Result<Infallib
             shared.with(|engine| engine.on_role(link, hello));
         }
         let table = frame.routing.or(frame.hello.and_then(|hello| hello.routing));
+        // Decode the answers before taking the engine's lock, and then handle the whole frame under it.
         let mut answers: Vec<_> = frame.answers.into_iter().map(|a| (a.id, decode(a.result))).collect();
         if shared.observer().is_some_and(Observer::drops_replies) {
             answers.retain(|(_, response)| !matches!(response, Response::Reply(_)));

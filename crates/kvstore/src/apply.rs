@@ -81,6 +81,7 @@ impl Store {
             extensions::remove_expired(self);
         }
         let mut step = Step::new(&mut reply, led_ms_before);
+        // Timeouts follow the time in the batch, so all replicas see them at the same place in the log (P5).
         if before.0 / EXPIRE_EVERY_MS != self.log_time.0 / EXPIRE_EVERY_MS {
             if self.last_batch.clears_backlog() {
                 backlog::sweep_sessions(self);
@@ -89,6 +90,7 @@ impl Store {
                 expire_waiters(self, &mut step);
             }
         }
+        // Apply the requests in the order of the batch. Each sees the effects of those before it.
         let mut next = view;
         for (at, request) in view.enumerate() {
             if at.is_multiple_of(PREFETCHED) {
@@ -102,6 +104,7 @@ impl Store {
                 }
             }
         }
+        // Expired keys are removed after the requests, so a renewal in this batch still comes in time (P12).
         if view.tick.is_some() {
             extensions::end_mirror_pauses(self, &mut step);
             settle(self, &mut step);
@@ -200,6 +203,7 @@ fn start_bundles_for(store: &mut Store, formats: Formats) {
 
 /// Applies a client's request, from the log or after it has waited. The reply may come in a later step.
 fn apply_request(store: &mut Store, bytes: &[u8], formats: Formats, step: &mut Step<'_>) {
+    // The log may contain any bytes, so every replica checks the request again, with the same result (P5).
     let mut request = match Request::read(bytes) {
         Ok(request) => request,
         Err(id) => return step.reply(id, Reply::Refused(Refusal::Invalid)),
@@ -265,6 +269,7 @@ fn apply_unlocked(store: &mut Store, request: &Request<&[u8]>, head: &Head) -> R
         Ok(charge) => charge,
         Err(refusal) => return Ok(Reply::Refused(refusal)),
     };
+    // The shard checks that it serves here (P8) and that the request is new (P9), and then executes it.
     let reply = store.apply_single(request, head)?;
     if matches!(request.op, Op::PutFor { .. } | Op::Claim { .. } | Op::Expire { .. }) {
         store.last_batch.add_deadlines(1);

@@ -293,6 +293,7 @@ impl Row {
         self.ack_through = self.ack_through.max(head.ack_through);
         self.newest_sent_at = self.newest_sent_at.max(head.sent_at);
         digest.add(self.head_hash(shard, client), ROW_BYTES);
+        // These replies aren't needed any more: `check` refuses their requests as acknowledged or expired (P9).
         while let Some(first) = self.outcomes.front()
             && Row::passes(first, self.ack_through, context)
         {
@@ -309,6 +310,7 @@ impl Row {
         };
         digest.add(outcome.hash(shard, client), outcome.bytes());
         self.reply_bytes += reply_bytes(reply);
+        // Requests of one client may arrive out of order, so the new outcome isn't always the last.
         let (Ok(at) | Err(at)) = self.place(head.sequence);
         self.outcomes.insert(at, outcome);
     }
@@ -361,9 +363,11 @@ impl Sessions {
     ) -> (Reply, bool) {
         let clients = self.rows.len() as u64;
         let mut row = self.rows.get_mut(&head.client);
+        // A retry gets the stored reply. A request so old that its reply may be forgotten is refused (P9).
         if let Some(answer) = check(row.as_deref().map(Arc::as_ref), head, recorded, context, clients) {
             return (answer, false);
         }
+        // The effect and its reply enter the state in one step, so no checkpoint has one without the other.
         let reply = execute(digest);
         let outcome = recorded.then_some(&reply);
         match &mut row {

@@ -194,6 +194,7 @@ fn write_new<P: PageStore, S: StateMachine>(
     for state in states {
         writer.write_group(state)?;
     }
+    // Until `publish` replaces `CURRENT`, a crash leaves the old checkpoint in force (P6).
     let current = writer.finish(number)?;
     publish(data_dir, &current)?;
     Ok(current)

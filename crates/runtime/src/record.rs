@@ -284,13 +284,16 @@ impl Replayed {
             LogRecord::Write(_) | LogRecord::State { .. } if is_over => {
                 self.groups.entry(instance).or_default();
             }
+            // A promise, a vote, a chosen entry, or a note on earlier votes. `paxos::durable` combines them.
             LogRecord::Write(write) => self.groups.entry(instance).or_default().durable.replay(write),
+            // This record stands for deleted segments. It restores their promise (P1), but confirms no vote (P4).
             LogRecord::State { promised, chosen_end, trimmed_end } => {
                 let replayed = self.groups.entry(instance).or_default();
                 replayed.durable.replay(Write::Promised(promised));
                 if mutants::is_on(Mutant::StateConfirmsVotes) {
                     replayed.durable.replay(Write::ChosenEnd(chosen_end));
                 }
+                // A checkpoint covers the slots below. Some of their records may be gone, so the rest is dropped, too.
                 replayed.trimmed_end = replayed.trimmed_end.max(trimmed_end);
                 replayed.durable.trim(trimmed_end);
             }

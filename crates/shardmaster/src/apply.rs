@@ -25,6 +25,7 @@ impl Master {
         let Some(request) = request else {
             return (Request::id_of(bytes), Reply::Refused(Refusal::Invalid));
         };
+        // A retry gets the stored reply. Executing a swap twice, for example, would undo it (P9).
         let request_hash = xxh3_64(bytes);
         if let Some(reply) = self.memory.reply(request.id, request_hash, &self.history) {
             return (request.id, reply);
@@ -95,6 +96,7 @@ impl Master {
         };
         match result {
             Ok(reply) => {
+                // Any command may leave a shard at the wrong group, so start and cancel moves in the same step.
                 self.settle();
                 reply
             }

@@ -100,6 +100,7 @@ impl Master {
     }
 
     fn step_move(&mut self, shard: ShardId, epoch: Epoch, from: GroupRef, report: &Report) {
+        // Reports arrive late and twice. The epoch tells whether this one is about the present move (P8).
         let Some(moving) = self.moves.get(&shard).copied().filter(|moving| moving.epoch == epoch) else {
             return;
         };
@@ -110,6 +111,7 @@ impl Master {
                 self.moves.insert(shard, Move { phase, ..moving });
             }
             Step::Complete => {
+                // The destination serves already. Record that for routing, and have the source drop its frozen copy.
                 self.moves.remove(&shard);
                 self.leave_behind(OrphanedCopy {
                     shard,
@@ -180,6 +182,7 @@ impl Master {
         let Some(to) = self.groups.get(&row.desired).map(|group| group.group_ref) else { return };
         let moving = Move { shard, epoch: row.next_epoch, from: row.owner.group, to, phase: Phase::Ordered };
         self.moves.insert(shard, moving);
+        // An epoch is used once, even if its move is cancelled. So groups can tell late commands from new ones (P8).
         if let Some(row) = self.rows.get_mut(usize::from(shard.0)) {
             row.next_epoch = Epoch(row.next_epoch.0 + 1);
         }

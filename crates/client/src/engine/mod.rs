@@ -203,6 +203,8 @@ impl Engine {
         if self.calls.len() == 1 {
             self.ticker.hurry_from(TickRate::Parked, &mut self.wakers);
         }
+        // Each call passes the admission queue, which grants it room and gives a write its sequence number. The calls
+        // of a lock's holder go first, so that other calls can't make it lose the lock.
         if is_urgent {
             self.admission.push_urgent(key);
         } else {
@@ -304,6 +306,7 @@ impl Engine {
         let Some(call) = self.calls.get_mut(key) else { return };
         debug_assert!(!call.is_waiting(), "no call bypasses admission");
         debug_assert!(!call.is_done(), "a finished call isn't sent again");
+        // First find the group. The routing table may be outdated, but then the group refuses the call (P8).
         let group = match call.target {
             Target::Shard(shard) => self.cluster.router.owner(shard),
             Target::Group(id) => self.cluster.router.serving(id),
@@ -317,6 +320,7 @@ impl Engine {
             };
         };
         call.group = group;
+        // Then find the node. The leader is only a guess, too, which a redirect corrects.
         let route = if call.is_stale_read() {
             let skipped = call.retries.as_ref().map_or(0, |retries| retries.skipped_members);
             self.cluster.route_to_member(group, skipped)
@@ -476,6 +480,7 @@ impl Engine {
     ///
     /// A result ends the call, whichever attempt it belongs to. For refusals, see [`refusal`].
     fn on_answer(&mut self, id: u64, link: LinkId, response: Response, now: Instant) {
+        // The id names the call and the attempt. The call may have ended meanwhile.
         let (key, number) = Key::from_wire(id);
         let Some(call) = self.calls.get_mut(key) else { return };
         let Some((open, is_newest)) = call.attempts.close(number, ATTEMPT_MASK) else { return };
@@ -485,6 +490,7 @@ impl Engine {
         let action = match response {
             Response::Reply(Reply::Refused(refused)) => refusal::refused_by_log(&refused, call, attempt),
             Response::Refused(refused) => {
+                // This attempt may still be executed. If the call fails later, its error must say so.
                 if refused.unknown {
                     call.attempts.mark_unknown();
                 }
@@ -585,6 +591,7 @@ impl Engine {
         self.cluster.on_wrong_group(shard, call.group, owner, leader, now);
         let knows_other_group = self.cluster.router.owner(shard).is_some_and(|owner| owner != call.group);
         let retries = call.retries_mut();
+        // Without a better guess, or after too many redirects, an immediate attempt would only be refused again.
         if !knows_other_group || retries.redirects >= REDIRECTS_MAX {
             return self.retry(key, Setback::WrongGroup, now);
         }

@@ -42,6 +42,7 @@ impl Executor {
         }
         self.time.prepare(&mut call).await;
         extensions::limit_stamp(&self.gate.stamps, &mut call);
+        // The tenant pays here, at the node that executes the call, and not at one that forwards it.
         let ticket = match self.gate.issue(group, &mut call, cost) {
             Ok(ticket) => ticket,
             Err(refusal) => return Some(extensions::throttled(refusal)),

@@ -124,11 +124,14 @@ enum Next {
 fn decide(tried: Tried, node: NodeId, time: TimeLeft, last: &mut Option<GroupAnswer>) -> Next {
     let gives_up = time != TimeLeft::Enough;
     let next = match tried {
+        // The group doesn't serve the shard now. The next try looks up the owner again.
         Tried::Answered(answer) => {
             *last = Some(answer);
             Next::Retry(Some(node))
         }
+        // The refusal doesn't point to another node, so the caller gets it.
         Tried::Refused(refused) if !is_for_another(&refused) => return Next::Fail(refused),
+        // Follow the redirect, if it names another node.
         Tried::Refused(refused) => {
             if refused.code() == v1::Code::NoLeader {
                 *last = None;
@@ -139,7 +142,10 @@ fn decide(tried: Tried, node: NodeId, time: TimeLeft, last: &mut Option<GroupAns
         Tried::Silent if time == TimeLeft::CallOver => Next::TimeOut,
         Tried::Silent => Next::Retry(None),
     };
-    last.take_if(|_| gives_up).map_or(next, Next::Return)
+    if gives_up && let Some(answer) = last.take() {
+        return Next::Return(answer);
+    }
+    next
 }
 
 impl CallBudget {
@@ -274,6 +280,7 @@ impl Forwarder {
         let call = &admitted.call;
         let began = Instant::now();
         let mut node = self.first_node(to, call);
+        // The position in the search among the group's members, once it has begun.
         let mut turn = None;
         let mut pause = PAUSE_MIN;
         let mut time_limit = TRY;
@@ -284,6 +291,7 @@ impl Forwarder {
         let mut slow = None;
         let mut asked = Vec::new();
         loop {
+            // Look up the group for each try, because the shard may have moved since the last one.
             let group = match to {
                 // The group may be removed meanwhile.
                 Destination::Group(group) => {
@@ -294,6 +302,8 @@ impl Forwarder {
             let Some(group) = group else {
                 return Err(budget.end(status_of(&refusal_of(&Rejected::UnknownGroup))));
             };
+
+            // Try once. Each try sends the same bytes, so the shard recognises a repeated write (P9).
             let tried = if node == here {
                 self.try_here(group, admitted, budget).await
             } else {
@@ -302,11 +312,16 @@ impl Forwarder {
                     .map_err(|refused| budget.end(status_of(&refused)))?
             };
             if node != here {
-                // No node refuses a call and names itself as the leader.
-                let has_failed = matches!(&tried, Tried::Refused(it) if it.code() == v1::Code::NotLeader && it.leader == node.0);
+                // No node refuses a call and names itself as the leader. `try_at` makes up such a refusal if the call
+                // didn't get there.
+                let names_itself = |it: &v1::Refusal| it.code() == v1::Code::NotLeader && it.leader == node.0;
+                let has_failed = matches!(&tried, Tried::Refused(it) if names_itself(it));
                 unreachable = has_failed.then_some(node);
                 self.update_leader(group, node, call, &tried);
             }
+
+            // An answer ends the call, unless it says that the shard is elsewhere. If this try may still execute a
+            // write, remember that: a later refusal must not tell the caller that nothing happened.
             match tried {
                 Tried::Answered(answer) if answer.is_elsewhere() && self.context.mirror_role.is_passive() => {
                     return Err(budget.end(not_primary()));
@@ -323,6 +338,9 @@ impl Forwarder {
                     time_limit = (time_limit * 2).min(CALL_TIMEOUT);
                 }
             }
+
+            // Decide whether to try again. If a redirect names the node that was silent, the leader is slow and not
+            // missing, so the time limit of the search doesn't apply.
             let has_slow_leader = slow.is_some()
                 && slow != unreachable
                 && matches!(&tried, Tried::Refused(it) if leader_in(it) == slow);
@@ -339,6 +357,8 @@ impl Forwarder {
                 // A replica that lags may never receive the shard.
                 Next::Retry(next) => next.filter(|next| *next != node || !is_stale_read(call)),
             };
+
+            // Choose the next node. Pause unless this try has brought news, because an election takes time.
             let is_named_here = node == here && next.is_some_and(|next| next != here);
             asked.push(node);
             node = next.unwrap_or_else(|| self.any_of(group, &mut turn));
@@ -476,10 +496,12 @@ impl Forwarder {
         time_limit: Duration,
         budget: &CallBudget,
     ) -> Result<Tried, v1::Refusal> {
+        debug_assert_ne!(node, self.context.directory.node, "a node doesn't forward to itself");
         // The caller may be able to reach the node.
         let unreachable = || Ok(Tried::Refused(self.context.directory.led_by(node)));
         let generation =
             self.context.directory.table().groups.get(&group).map_or(0, |group| group.generation.0);
+        // A large request gets more time for its transfer, but no try outlasts the call.
         let bytes = match &admitted.call {
             Call::Write { request, .. } => request.len(),
             Call::Read { .. } => 0,
@@ -489,6 +511,7 @@ impl Forwarder {
         let time_limit = time_limit.min(budget.until.saturating_duration_since(Instant::now()));
         let call =
             v1::ForwardedCall { call: Some(on_the_wire(admitted, group)), generation, ..Default::default() };
+        // Share a message with other calls to the same node if possible.
         let mut answer = pin!(async {
             if let Some(queue) = budget.queue.as_ref().or_else(|| self.shared_queue(admitted, &call))
                 && let Queued::Sent(answer) = queue.forward(&self.groups, node, call.clone()).await
@@ -507,6 +530,8 @@ impl Forwarder {
         {
             outcome = timeout(LEADER_CHECK_INTERVAL.min(budget.time_left()), &mut answer).await;
         }
+        // An error counts as a refusal only if the call certainly wasn't executed. After a timeout or any other error,
+        // the try is silent, and the outcome of a write is unknown.
         let result = match outcome {
             Ok(None) => return unreachable(),
             Ok(Some(Ok(answer))) => {

@@ -259,6 +259,7 @@ impl Incoming {
         self.stats.traffic.calls.fetch_add(frame.calls.len() as u64, Ordering::Release);
         let stopping = self.context.lifecycle.phase() > Phase::Serving;
         let mut traced = frame.traced.into_iter().peekable();
+        // Check each call, and collect it with the others for its group. A bad call is refused alone.
         for call in frame.calls {
             let id = call.id;
             let group = GroupId(call.group);
@@ -270,12 +271,13 @@ impl Incoming {
             let span =
                 trace.and_then(|trace| self.stats.spans.begin(&self.context.env, op, &trace.traceparent));
             let admitted = admitted.map_err(Denial::Rejected);
-            if let Err(denial) =
-                admitted.and_then(|admitted| self.take(id, group, timeout_ms, admitted, span.as_ref()))
-            {
+            let taken =
+                admitted.and_then(|admitted| self.take(id, group, timeout_ms, admitted, span.as_ref()));
+            if let Err(denial) = taken {
                 self.reject(id, op, span.as_ref(), &denial);
             }
         }
+        // Submit them together, so that the node isn't woken for each call.
         for group in &mut self.by_group {
             group.submit(None);
         }
@@ -289,11 +291,13 @@ impl Incoming {
         mut admitted: Admitted,
         span: Option<&Arc<CallSpan>>,
     ) -> Result<(), Denial> {
+        // Check the caller's permissions and its tenant's rate.
         let ticket = self.gate.check(self.restricted.as_deref(), id, group, &mut admitted)?;
         let Admitted { call, op, about, cost } = admitted;
         let reply_loss = self.reply_loss.clone().filter(|_| faults::is_counted(op, cost));
         let calls_max = self.calls_max;
         let of = self.calls_to(group).ok_or(Denial::Rejected(Rejected::UnknownGroup))?;
+        // The limit is per group, so that a stuck group doesn't block the stream's calls to others.
         if of.sink.in_flight.load(Ordering::Relaxed) >= calls_max {
             return Err(Denial::Rejected(Rejected::Busy));
         }
@@ -339,6 +343,9 @@ impl GroupCalls {
         if self.calls.is_empty() {
             return;
         }
+        debug_assert_eq!(self.calls.len(), self.ids.len(), "the number of a call is its index in `ids`");
+        debug_assert!(self.calls.len() <= CALLS_PER_SINK, "`push` submits before a sink is overfull");
+        // Nothing waits for the answers. The node passes each to this sink, which adds it to the response stream.
         let mut sink: Arc<dyn Sink<Machine>> = Arc::new(MeteredSink {
             sink: self.sink.clone(),
             stats: self.sink.stats.clone(),
@@ -406,6 +413,7 @@ impl Sink<Machine> for GroupSink {
 impl GroupSink {
     fn send_answer(&self, call: u64, result: CallResult<Machine>, log_time: u64) {
         self.answered(call);
+        // The node passes the highest log time on to its clients, which stamp their writes with it (P9).
         self.context.raise_log_time(log_time);
         let too_slow = match result {
             CallResult::Reply(machine::Reply::Store(Reply::Refused(Refusal::Quota(refusal)))) => {

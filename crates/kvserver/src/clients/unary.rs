@@ -161,12 +161,14 @@ impl Unary {
         connection: Option<Arc<Connection>>,
         budget: &mut CallBudget,
     ) -> Result<(Answer, Option<BacklogPermit>), Status> {
+        // Check the query here, so that an invalid one is never forwarded.
         let shards = self.context.directory.shards();
         let admitted =
             consistency(consistency_number).and_then(|consistency| admit_query(shards, query, consistency));
         let admitted =
             admitted.map_err(|rejected| self.rejected(&rejected))?.with_lock_token(budget.lock_token);
         admitted.about.count(&self.stats.loads);
+        // Ask the group. A large answer must also reserve memory until it has been sent.
         let mut held = None;
         let (answer, held) = loop {
             match self.forwarder.ask(to, &admitted, budget).await? {
@@ -210,6 +212,7 @@ impl Unary {
     async fn write(&self, head: &Head, op: Op, session: Option<v1::Session>) -> Result<Reply, Status> {
         let has_session = session.is_some();
         let refuse = |status| if has_session { status } else { head.end_without_session(status) };
+        // The call keeps its place among those in progress until this function returns.
         let (_place, mut budget) = self.enter(head).map_err(refuse)?;
         if let Some(caller) = restricted_caller(&head.extensions) {
             check_write(caller, &op).map_err(|denied| budget.end(status_denied(denied)))?;
@@ -223,6 +226,8 @@ impl Unary {
             op => self.shard_of(op.key().unwrap_or_default()).map_err(refuse)?,
         };
         let reply_loss = head.extensions.get::<ClientFaults>().filter(|_| faults::is_op_counted(&op));
+        // Every write needs a session, so that its retries take effect only once (P9). A caller without one borrows
+        // this node's. That covers the retries of the node, but not those of the caller.
         let reply = match session {
             Some(session) => {
                 budget.in_a_session();
@@ -242,6 +247,7 @@ impl Unary {
                 reply
             }
         };
+        // Every other reply becomes an error status.
         match reply {
             Reply::Written { .. } | Reply::Deleted { .. } | Reply::Number { .. } => {}
             Reply::Txn(_) | Reply::Expires { .. } => {}
@@ -266,9 +272,11 @@ impl Unary {
         budget: &mut CallBudget,
     ) -> Result<Reply, Status> {
         let mut request = request_of(session, shard, op)?;
+        // With the caller's own timestamp, each retry has the same bytes.
         if request.sent_at != LogTime(0) {
             return self.execute(&request, budget).await;
         }
+        // Otherwise this node stamps the write. An old timestamp would let the stored reply expire early (P9).
         let time = &self.forwarder.executor.time;
         if !time.is_confirmed() && !mutants::is_on(Mutant::StampUnconfirmed) {
             // Otherwise every call would need the memory of this large future.
@@ -278,6 +286,8 @@ impl Unary {
         }
         request.sent_at = LogTime(stamp(self.context.log_time()));
         let (mut reply, mut request) = self.execute_in_time(request, stamp, budget).await?;
+        // An earlier try may have got another timestamp, and then the shard takes this one for a different request. Try
+        // the other possible timestamps, to get the stored reply.
         let mut others = other_stamps(self.context.log_time());
         while reply == Reply::Refused(Refusal::SequenceReused)
             && let Some(sent_at) = others.next()

@@ -168,6 +168,7 @@ impl Duties {
         let began = Instant::now();
         let led = self.context.led();
         next.retain(|group, _| led.contains(group));
+        // The duties follow from the state of each group that this node leads, so a new leader finds them, too.
         let mut queries = Vec::new();
         for group in &led {
             if *group == SHARDMASTER {
@@ -180,6 +181,7 @@ impl Duties {
             }
         }
         let asked: Vec<GroupId> = queries.iter().map(|(group, _)| *group).collect();
+        // A stale read is enough, because a duty that is performed late or twice does no harm.
         let call = |(group, query)| (group, Call::Read { query, consistency: ReadConsistency::Stale });
         let found = self.context.node.ask_all(queries.into_iter().map(call).collect()).await;
         let now = Instant::now();

@@ -46,14 +46,13 @@ pub(crate) struct Moves {
 
 impl Moves {
     pub(crate) fn new(groups: Arc<GroupClient>, copy_bytes_per_s: u64) -> Moves {
-        let (copied_until, arriving) = Default::default();
         Moves {
             context: groups.context.clone(),
             groups,
             copy_bytes_per_s,
             started: Instant::now(),
-            copied_until,
-            arriving,
+            copied_until: AtomicU64::default(),
+            arriving: Mutex::default(),
         }
     }
 
@@ -62,6 +61,7 @@ impl Moves {
     pub(crate) async fn give(&self, to: GroupRef, order: Order) -> Duration {
         match self.groups.hand_off(to, HandoffCommand::Order(order)).await {
             Ok(reply) => match reply.report {
+                // The group has nothing to report yet, for example while it copies the shard.
                 None => REPEAT,
                 Some(report) => match self.report(to, report).await {
                     Ok(()) => Duration::ZERO,
@@ -89,9 +89,11 @@ impl Moves {
             self.groups.reporter.copy_speeds.of(own.group, |speed| speed.on_no_room(NO_ROOM));
             return Ok(NO_ROOM);
         }
+        // Ask the source to start tracking changes, or to freeze, if that is due. Both go through its log.
         for message in duty.messages(own) {
             self.groups.hand_off(duty.from, message).await?;
         }
+        // Read the chunk that follows the staged position. That changes nothing at the source, so it may be repeated.
         let answer = self.groups.query_store(duty.from, duty.pull()).await?;
         let Some(mut chunk) = duty.take(answer) else { return Ok(RETRY) };
         if let HandoffCommand::Chunk(chunk) = &mut chunk
@@ -100,6 +102,8 @@ impl Moves {
             self.pull_ahead(duty, chunk).await;
         }
         self.poll_members(own, duty.from);
+        // Stage the chunk through this group's log, so that a new leader continues from the same position. After the
+        // last chunk, this entry makes the group serve the shard (P8).
         let reply = self.submit(own, chunk).await?;
         if let Some(report) = reply.report {
             // The shardmaster would query the group later. Reporting now avoids the delay.
@@ -116,6 +120,7 @@ impl Moves {
             let duty = Duty { at: chunk.to.clone(), ..duty.clone() };
             match self.groups.query_store(duty.from, duty.pull()).await.map(|answer| duty.take(answer)) {
                 Ok(Some(HandoffCommand::Chunk(next))) if next.bytes() < JOINED_BYTES => {
+                    debug_assert_eq!(next.from, chunk.to, "`Duty::take` accepts only the chunk that follows");
                     // The result stages the same as one chunk after the other.
                     let items = std::mem::take(&mut chunk.items).into_iter().chain(next.items).collect();
                     *chunk = Chunk { from: chunk.from.clone(), items, ..*next };

@@ -30,6 +30,7 @@ pub(crate) fn pull(
     limits: &Limits,
     led_ms: u64,
 ) -> Pulled {
+    // Only a copy that leaves with this very move answers. The fence tells a future move from a past one.
     let departs = state.departure().filter(|departure| departure.epoch == epoch);
     let Some((copy, dirty)) =
         departs.and(state.copy.as_ref()).and_then(|copy| Some((copy, copy.phase.dirty()?)))
@@ -40,6 +41,7 @@ pub(crate) fn pull(
     if at.staged > dirty.changes() {
         return Pulled::NotStarted;
     }
+    // The chunks of a frozen copy carry its seal, without which the destination never serves (P8).
     let seal = match &copy.phase {
         Phase::Frozen(frozen) => Some(Box::new(frozen.seal.clone())),
         Phase::Serving | Phase::Moving(_) | Phase::Staging(_) => None,
@@ -49,7 +51,9 @@ pub(crate) fn pull(
         room: usize::try_from(limits.handoff_chunk_bytes).unwrap_or(usize::MAX),
     };
     let to = filling.fill(&copy.shard, dirty, at);
+    debug_assert!(to.staged >= at.staged, "a chunk never takes the destination back");
     let data = copy.shard.data();
+    // The destination asks for the freeze when this estimate of the remaining items is small.
     let mut left = dirty.left(to.staged, limits.handoff_freeze_lag);
     left = left.saturating_add(match to.base {
         CopyPosition::Keys(_) | CopyPosition::Sessions(_) => {
@@ -65,6 +69,7 @@ pub(crate) fn pull(
     let items = filling.items;
     let changes_end = dirty.changes();
     let mut chunk = Chunk { shard, epoch, from, to, items, left, changes_end, seal };
+    // The last chunk adds what belongs to the shard as a whole.
     if chunk.is_last() {
         let mirror = copy.mirror.as_ref().filter(|_| !mutants::is_on(Mutant::RoleLeftBehind));
         chunk.items.extend(mirror.map(|mirror| Item::Mirror(Box::new(mirror.state))));
@@ -90,11 +95,13 @@ impl ChunkBuilder {
     /// Adds items until the chunk is full. Returns the position after them.
     fn fill(&mut self, shard: &Shard, dirty: &Dirty, at: &Position) -> Position {
         let staged = at.staged;
+        // First come the keys.
         if let CopyPosition::Keys(after) = &at.base
             && let Some(last) = self.keys(shard, after.as_deref())
         {
             return Position { base: CopyPosition::Keys(Some(last)), staged };
         }
+        // Then the sessions, so that the destination recognises retries of writes that the source executed (P9).
         let rows_after = match at.base {
             CopyPosition::Keys(_) => Some(None),
             CopyPosition::Sessions(after) => Some(after),
@@ -116,6 +123,7 @@ impl ChunkBuilder {
                 return Position { base, staged };
             }
         }
+        // Last come the items that have changed since the move began.
         Position { base, staged: self.changes(shard, dirty, staged) }
     }
 

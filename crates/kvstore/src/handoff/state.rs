@@ -413,6 +413,7 @@ impl ShardState {
             Phase::Frozen(_) => mutants::is_on(Mutant::FrozenTakesWrites),
             Phase::Moving(_) | Phase::Staging(_) => false,
         };
+        // The usual case: no move is in progress, so only the shard's tables change.
         if let Some(copy) = &mut self.copy
             && may_write(&copy.phase)
             && !copy.is_stopped()
@@ -423,6 +424,7 @@ impl ShardState {
             digest.replace(before, shard.digest_with_changelog());
             return Ok(reply);
         }
+        // A frozen or staging copy refuses the request (P8). That leaves a moving copy, which must track the change.
         self.serving()?;
         let before = self.digest(request.shard);
         let reply = self.apply_moving(request, head, context);
@@ -439,6 +441,7 @@ impl ShardState {
         let Some(ShardCopy { shard, phase: Phase::Moving(moving), .. }) = &mut self.copy else {
             return Err(NotServing::Gone(self.gone));
         };
+        // Writers that are faster than the copy must wait, or the move would never end (P10).
         if !moving.has_room(CHANGES_MAX) {
             let busy = Reply::Refused(Refusal::Busy(BusyReason::Moving));
             if mutants::is_on(Mutant::RefusalRecorded) {
@@ -447,6 +450,7 @@ impl ShardState {
             return Ok(busy);
         }
         let (reply, changed) = Arc::make_mut(shard).apply_tracked(request, head, context);
+        // The destination may have copied the key and the session rows already, so mark them to be sent again (P6, P9).
         let key = request.op.key().filter(|_| changed.key).map(|key| DirtyItem::Key(Key::from(key)));
         let row = changed.row.then_some(request.client);
         let rows = changed.swept.into_iter().flatten().chain(row).map(DirtyItem::Row);
@@ -478,6 +482,7 @@ impl ShardState {
                 }
                 let moving = Moving { departure, ceiling: None, draining: None, dirty };
                 *phase = Phase::Moving(Arc::new(moving));
+                // With the fence raised, a late duplicate of this command can't start the move again.
                 self.fence = departure.epoch;
                 HandoffReply::applied(None)
             }
@@ -512,6 +517,8 @@ impl ShardState {
             // Each change of an item has to be sent, not only the latest.
             Some(_) => moving.dirty.changes().saturating_sub(staged),
         };
+        // Little is left, so the pause will be short. From this entry on, the source serves neither reads nor writes,
+        // and the destination can serve only with the seal that is made here (P8).
         if left <= lag_max {
             let seal = seal(shard, moving.dirty.changes(), log_time);
             let departure = moving.departure;
@@ -519,6 +526,7 @@ impl ShardState {
             *phase = Phase::Frozen(Arc::new(Frozen { departure, seal, dirty }));
             return HandoffReply::applied(None);
         }
+        // Too much is left. Keep serving, but limit the writers, so that the rest shrinks with each round.
         let drained = moving.draining.is_some();
         let moving = Arc::make_mut(moving);
         moving.draining = None;
@@ -547,12 +555,14 @@ impl ShardState {
             (Some(ShardCopy { phase: Phase::Frozen(_), .. }), Some(departure))
                 if departure.epoch == epoch =>
             {
+                // Keep the new owner, to redirect clients that still call this group.
                 self.gone = Some(departure.owner());
                 (HandoffReply::applied(Some(report)), self.copy.take())
             }
             (Some(_), _) if mutants::is_on(Mutant::ReleaseWithoutEpoch) => {
                 (HandoffReply::applied(Some(report)), self.copy.take())
             }
+            // The order is a duplicate. Report again, because the first report may have been lost.
             (None, _) if self.fence >= epoch => (HandoffReply::holds(report), None),
             // This copy came with a later move, so the copy of this move was dropped before.
             (Some(copy), _) if copy.epoch > epoch => (HandoffReply::holds(report), None),
@@ -567,6 +577,7 @@ impl ShardState {
         let declined = self.declined(epoch);
         let fence = self.fence;
         match &mut self.copy {
+            // Too late: the destination may serve already, so only it can give the move up (P8).
             Some(ShardCopy { phase: Phase::Frozen(frozen), .. }) if frozen.departure.epoch == epoch => {
                 (HandoffReply::holds(Report::Frozen { shard, epoch }), None)
             }
@@ -575,6 +586,7 @@ impl ShardState {
                 self.fence = epoch;
                 (HandoffReply::applied(Some(report)), Some(dropped))
             }
+            // The move hasn't started here. Raise the fence, so that a late `Start` has no effect.
             Some(ShardCopy { phase: Phase::Serving, .. }) if epoch > fence => {
                 self.fence = epoch;
                 (HandoffReply::applied(Some(report)), None)
@@ -621,6 +633,7 @@ impl ShardState {
         epoch: Epoch,
         from: GroupRef,
     ) -> (HandoffReply, Option<ShardCopy>) {
+        // The move is complete, but the shardmaster doesn't know yet.
         if self.owned() == Some(epoch) {
             return (HandoffReply::holds(Report::Moved { shard, epoch }), None);
         }
@@ -639,6 +652,7 @@ impl ShardState {
                 self.abandon(shard, epoch)
             };
         }
+        // The move is new. Its empty copy gives the group's leader the duty to pull.
         self.fence = epoch;
         let copy = staging_copy(shard, epoch, Staging::new(from, 0));
         (HandoffReply::applied(None), self.copy.replace(copy))
@@ -689,9 +703,10 @@ impl ShardState {
         let epoch = chunk.epoch;
         let Some(ShardCopy { epoch: found, shard, phase, mirror }) = &mut self.copy else { return nothing };
         let Phase::Staging(staging) = phase else { return nothing };
-        let fits = *found == epoch && staging.at == chunk.from && staging.mismatches < MISMATCHES_MAX;
+        // Only the chunk that continues at the staged position counts. So a late or repeated one has no effect.
+        let is_next = *found == epoch && staging.at == chunk.from && staging.mismatches < MISMATCHES_MAX;
         let countable = |seal: &Seal| seal.revision.max(seal.tickets).max(seal.changes_end) <= COUNT_MAX;
-        let fits = fits && chunk.seal.as_deref().is_none_or(countable);
+        let fits = is_next && chunk.seal.as_deref().is_none_or(countable);
         if !fits || !chunk.items.iter().all(|item| is_valid(item, id, limits, shards)) {
             return nothing;
         }
@@ -713,6 +728,8 @@ impl ShardState {
         let Some(seal) = chunk.seal.as_ref().filter(|_| chunk.is_last()) else {
             return (HandoffReply::applied(None), None, None);
         };
+        // The last chunk has the seal, which proves that the source has stopped serving (P8). Equal digests show that
+        // no write was lost on the way (P6).
         copy.set_scalars(seal.revision, sweep(seal), seal.tickets);
         if copy.digest().hash == seal.digest {
             copy.finish_changelog(changelog, led_ms.saturating_add(CHANGELOG_KEEP_MS));
@@ -720,6 +737,7 @@ impl ShardState {
             let report = Report::Moved { shard: id, epoch };
             return (HandoffReply::applied(Some(report)), Some(seal.log_time), None);
         }
+        // The copy differs from the source. Drop it, and copy the shard again from the start.
         let again = Staging::new(staging.from, staging.mismatches.saturating_add(1));
         let dropped = self.copy.replace(staging_copy(id, epoch, again));
         (HandoffReply::applied(None), None, dropped)

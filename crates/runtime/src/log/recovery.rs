@@ -77,9 +77,11 @@ pub(super) fn recover(
     goes_on: bool,
     on_record: OnRecord<'_>,
 ) -> Result<Found, LogError> {
+    // Find the segments. The header of the newest one says which of the older ones are still needed.
     let DirectoryListing { used, mut spares, leaving } = survey(fs, dir)?;
     let first_live = used.last().map_or(1, |used| used.header.first_live);
     let (dead, live): (Vec<_>, Vec<_>) = used.into_iter().partition(|used| used.number < first_live);
+    // They must belong to this node, and follow each other without a gap.
     check_chain(&live, owner)?;
     let mut scan = Scan {
         fs,
@@ -93,6 +95,8 @@ pub(super) fn recover(
     };
     let mut predecessor = Predecessor { number: 0, end: 0, last_frame: 0, salt: 0 };
     let mut files = Vec::new();
+    // Read the segments from the oldest on. Only the newest has no successor that records its end, so only there may a
+    // bad frame be a torn write.
     for (at, used) in live.iter().enumerate() {
         let successor = live.get(at + 1).map(|next| next.header.predecessor);
         let end = scan.segment(&used.header, successor)?;
@@ -120,10 +124,12 @@ pub(super) fn recover(
             scan.recovery.torn_tail = Some(TornTail { segment, offset: end.offset, frame });
         }
     }
+    // The next file looks unused. If it has newer frames, it is a segment that has lost its header.
     if let Some((spare, _)) = spares.first() {
         check_spare(fs, dir, *spare, predecessor.last_frame)?;
     }
     let Scan { mut recovery, mut segments, first_live, .. } = scan;
+    // The chain has no gaps, but its beginning may be missing. Votes would be lost with it (P6).
     let oldest = files.first().map(|oldest| oldest.number.saturating_sub(1));
     let missing = oldest.into_iter().chain(leaving.last().map(|(number, _)| *number)).max();
     if let Some(missing) = missing.filter(|missing| *missing >= first_live) {

@@ -162,6 +162,7 @@ impl Shared {
         let Written { mut job, end } = written;
         match job.writer.sync(&job.frame, end) {
             Ok(()) => self.publish(job),
+            // A failed sync is never retried: the kernel may have dropped the data, and report success the next time.
             Err(error) => self.fail(error),
         }
     }
@@ -181,6 +182,7 @@ impl Shared {
         if queue.failed {
             return Performed::Failed;
         }
+        // From this moment, the node may send the messages that have waited for the frame.
         let previous = self.durable.swap(frame.number, Ordering::Release);
         assert_eq!(previous + 1, frame.number, "P0: frames become durable in order");
         self.unsynced_bytes.fetch_sub(frame.payload_bytes() as u64, Ordering::Relaxed);
@@ -191,6 +193,7 @@ impl Shared {
         let newest = writer.newest();
         let old_length = queue.update(newest);
         self.disk_bytes.fetch_add(newest.length - old_length, Ordering::Relaxed);
+        // The frame names the oldest segment that a recovery needs. Only now may older ones be recycled (P6).
         queue.drop_below(frame.first_live);
         queue.writer = Some(writer);
         queue.keep(frame.buffer);

@@ -86,6 +86,7 @@ impl<S: StateMachine> Node<S> {
             self.checkpoints.formats = self.snapshot_formats();
             return self.begin_checkpoint();
         }
+        // A checkpoint writes the whole state, so a larger state waits for more log.
         let live = self.checkpoints.live_bytes();
         let bounds = &self.options.bounds;
         let segments = self.log.newest_segment().0.saturating_sub(self.checkpoints.covered_segment.0);
@@ -127,6 +128,7 @@ impl<S: StateMachine> Node<S> {
         let segment = self.log.newest_segment();
         self.checkpoints.covered_bytes = self.checkpoints.log_bytes;
         self.checkpoints.covered_segment = segment;
+        // Clone each state between two steps, so that it is exactly the result of the slots below its `applied_end`.
         let states: Vec<GroupState<BatchedStateMachine<S>>> = self
             .hosted
             .iter()
@@ -141,6 +143,7 @@ impl<S: StateMachine> Node<S> {
             .collect();
         let ends: Vec<(GroupInstance, Slot)> =
             states.iter().map(|s| ((s.group, s.generation), s.applied_end)).collect();
+        // Another thread writes the clones, while the replicas go on. The log is trimmed only when it has finished.
         let dir = self.options.data_dir.clone();
         let pace = self.options.bounds.checkpoint_bytes_per_s;
         let inbox = self.inbox.clone();
@@ -182,13 +185,17 @@ impl<S: StateMachine> Node<S> {
         segment: SegmentNo,
         outcome: Result<u64, String>,
     ) {
+        debug_assert!(self.checkpoints.is_writing, "a checkpoint ends once");
         self.end_checkpoint(outcome.as_ref().ok().map(|bytes| (*bytes, segment)));
+        // A fetch or another checkpoint may have waited for this one.
         self.fetch_next();
         self.resume_checkpoints();
+        // After a failure, the log keeps all its records, so nothing is lost.
         if let Err(reason) = outcome {
             return tracing::error!(%reason, "abandoned a checkpoint");
         }
         Counters::add(&self.shared.counters.checkpoints, 1);
+        // The checkpoint is durable, so a restart no longer needs the records that it covers (P6).
         for (instance, end) in ends {
             if let Some(index) = self.index_of_instance(*instance) {
                 // The replica may have left its group and joined again while the checkpoint was written. Then the

@@ -108,6 +108,7 @@ impl<S: StateMachine> Node<S> {
         let progress = download.progress.clone();
         // Older releases don't announce the size.
         progress.lock().total_bytes = self.hosted[index].machine.state_bytes();
+        // A large snapshot goes to disk first, so that the old and the new state needn't be in memory together.
         let spool = self
             .spools(index)
             .then(|| (self.options.data_dir.clone(), self.capacity.expect_spool(), self.identity.lock()));
@@ -118,6 +119,7 @@ impl<S: StateMachine> Node<S> {
         // The peers must keep their entries from the snapshot's end on.
         self.report_catch_up(index);
         let inbox = self.inbox.clone();
+        // The download runs beside the turns, and checks the hash of the new state. A later turn installs it.
         self.env().spawn(async move {
             let outcome = match spool {
                 None => download.restore(fresh).await,
@@ -143,6 +145,7 @@ impl<S: StateMachine> Node<S> {
         let Stage::Fetching { wanted, .. } = &mut hosted.catch_up.own.stage else { return None };
         let replica = &hosted.replica;
         let start = replica.chosen_end();
+        // Without a hole, the replica could reach `end` from its own log, and would need its state for that.
         let has_hole = (replica.log().range(start..end).count() as u64) < end.0.saturating_sub(start.0);
         if !has_hole || replica.leading().is_some() || replica.is_candidate() {
             return None;
@@ -201,10 +204,12 @@ impl<S: StateMachine> Node<S> {
     fn install(&mut self, index: usize, end: Slot, machine: BatchedStateMachine<S>) {
         let now = self.env().now();
         let hosted = &mut self.hosted[index];
+        // The replica has gone on during the download. A state must not go back, and must reach the log (P5, P6).
         if end < hosted.replica.applied_end().max(hosted.replica.log().compacted_end()) {
             self.env().drop_in_background(machine);
             return self.on_fetch_failed(index, &FetchError::Outdated);
         }
+        // The snapshot may contain the newest formats of the cluster (P21).
         if let Err(error) = self.mark(self.network.upgrade().in_use) {
             self.env().drop_in_background(machine);
             return self.on_fetch_failed(index, &FetchError::Disk(std::io::Error::other(error)));
@@ -212,10 +217,14 @@ impl<S: StateMachine> Node<S> {
         let hosted = &mut self.hosted[index];
         tracing::info!(group = %hosted.instance.0, %end, "installed a snapshot");
         let membership = machine.membership().cloned();
+        // Replace the state. Until the next checkpoint, the new one is only in memory.
         let old = hosted.install(machine, now);
         self.env().drop_in_background(old);
         Counters::add(&self.shared.counters.snapshots, 1);
         self.shared.updates.send_replace(());
+        // The protocol continues at `end`, and logs that a snapshot has skipped the slots below. This replica's votes
+        // there may have lost, so a recovery must not take them for chosen (P4). After a crash before the checkpoint,
+        // the replica starts from its old state, and catches up again.
         self.step(index, Input::Installed(end, membership));
         self.serve_confirmed(index);
         // One checkpoint saves the snapshots of all groups.

@@ -51,9 +51,11 @@ impl<S: StateMachine> Node<S> {
         replayed: Replayed,
         restarted: bool,
     ) -> Result<(), CheckpointError> {
+        debug_assert!(self.hosted.is_empty(), "no replica runs before the recovery");
         let Replayed { mut groups, instances, .. } = replayed;
         self.instances = instances;
         self.instances.host_founded(genesis, self.options.node);
+        // The log says which replicas the node has. States of other replicas in the checkpoint are skipped.
         let mut states = self.load_checkpoint(genesis)?;
         let instances: Vec<(GroupInstance, HostedInstance)> = self
             .instances
@@ -62,12 +64,16 @@ impl<S: StateMachine> Node<S> {
             .map(|(group, hosted)| ((*group, hosted.generation), hosted.clone()))
             .collect();
         for (instance, hosted) in instances {
+            // The log has the promise, and the votes and chosen entries from `trimmed_end` on.
             let ReplayedGroup { durable, trimmed_end } = groups.remove(&instance).unwrap_or_default();
+            // The checkpoint has the state up to `state_end`. Without one, the replica begins with the initial state.
             let state = states.remove(&instance.0);
             let (state_end, machine) =
                 state.unwrap_or_else(|| (FIRST_SLOT, self.initial_state(genesis, instance)));
             let trimmed_end = trimmed_end.max(FIRST_SLOT);
             let membership = hosted.newest(machine.membership().cloned());
+            // The log continues the state, unless `state_end` is below `trimmed_end`. Then the slots between them are
+            // lost here: the replica keeps its promise and its votes, and fetches a snapshot before it serves (P6).
             let recovered = Recovered { durable, state_end, trimmed_end, restarted, membership };
             let mut hosted = self.start_replica(instance, hosted.voters(), recovered, machine);
             hosted.positions.checkpoint_end = state_end;

@@ -164,11 +164,14 @@ impl<S: StateMachine> GroupReplica<S> {
         BatchHeader { time, rules, room }: BatchHeader,
         now: MonotonicTime,
     ) -> Option<(Payload, usize)> {
-        let place = (self.replica.leading()?, self.replica.next_slot()?);
+        let ballot = self.replica.leading()?;
+        let slot = self.replica.next_slot()?;
+        let place = (ballot, slot);
         debug_assert!(self.may_read_clock(), "P12: the first tick of a ballot follows all earlier ones");
         let needs_clock = self.needs_clock();
         let QueuedBatch { mut batch, sent_at } = self.writes.take_batch(place, bytes_max, bounds, now);
         batch.need(rules);
+        // Replicas read no clock when they apply a batch. Keys expire by the leader's ticks in the log (P5, P12).
         if needs_clock {
             batch.tick(self.clock.tick(place, self.replica.applied_end(), now));
         }
@@ -178,6 +181,8 @@ impl<S: StateMachine> GroupReplica<S> {
         let requests = batch.requests();
         let stamp = self.clock.stamp(sent_at, time, now);
         let batch = Payload(batch.finish(stamp).into());
+        // Another leader may still fill this slot. `apply` finds that out by comparing the chosen entry with this
+        // batch.
         self.writes.on_proposed(place, batch.clone(), now);
         Some((batch, requests))
     }
@@ -223,6 +228,7 @@ impl<S: StateMachine> GroupReplica<S> {
         self.catch_up.own.advanced_at = now;
         for (slot, entry) in chosen {
             self.catch_up.applied_bytes += entry.bytes();
+            // If this replica proposed something else for the slot, those callers would never get a reply.
             self.writes.on_chosen(*slot, entry, self.replica.leader_hint(), self.machine.log_time());
             match entry {
                 Entry::Noop => {}
@@ -236,10 +242,13 @@ impl<S: StateMachine> GroupReplica<S> {
                         break;
                     }
                     self.applied_formats = self.applied_formats.max(Formats::needed_by(&payload.0));
+                    // Every replica computes the replies, but only the one that proposed the batch has callers for
+                    // them.
                     self.writes.send_replies(*slot, &mut replies, &self.machine, now);
                     answered_reads += self.read_handler().serve_unblocked();
                 }
             }
+            // Replicas compare hashes of their states at the same slots, to detect a divergence (P5).
             let pending_bytes = || self.machine.state_bytes() - self.machine.machine().state_bytes();
             self.digests.on_applied(*slot, pending_bytes, || self.machine.state_hash());
         }
@@ -306,6 +315,7 @@ impl<S: StateMachine> GroupReplica<S> {
         now: MonotonicTime,
     ) -> BatchedStateMachine<S> {
         let leader = self.replica.leader_hint();
+        // The snapshot may contain this replica's proposals. Their callers retry, and get the stored replies (P9).
         self.writes.refuse_proposed(RefusedReason::NotLeader, leader, self.machine.log_time());
         self.clock.on_installed(machine.log_time(), now);
         self.digests.on_installed();

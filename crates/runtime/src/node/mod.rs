@@ -224,26 +224,36 @@ impl<S: StateMachine> Node<S> {
     fn turn(&mut self) {
         Counters::add(&self.shared.counters.turns, 1);
         self.inbox.skips_sync.swap(false, Ordering::AcqRel);
+        // First comes the work that other threads have left, such as the end of a checkpoint.
         self.run_tasks();
         if let Err(error) = self.save_upgrade() {
             // The next turn tries again.
             tracing::debug!(%error, "failed to save the state of the upgrade");
         }
+        // Check whether peers have shown that this node has lost votes, or that the state of a replica differs.
         self.check_for_copy();
         self.compare_states();
+
+        // Handle the messages of peers, and send those that have waited for the disk.
         self.take_arrivals();
         self.take_durable();
+        // Measure memory, disk and lag, which decide how many writes the node admits.
         self.check_room();
         self.control_flow();
+        // Answer or queue new calls, and refuse the writes that have waited too long.
         self.take_calls();
         self.shed();
+        // Start new work: heartbeats and elections, a round for the queued reads, a batch of the queued writes.
         self.fire_timers();
         self.begin_rounds();
         self.propose();
         if self.awaits_only_own_vote() {
             self.inbox.skips_sync.store(true, Ordering::Release);
         }
+        // Hand all records of this turn to the log thread together.
         self.commit();
+
+        // Last, report new votes and leaders, and start a checkpoint if one is due.
         self.peer_knowledge.report_votes(&self.links);
         self.trim_log();
         self.peer_knowledge.write_peer_memory(&self.options, &self.identity, self.started);
@@ -287,7 +297,9 @@ impl<S: StateMachine> Node<S> {
             Counters::add(&self.shared.counters.received, 1);
             match arrival {
                 Arrival::Envelope { instance, envelope } => {
+                    // Dropping a message is always safe, because Paxos expects the network to lose some.
                     let Some(index) = self.index_of_running(instance) else { continue };
+                    // Remember the sender's votes, to notice if it ever returns with an older copy of its disk (P1).
                     if let Some(claim) = durable_votes_in(&envelope.message) {
                         self.network.memory.lock().record_live_votes(envelope.from, instance, claim);
                     }
@@ -352,9 +364,11 @@ impl<S: StateMachine> Node<S> {
         if self.stop_reason.is_some() || is_stopped {
             return;
         }
+        // While a snapshot replaces its state, a replica gets only the inputs that need no state.
         let is_unloaded = self.hosted[index].catch_up.own.unloaded.is_some();
         let input = if is_unloaded { self.filter_for_unloaded(index, input, now) } else { Some(input) };
         let Some(input) = input else { return };
+        // Before an entry with new formats reaches the disk, the directory must turn older releases away (P21).
         if self.mark_for(&input).is_err() {
             return;
         }
@@ -363,12 +377,15 @@ impl<S: StateMachine> Node<S> {
         let kind = if matches!(input, Input::Propose(_)) { StepKind::Proposal } else { StepKind::Other };
         // A copy for the observer.
         let watched = self.env().observer().is_some().then(|| input.clone());
+        // The protocol does no I/O. It only returns what to send, write and apply.
         let mut out = self.hosted[index].step(now, input);
         if let Some(input) = watched {
             let GroupReplica { instance, replica, .. } = &self.hosted[index];
             self.observe(|observer, me| observer.stepped(me, *instance, now, &input, replica, &out));
-            let made = AfterSync { frame: NEXT_COMMIT, replica: *instance, items: out.writes.clone() };
-            self.watched.extend((!made.items.is_empty()).then_some(made));
+            if !out.writes.is_empty() {
+                let items = out.writes.clone();
+                self.watched.push_back(AfterSync { frame: NEXT_COMMIT, replica: *instance, items });
+            }
         }
         let GroupReplica { replica, catch_up, .. } = &self.hosted[index];
         catch_up.filter(&mut out.sends, kind, replica, &self.options.limits, now);
@@ -393,17 +410,21 @@ impl<S: StateMachine> Node<S> {
         } else if writes.iter().any(|write| matches!(write, Write::Promised(_))) {
             timers.on_election(&self.options.limits, now, &mut self.rng);
         }
+        // These messages don't wait for the disk, so the followers store a proposal while the leader does.
         self.send(index, sends);
         let instance = self.hosted[index].instance;
+        // The records only enter a buffer here. The next `commit` hands them to the log thread.
         for write in writes {
             self.note_write(index, &write);
             let slot = slot_of(&write);
             let lazy = write.is_lazy();
             self.append(instance, slot, &LogRecord::Write(write), lazy);
         }
+        // A promise or a vote may leave only when a crash can't erase it (P0). `take_durable` sends it then.
         if !after_sync.is_empty() {
             self.after_sync.push_back(AfterSync { frame: NEXT_COMMIT, replica: instance, items: after_sync });
         }
+        // Chosen entries are on the disks of a majority, so they needn't wait for this node's disk (P6).
         if !chosen.is_empty() {
             self.apply(index, &chosen, now);
         }
@@ -432,12 +453,15 @@ impl<S: StateMachine> Node<S> {
             observer.applied(me, *instance, chosen[0].0, chosen, machine.state_hash());
         });
         if let Some(discarded) = self.hosted[index].machine.discarded() {
+            // Freeing a whole shard on this thread would delay the heartbeats of all groups.
             self.env().drop_in_background(discarded);
         }
+        // Other replicas may have applied a batch that this one couldn't read, so its state can't be trusted (P5).
         if let Some(trouble) = self.hosted[index].machine.trouble() {
             return self.stop_voting(format!("{group}: {trouble}"));
         }
         self.queue_due_tasks(index);
+        // Some confirmed reads may have waited for these slots.
         self.serve_confirmed(index);
     }
 
@@ -459,6 +483,7 @@ impl<S: StateMachine> Node<S> {
     fn on_reply(&mut self, index: usize, reply: Reply<Payload>) {
         match reply {
             Reply::ReadAt { id, needs } => {
+                // A majority has confirmed the leader. The reads wait only for the slots below `needs` now (P7).
                 self.hosted[index].read_handler().end_round(id, needs);
                 self.serve_confirmed(index);
             }
@@ -508,6 +533,7 @@ impl<S: StateMachine> Node<S> {
             {
                 self.observe(|observer, me| observer.durable(me, replica, &items));
             }
+            // The queue is in the order of the frames, so nothing behind a waiting entry is ready.
             let next = self.after_sync.pop_front_if(|waiting| waiting.frame <= durable);
             let Some(AfterSync { replica, items: envelopes, .. }) = next else { break };
             // Messages of a replica that was removed meanwhile are dropped.
@@ -515,6 +541,7 @@ impl<S: StateMachine> Node<S> {
                 self.peer_knowledge.record_votes(replica, &envelopes);
                 self.observe(|observer, me| observer.released(me, replica, &envelopes));
                 self.tracer.on_released(&self.hosted[index], &envelopes);
+                // This includes a leader's vote for its own proposal, which counts only now.
                 self.send(index, envelopes);
             }
         }
@@ -586,6 +613,7 @@ impl<S: StateMachine> Node<S> {
 
     fn take_calls(&mut self) {
         let calls: VecDeque<Submitted<S>> = self.inbox.take_calls();
+        // Prefetch the keys of all reads together, so that their cache misses overlap.
         for GroupReplica { instance, machine, .. } in &self.hosted {
             let calls = calls.iter().filter(|submitted| submitted.group == instance.0);
             machine.prefetch(&mut calls.filter_map(|submitted| match &submitted.call {
@@ -603,6 +631,7 @@ impl<S: StateMachine> Node<S> {
         let Submitted { group, call, number, sink } = submitted;
         let caller = Caller { sink, number };
         let Some(index) = self.index_of(group) else {
+            // Before Genesis, a node can't know that a group doesn't exist. So it lets the caller try again.
             let starting = self.genesis.is_none();
             let reason = if starting { RefusedReason::NotLeader } else { RefusedReason::UnknownGroup };
             Counters::add(&self.shared.counters.refused, 1);
@@ -614,9 +643,11 @@ impl<S: StateMachine> Node<S> {
         if self.is_outvoted(&self.hosted[index]) {
             return self.refuse(index, &caller, RefusedReason::NotLeader);
         }
+        // A leader that only prepares again still takes calls, which wait in its queues.
         let leads =
             self.hosted[index].replica.leading().is_some() || self.hosted[index].was_leading.is_some();
         match call {
+            // Any replica may answer a stale read. All other calls need the leader.
             Call::Read { consistency: ReadConsistency::Stale, .. } if self.delays_stale_read(index, now) => {
                 self.delay_read(index, call, caller);
             }
@@ -627,6 +658,8 @@ impl<S: StateMachine> Node<S> {
             Call::Write { .. } | Call::Read { .. } if !leads => {
                 self.refuse(index, &caller, RefusedReason::NotLeader);
             }
+            // While the lease holds, no other leader can acknowledge a write, so the local state is current. Without a
+            // lease, the read waits for a round of heartbeats like a quorum read (P7).
             Call::Read { query, consistency: ReadConsistency::Lease } => {
                 match self.hosted[index].read_handler().serve_by_lease(PendingRead { query, caller }) {
                     Ok(()) => Counters::add(&self.shared.counters.lease_reads, 1),
@@ -685,12 +718,14 @@ impl<S: StateMachine> Node<S> {
     /// Commits the appended records to the log, and queues the messages that wait for them. Returns the frame
     /// that contains the records.
     fn commit(&mut self) -> FrameNo {
+        // Each new segment begins with the promises and Genesis, so that older segments can be deleted (P1).
         let frame = self.log.commit(|| state_records(self.genesis.as_ref(), &self.instances, &self.hosted));
         let newest = self.log.newest();
         let new = self.watched.iter_mut().rev().take_while(|made| made.frame == NEXT_COMMIT);
         for made in new {
             made.frame = newest;
         }
+        // The messages since the last commit now learn which frame they wait for (P0).
         let new = self.after_sync.iter_mut().rev().take_while(|waiting| waiting.frame == NEXT_COMMIT);
         for waiting in new {
             waiting.frame = frame;

@@ -141,8 +141,10 @@ async fn open<S: StateMachine>(
     let env = options.env.clone();
     let started = env.now();
     options.validate().map_err(StartError::Options)?;
+    // Lock the data directory. A new one gets a random incarnation, by which peers can tell a wiped node (P6).
     let fresh = Incarnation(env.random_u64());
     let identity = Identity::open_on(env.fs(), &options.data_dir, options.node, fresh)?;
+    // A snapshot that was being fetched is of no use any more.
     Spool::remove(&*env.fs(), &options.data_dir);
     let space = env.fs().space(&options.data_dir).unwrap_or(Space::UNLIMITED);
     options.bounds = options.bounds.within(space.total_bytes);
@@ -151,6 +153,8 @@ async fn open<S: StateMachine>(
         let inbox = inbox.clone();
         Arc::new(move || inbox.wake.notify_one())
     };
+
+    // Replay the log. That restores promises, votes and chosen entries, but applies nothing yet.
     let (log, replayed) = open_log(&options, &identity, inbox.clone())?;
     if let Some(platform) = env.platform() {
         env.spawn(log.task(platform.clone()));
@@ -158,6 +162,8 @@ async fn open<S: StateMachine>(
     let first_frame = log.durable();
     let oldest_segment = SegmentNo((log.newest_segment().0 + 1).saturating_sub(log.segments() as u64));
     let volume = Volume::new(checkpoint::disk_bytes(&*env.fs(), &options.data_dir), oldest_segment);
+
+    // Load the small files: the records of peers, the hold of an upgrade, and the verdicts on diverged replicas.
     let memory = Memory::open(&*env.fs(), &options.data_dir, granted_us(&options.limits));
     let saved_hold = Hold::load(&*env.fs(), &options.data_dir).map_err(StartError::Hold)?;
     let verdicts = Verdicts::load(&*env.fs(), &options.data_dir).map_err(StartError::Verdicts)?;
@@ -167,6 +173,7 @@ async fn open<S: StateMachine>(
     let network =
         Network::new(env.clone(), myself(&options, &identity), options.limits.clone(), memory, upgrade, wake);
     let network = Arc::new(network);
+    // Create a link to each peer: to those in the configuration, and to those that joined later.
     let peers = options.nodes.iter().filter(|node| node.id != options.node);
     for peer in peers.clone() {
         network.addresses.learn(peer.id, AddressSource::Configuration, &peer.peer);
@@ -180,6 +187,8 @@ async fn open<S: StateMachine>(
             links.push(Link::new(*node));
         }
     }
+
+    // Create the handle for other threads, and open the peer port.
     let shared = Arc::new(Shared {
         counters: Counters { sync_times: log.sync_times(), ..Counters::default() },
         trace: Trace::new(TRACE_LINES),
@@ -230,6 +239,8 @@ async fn open<S: StateMachine>(
         first_frame,
         options,
     };
+
+    // With Genesis in its log, the node restarts its replicas. A new node must find Genesis first.
     match (replayed.genesis.clone(), node.identity.cluster()) {
         (Some(genesis), _) => {
             node.identity.set_cluster(genesis.cluster)?;
@@ -287,6 +298,7 @@ fn open_log(
     if let Some(error) = malformed {
         return Err(StartError::Record(error.to_string()));
     }
+    // A torn frame was never reported as durable, so no peer has received its votes (P0).
     if let Some(tail) = recovery.torn_tail {
         tracing::info!(
             segment = tail.segment.0,
@@ -322,8 +334,10 @@ impl<S: StateMachine> SnapshotSource for Handle<S> {
 impl<S: StateMachine> Node<S> {
     /// Starts the replicas once Genesis is known. The options of a founder must match Genesis.
     fn found(&mut self, genesis: Genesis, replayed: Replayed, restarted: bool) -> Result<(), StartError> {
+        debug_assert!(self.genesis.is_none(), "a node starts its replicas once");
         let me = self.options.node;
         let founder = genesis.incarnation_of(me);
+        // A founder with another data directory has lost its votes, so it must not vote again (P1, P6).
         if !genesis.admits(me, self.identity.incarnation()) {
             self.stop_reason = Some(format!(
                 "{me} is a voter with a different data directory; the cluster doesn't know this one"
@@ -332,6 +346,7 @@ impl<S: StateMachine> Node<S> {
         if founder.is_some() {
             self.check_options(&genesis)?;
         }
+        // Combine the checkpoint with the replayed log.
         self.recover_replicas(&genesis, replayed, restarted)?;
         self.checkpoints.formats = self.snapshot_formats();
         if founder.is_some() {
@@ -345,7 +360,9 @@ impl<S: StateMachine> Node<S> {
         // The first steps may add links to nodes that joined later, and open them.
         let links = self.links.all.len();
         for index in 0..self.hosted.len() {
+            // The first step applies the chosen entries that follow the checkpoint.
             self.step(index, Input::Start);
+            // The last process may have granted longer leases than this one does, and they must end first (P7).
             if restarted && lease_us > self.options.limits.lease_us {
                 let now = self.env().now();
                 self.hosted[index].wait_out(lease_us, now, &mut self.rng);
@@ -356,6 +373,7 @@ impl<S: StateMachine> Node<S> {
         }
         self.commit();
         self.checkpoints.loaded_at = self.env().now();
+        // Connect to the peers last. The replicas then catch up on what was chosen while the node was down.
         for link in self.links.all.iter().take(links) {
             link.open(&self.network);
         }

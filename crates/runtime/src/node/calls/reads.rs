@@ -95,6 +95,7 @@ impl<S: StateMachine> Reads<S> {
         self.announced_end = chosen_end;
         self.last_round += 1;
         let id = ReadId(self.last_round);
+        // Later reads can't join this round. Its heartbeats prove nothing about the time after they were sent (P7).
         self.rounds.push((id, std::mem::take(&mut self.waiting)));
         id
     }
@@ -149,15 +150,18 @@ impl<S: StateMachine> ReadHandler<'_, S> {
     /// It then waits for a round of heartbeats.
     pub(crate) fn serve_by_lease(&self, read: PendingRead<S>) -> Result<(), PendingRead<S>> {
         let Some(until) = self.lease.until(self.replica) else { return Err(read) };
+        // The transaction that has locked the key may have committed in another group already (P17).
         if self.machine.is_blocked(&read.query, false) {
             return Err(read);
         }
         let found = self.query_here(&read.query);
+        // The process may have been paused since the lease was granted, and another leader may have written since (P7).
         if self.env.now() >= until {
             return Err(read);
         }
         match found {
             Some(found) => self.deliver(found, &read.caller),
+            // A clone is the state of this moment, so the answer may take longer than the lease lasts.
             None => self.answer_from_clone(read),
         }
         Ok(())
@@ -186,11 +190,13 @@ impl<S: StateMachine> ReadHandler<'_, S> {
     /// was called. Everything that this replica has applied is chosen, so every later read sees it as well.
     /// It doesn't matter which replica leads at that time.
     pub(crate) fn serve_confirmed(&mut self, blocked_max: usize, counter: &AtomicU64) {
+        // Take the rounds whose slots are all applied. The others wait for later batches.
         let end = self.replica.applied_end();
         let mut ready = Vec::new();
         for (_, mut reads) in self.reads.confirmed.extract_if(.., |(needs, _)| *needs <= end) {
             ready.append(&mut reads);
         }
+        // Answer each read, unless a transaction has locked one of its keys (P17).
         let mut tries_left = SHORT_TRIES_MAX;
         for read in ready {
             if !self.machine.is_blocked(&read.query, false) {

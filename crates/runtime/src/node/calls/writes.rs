@@ -187,6 +187,7 @@ impl<S: StateMachine> Writes<S> {
             return replies.clear();
         }
         for (id, reply) in replies.drain(..) {
+            // Nobody waits here for a request that another leader proposed.
             let Some(writer) = self.waiters.next(&id, slot) else { continue };
             writer.caller.sink.chosen(chosen_at);
             if machine.withholds(&reply) {

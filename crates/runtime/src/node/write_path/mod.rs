@@ -34,10 +34,12 @@ impl<S: StateMachine> Node<S> {
         // The mark is only a hint, so it doesn't begin new formats.
         flags.is_slow &= flags.formats.max(self.identity.formats()) >= Formats::SLOW_BATCHES;
         let growth_max = self.expect_growth(&mut flags);
+        // A retry of an unanswered write joins its first attempt, and a known reply is sent at once. Both end here.
         let Some(caller) = self.hosted[index].begin_write(&request, growth_max, caller, now) else { return };
         let mut write = Queued { id, request, sent_at, flags, caller };
         let hosted = &mut self.hosted[index];
         hosted.writes.estimate_work(&mut write, &hosted.machine);
+        // The write is registered now, so it must be queued or refused. Otherwise its retries would wait forever.
         match self.admit_write(index, &mut write, now) {
             Ok(()) => self.queue_write(index, write),
             Err(reason) => self.refuse_write(index, write.caller, reason),
@@ -115,9 +117,12 @@ impl<S: StateMachine> Node<S> {
     /// group proposes at most one batch per turn, so that the log's thread can start writing the first batch
     /// before the second one exists.
     pub(super) fn propose(&mut self) {
+        // Backpressure: while the disk lags, writes stay in the queue, where they can still be shed.
         if self.log.unsynced_bytes() > self.options.bounds.unsynced_bytes || self.stop_reason.is_some() {
             return;
         }
+        // If much is queued and nothing is in flight, propose half of it now. The disks then store the second half
+        // while the state machine applies the first.
         let waiting = self.hosted.iter().map(|hosted| hosted.writes.queue.bytes()).sum();
         let in_flight = self.hosted.iter().map(|hosted| hosted.replica.in_flight()).sum();
         let mut budget = ProposalBudget::new(waiting, in_flight, &self.options.bounds);
@@ -126,6 +131,7 @@ impl<S: StateMachine> Node<S> {
             self.check_backlog(index, now);
             let hosted = &self.hosted[index];
             let queue = &hosted.writes.queue;
+            // An idle leader proposes empty batches, because time passes in the state machine only with a batch.
             let is_due = || {
                 hosted.wakes_at().is_some_and(|at| at <= now)
                     || hosted.must_log_time(now)
@@ -139,6 +145,7 @@ impl<S: StateMachine> Node<S> {
             let Some(bytes_max) = bytes_max else { break };
             self.propose_batch(index, bytes_max, now);
         }
+        // No message may arrive to cause the next turn, so ask for it if a queue has writes left.
         let has_more = |index: usize| !self.hosted[index].writes.queue.is_empty() && self.may_propose(index);
         if (0..self.hosted.len()).any(has_more) {
             self.inbox.wake.notify_one();
@@ -161,11 +168,14 @@ impl<S: StateMachine> Node<S> {
     /// Proposes a batch of about `bytes_max` bytes or less. The batch is empty if the queue is.
     pub(super) fn propose_batch(&mut self, index: usize, bytes_max: usize, now: MonotonicTime) {
         let time = self.log_time();
+        // Mark the directory before the log gets new formats (P21). If that fails, the batch goes without the writes
+        // that need them.
         if let Err(error) = self.mark(self.hosted[index].writes.queue.formats()) {
             tracing::warn!(target: "runtime::node", %error, "failed to mark the data directory for new formats");
             let marked = self.identity.formats();
             self.refuse_queued(index, RefusedReason::DiskFull, |flags| flags.formats > marked);
         }
+        // Time, rules and room travel in the batch, so that all replicas apply it with the same values (P5).
         let rules = self.rules_for_batch(index).max(self.formats_for_shrinking(index));
         let room = self.room_for_batch(index);
         let rules = rules.max(self.formats_for_room(room));
@@ -179,6 +189,7 @@ impl<S: StateMachine> Node<S> {
         hosted.overload.on_proposed(batch.0.len(), hosted.writes.queue.len(), now);
         Counters::add(&self.shared.counters.batches, 1);
         Counters::add(&self.shared.counters.requests, requests as u64);
+        // From here on, the batch may be chosen even if this node crashes.
         self.step(index, Input::Propose(batch));
     }
 
