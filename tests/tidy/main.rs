@@ -1,10 +1,9 @@
-//! Checks the repository for mistakes that the compiler can't find: module docs, dependencies
-//! between crates, property ids, links and paths in texts, paths of a developer's machine, the first lines of
-//! golden scripts, and the commands in the README.
+//! Checks the repository for mistakes that the compiler can't find: module docs, the dependencies of pure crates,
+//! property ids, links and paths in texts, paths of a developer's machine, the first lines of golden scripts, and the
+//! commands in the README.
 //!
 //! Each check is a function over a [`Tree`] in memory, and has a test with a violation.
 
-mod arrows;
 mod ci;
 mod ci_runner;
 mod excerpts;
