@@ -93,7 +93,8 @@ impl Client {
         let seed = options.seed.or_else(|| probe?.seed());
         let mut rng: StdRng = seed.map_or_else(rand::make_rng, StdRng::seed_from_u64);
         let session = options.session.unwrap_or_else(|| (ClientId(rng.random()), Sequence(1)));
-        let (timeout, endpoints) = (options.timeout, options.endpoints.clone());
+        let timeout = options.timeout;
+        let endpoints = options.endpoints.clone();
         let engine = Engine::new(options, session, rng.random(), Instant::now());
         let client = Client { connection: Arc::new(Connection::open(Shared::new(engine, observer))) };
         match tokio::time::timeout(timeout, client.ready(endpoints.len())).await {
@@ -518,7 +519,7 @@ impl Client {
         };
         txn.compares.extend(numbers.into_iter().map(compare));
         for expiry in expiries {
-            txn.compares.push(expiry.into_compare()?);
+            expiry.add_to(&mut txn)?;
         }
         self.run(txn).await
     }
@@ -539,7 +540,7 @@ impl Client {
     ) -> Result<TxnReply, Error> {
         let mut txn = Box::new(kvstore::txn::Txn::from(txn.into()));
         for expiry in expiries {
-            txn.compares.push(expiry.into_compare()?);
+            expiry.add_to(&mut txn)?;
         }
         let mut op = Op::Txn(txn);
         // All releases can run the usual form, and it has no effect if it is too large.

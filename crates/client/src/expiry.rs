@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kvstore::limits::TTL_MS_MAX;
 use kvstore::query::Ttl as StoredTtl;
-use kvstore::txn::{Compare, Condition};
+use kvstore::txn::{Branch, Compare, Condition, Expiry, ExpiryChange, Txn};
 
 use crate::error::{Error, ErrorKind};
 
@@ -75,14 +75,21 @@ impl KeyExpiry {
         KeyExpiry { held: false, ..self }
     }
 
-    pub(crate) fn into_compare(self) -> Result<Compare, Error> {
+    /// Adds it to a transaction. Fails if the time to live is out of range.
+    pub(crate) fn add_to(self, txn: &mut Txn) -> Result<(), Error> {
         let KeyExpiry { key, action, held } = self;
-        let condition = match action {
-            Action::Set(ttl) => Condition::ThenExpires { held, ttl_ms: ttl.map(millis).transpose()? },
-            Action::Keep => Condition::ThenKeepsDeadline { held },
-            Action::Compare(deadline) => Condition::Deadline(deadline.map(u64::from)),
-        };
-        Ok(Compare { key, condition })
+        let branch = if held { Branch::Then } else { Branch::Otherwise };
+        match action {
+            Action::Set(ttl) => {
+                let expiry = ttl.map(millis).transpose()?.map_or(Expiry::Never, Expiry::In);
+                txn.add_expiry(key, ExpiryChange { branch, expiry });
+            }
+            Action::Keep => txn.add_expiry(key, ExpiryChange { branch, expiry: Expiry::Unchanged }),
+            Action::Compare(deadline) => {
+                txn.compares.push(Compare { key, condition: Condition::Deadline(deadline.map(u64::from)) });
+            }
+        }
+        Ok(())
     }
 }
 

@@ -136,7 +136,8 @@ impl Transaction {
     /// transaction fails.
     #[must_use]
     pub fn cas(self, key: impl AsRef<[u8]>, expected: Option<&[u8]>, value: impl AsRef<[u8]>) -> Transaction {
-        let (key, value) = (key.as_ref().to_vec(), value.as_ref().to_vec());
+        let key = key.as_ref().to_vec();
+        let value = value.as_ref().to_vec();
         self.run(TxnOp::Cas { key, expected: expected.map(<[u8]>::to_vec), value })
     }
 
@@ -181,8 +182,7 @@ pub(crate) fn exceeds_usual_limits(error: &Error) -> bool {
 
 pub(crate) fn make_large(op: &mut Op<&[u8]>) {
     if let Op::Txn(txn) = op {
-        let key = txn.first_key().unwrap_or_default().to_vec();
-        txn.compares.push(Compare { key, condition: kvstore::txn::Condition::Large });
+        txn.make_large();
     }
 }
 

@@ -32,7 +32,7 @@ pub const TXN_BYTES_MAX: u64 = 8 << 20;
 pub const TXN_OPS_MAX: usize = 4096;
 /// Maximum number of compares in a transaction: a version, a deadline and an expiry for each key.
 pub const TXN_COMPARES_MAX: usize = 3 * TXN_KEYS_MAX as usize;
-/// Maximum factor by which a [large](crate::txn::Condition::Large) transaction may exceed the limits on keys, compares and
+/// Maximum factor by which a [large](crate::txn::Txn::is_large) transaction may exceed the limits on keys, compares and
 /// operations. That allows 131,072 keys, because Redis libraries send tens of thousands in one command (ADR 57).
 pub const LARGE_TXN_KEYS_FACTOR: u64 = 32;
 /// Maximum factor by which a large transaction may exceed the limit on the bytes that it carries and writes. Its request

@@ -47,9 +47,9 @@ fn effect_of(op: &Op<&[u8]>) -> Effect {
     }
 }
 
-/// The effects of the compares, and of both branches.
+/// The effects of the clauses, and of both branches.
 fn effects_of_txn<'a>(store: &Store, txn: &'a Txn) -> impl Iterator<Item = (&'a [u8], Effect)> {
-    let mut effects: Vec<_> = txn.compares.iter().map(|compare| (&compare.key[..], Effect::Keeps)).collect();
+    let mut effects: Vec<_> = txn.clauses().map(|(key, _)| (key, Effect::Keeps)).collect();
     for op in txn.then.iter().chain(&txn.otherwise) {
         let effect = match op {
             TxnOp::Put { value, .. } | TxnOp::Cas { value, .. } => Effect::Replaces(value.len() as u64),

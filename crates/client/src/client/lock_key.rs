@@ -60,7 +60,7 @@ impl LockKey {
     /// Lets the key live for its time to live from now on. Returns `false` if the claim is over.
     pub(super) async fn renew(&self, token: u64) -> Result<bool, Error> {
         let mut renewal = self.guarded(token, Transaction::new());
-        renewal.compares.push(KeyExpiry::new(&self.name, Some(self.ttl)).into_compare()?);
+        KeyExpiry::new(&self.name, Some(self.ttl)).add_to(&mut renewal)?;
         self.transact(token, renewal).await
     }
 

@@ -12,7 +12,7 @@ use kvstore::limits::{
 };
 use kvstore::machine::{self, Machine};
 use kvstore::query::Query;
-use kvstore::txn::{Compare, Condition, InvalidTxn, Txn, TxnOp};
+use kvstore::txn::{InvalidTxn, Txn, TxnOp};
 use paxos::codec;
 use paxos::ids::Sequence;
 use paxos::rsm::work::LARGE_VALUE_BYTES;
@@ -126,7 +126,8 @@ pub(crate) fn admit_write(shards: u16, request: Bytes) -> Result<Admitted, Rejec
         Op::Txn(txn) | Op::TxnSince(_, txn) => (other_shards(shards, shard, txn)?, !txn.is_read_only()),
         _ => (Vec::new(), true),
     };
-    let (id, sent_at) = (view.id(), view.sent_at.0);
+    let id = view.id();
+    let sent_at = view.sent_at.0;
     let flags = WriteFlags {
         formats: view.op.formats(),
         grows: may_grow(&view.op),
@@ -177,11 +178,10 @@ fn repeats_copies(op: &Op<&[u8]>) -> bool {
 
 /// Whether the operation may create a large value, or copies a stored one. A new deadline copies the value, too.
 fn may_be_costly(op: &Op<&[u8]>) -> bool {
-    let sets_deadline = |compare: &Compare| matches!(compare.condition, Condition::ThenExpires { .. });
     let is_large = |value: &[u8]| value.len() as u64 >= LARGE_VALUE_BYTES;
     match op {
         Op::Append { .. } | Op::Expire { .. } => true,
-        Op::Txn(txn) | Op::TxnSince(_, txn) if txn.compares.iter().any(sets_deadline) => true,
+        Op::Txn(txn) | Op::TxnSince(_, txn) if txn.clauses().any(|(_, clause)| clause.sets_ttl()) => true,
         Op::Put { value, .. }
         | Op::PutFor { value, .. }
         | Op::Cas { value, .. }
@@ -477,7 +477,8 @@ mod tests {
 
     #[test]
     fn deletes_and_reads_dont_count_as_growing_the_state() {
-        let (key, value) = (b"k".to_vec(), b"v".to_vec());
+        let key = b"k".to_vec();
+        let value = b"v".to_vec();
         let txn = |then| Op::Txn(Box::new(Txn { then, ..Txn::default() }));
         let shrinks = vec![TxnOp::Get { key: key.clone() }, TxnOp::Delete { key: key.clone() }];
         let grows = vec![shrinks[1].clone(), TxnOp::Put { key: key.clone(), value: value.clone() }];

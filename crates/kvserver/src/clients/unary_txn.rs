@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use daemon::refusal::status_invalid;
-use kvstore::txn::{Compare, Condition, Relation, Txn, TxnOp, TxnReply, TxnResult};
+use kvstore::txn::{
+    Branch, Compare, Condition, Expiry, ExpiryChange, Relation, Txn, TxnOp, TxnReply, TxnResult,
+};
 use tonic::Status;
 use wire::codec::size::{field_bytes, message_bytes, requested_limit};
 use wire::v1;
@@ -28,25 +30,40 @@ impl TxnOptions {
 pub(crate) fn txn_of(request: v1::TxnRequest) -> Result<Txn, Status> {
     let v1::TxnRequest { compares, then, otherwise, session: _, expiries, max_response_bytes: _ } = request;
     let ops = |ops: Vec<v1::TxnOp>| ops.into_iter().map(op_of).collect::<Result<Vec<_>, Status>>();
-    let mut compares = compares.into_iter().map(compare_of).collect::<Result<Vec<_>, Status>>()?;
-    compares.extend(expiries.into_iter().map(|v1::TxnExpiry { key, ttl_ms, otherwise }| Compare {
-        key: key.into(),
-        condition: Condition::ThenExpires { held: !otherwise, ttl_ms },
-    }));
-    Ok(Txn { compares, then: ops(then)?, otherwise: ops(otherwise)? })
+    let mut txn = Txn { compares: Vec::with_capacity(compares.len() + expiries.len()), ..Txn::default() };
+    for compare in compares {
+        add_compare(&mut txn, compare)?;
+    }
+    for v1::TxnExpiry { key, ttl_ms, otherwise } in expiries {
+        let expiry = ttl_ms.map_or(Expiry::Never, Expiry::In);
+        txn.add_expiry(key.into(), ExpiryChange { branch: branch_of(otherwise), expiry });
+    }
+    txn.then = ops(then)?;
+    txn.otherwise = ops(otherwise)?;
+    Ok(txn)
 }
 
-fn compare_of(compare: v1::TxnCompare) -> Result<Compare, Status> {
+fn add_compare(txn: &mut Txn, compare: v1::TxnCompare) -> Result<(), Status> {
+    let key = compare.key.into();
     let condition = match compare.condition {
         Some(WireCondition::Present(present)) => Condition::Present(present),
         Some(WireCondition::Value(of)) => Condition::Value(relation_of(of.relation)?, of.value.into()),
         Some(WireCondition::Version(of)) => Condition::Version(relation_of(of.relation)?, of.version),
         Some(WireCondition::Number(of)) => Condition::Number(relation_of(of.relation)?, of.number),
         Some(WireCondition::Deadline(of)) => Condition::Deadline(of.deadline),
-        Some(WireCondition::KeepDeadline(of)) => Condition::ThenKeepsDeadline { held: !of.otherwise },
+        // The gRPC message has this among its compares, but it is an expiry.
+        Some(WireCondition::KeepDeadline(of)) => {
+            txn.add_expiry(key, ExpiryChange { branch: branch_of(of.otherwise), expiry: Expiry::Unchanged });
+            return Ok(());
+        }
         None => return Err(status_invalid("a compare without a condition")),
     };
-    Ok(Compare { key: compare.key.into(), condition })
+    txn.compares.push(Compare { key, condition });
+    Ok(())
+}
+
+fn branch_of(is_otherwise: bool) -> Branch {
+    if is_otherwise { Branch::Otherwise } else { Branch::Then }
 }
 
 fn relation_of(number: i32) -> Result<Relation, Status> {
@@ -170,7 +187,8 @@ mod tests {
                 v1::TxnExpiry { key: "c".into(), ttl_ms: None, otherwise: true },
             ],
         };
-        let (key, value) = (b"k".to_vec(), b"v".to_vec());
+        let key = b"k".to_vec();
+        let value = b"v".to_vec();
         let compare = |condition| Compare { key: b"c".to_vec(), condition };
         let expected = Txn {
             compares: vec![

@@ -3,7 +3,7 @@
 use kvstore::command::{Op, Reply, Request, ShardId};
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
-use kvstore::txn::{AnyCondition as _, Txn, TxnOp, TxnResult};
+use kvstore::txn::{Txn, TxnOp, TxnResult};
 use runtime::api::{Call, CallResult};
 
 use crate::stats::lock_call::LockCall;
@@ -87,7 +87,7 @@ fn visit_op(op: &Op<&[u8]>, mut visit: impl FnMut(&[u8], u32)) {
     }
 }
 
-/// A transaction pays for the operations of both branches. Its compares pay only for large values, unless they are all that
+/// A transaction pays for the operations of both branches. Its clauses pay only for large values, unless they are all that
 /// it does, or it is large.
 fn visit_txn(txn: &Txn, mut visit: impl FnMut(&[u8], u32)) {
     for op in txn.then.iter().chain(&txn.otherwise) {
@@ -100,8 +100,8 @@ fn visit_txn(txn: &Txn, mut visit: impl FnMut(&[u8], u32)) {
     }
     let only_compares = txn.then.is_empty() && txn.otherwise.is_empty() && txn.is_read_only();
     let free_units = u32::from(!only_compares && !txn.is_large());
-    for compare in &txn.compares {
-        visit(&compare.key, units(compare.condition.value_bytes()) - free_units);
+    for (key, clause) in txn.clauses() {
+        visit(key, units(clause.value_bytes()) - free_units);
     }
 }
 

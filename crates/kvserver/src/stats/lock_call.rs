@@ -6,7 +6,7 @@
 use kvstore::command::{Op, Request};
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
-use kvstore::txn::{Compare, Condition, Relation, Txn, TxnOp};
+use kvstore::txn::{Branch, Clause, Predicate, Relation, Txn, TxnOp};
 use runtime::api::{Call, CallResult};
 
 /// A call of the holder of a lock.
@@ -41,13 +41,23 @@ impl LockCall {
 }
 
 fn renews_or_releases(txn: &Txn, token: u64) -> bool {
-    let Some((guard, others)) = txn.compares.split_first() else { return false };
-    let changed = match (others, &txn.then[..], &txn.otherwise[..]) {
-        ([Compare { key, condition: Condition::ThenExpires { held: true, .. } }], [], [])
-        | ([], [TxnOp::Delete { key }], []) => key,
-        _ => return false,
-    };
-    *changed == guard.key && guard.condition == Condition::Version(Relation::Equal, token)
+    // Both calls begin by comparing the version of the lock's key with the token.
+    let mut clauses = txn.clauses();
+    let Some((lock, guard)) = clauses.next() else { return false };
+    if guard != Clause::Compare(Predicate::Version(Relation::Equal, token)) {
+        return false;
+    }
+    // Then they do exactly one thing, to the same key.
+    if txn.items() != 2 {
+        return false;
+    }
+    match (clauses.next(), &txn.then[..]) {
+        (Some((key, renewal @ Clause::Expiry(change))), []) => {
+            key == lock && change.branch == Branch::Then && renewal.sets_ttl()
+        }
+        (None, [TxnOp::Delete { key }]) => key == lock,
+        _ => false,
+    }
 }
 
 /// Reduces the result of a check to whether the key has the version `token`. Returns `false` for any other result. That
@@ -61,6 +71,7 @@ pub(crate) fn reduce_check(result: &mut CallResult<Machine>, token: u64) -> bool
 #[cfg(test)]
 mod tests {
     use kvstore::key::shard_of;
+    use kvstore::txn::{Compare, Condition};
     use paxos::codec;
     use paxos::ids::{ClientId, LogTime, Sequence};
 
@@ -100,5 +111,15 @@ mod tests {
         for then in [&[&delete][..], &[&put], &[&get], &[&release, &delete]] {
             assert!(!is_lock_call(&[&held], then, 7) && !is_lock_call(&[&held, &renew], then, 7), "{then:?}");
         }
+
+        let of_other_key = Compare { key: "other".into(), ..renew.clone() };
+        let of_other_branch = compare(Condition::ThenExpires { held: false, ttl_ms: Some(9_000) });
+        let keep = compare(Condition::ThenKeepsDeadline { held: true });
+        let large = compare(Condition::Large);
+        for second in [&of_other_key, &of_other_branch, &keep, &large, &held] {
+            assert!(!is_lock_call(&[&held, second], &[], 7), "{second:?}");
+        }
+        assert!(!is_lock_call(&[&renew, &held], &[], 7));
+        assert!(!is_lock_call(&[&held, &renew, &large], &[], 7));
     }
 }

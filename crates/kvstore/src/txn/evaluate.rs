@@ -19,8 +19,7 @@ use crate::command::number;
 use crate::limits::{
     BASE_TXN_KEYS_MAX, BASE_TXN_OPS_MAX, KEY_BYTES_MAX, LARGE_TXN_BYTES_FACTOR, LARGE_TXN_ITEM_BYTES,
 };
-use crate::txn::language::{Compare, Condition, Relation, Txn, TxnError, TxnOp, TxnReply, TxnResult};
-use crate::txn::messages::Expiry;
+use crate::txn::language::{Branch, Expiry, Predicate, Relation, Txn, TxnError, TxnOp, TxnReply, TxnResult};
 use crate::txn::seeded;
 
 /// Maximum size by which the changed keys may take the changes above `txn_bytes_max`, in bytes. The limit keeps a
@@ -76,6 +75,7 @@ pub(crate) fn evaluate<'a, 't>(
     lookup: impl Fn(&[u8]) -> Option<(&'a [u8], u64)>,
     deadline: impl Fn(&[u8]) -> Option<u64>,
 ) -> Result<Evaluated<'t>, (u32, TxnError)> {
+    // Check the limit on reads, and note which keys have a deadline.
     let mut read_bytes = 0;
     let mut expiring = Vec::new();
     for (key, access) in txn.sorted_accesses().into_iter().filter(|(_, access)| access.reads) {
@@ -93,14 +93,18 @@ pub(crate) fn evaluate<'a, 't>(
 
     // Compares and results use the version without the bit for the deadline.
     let lookup = |key: &[u8]| lookup(key).map(|(value, version)| (value, version & !HAS_DEADLINE));
-    let held = txn.compares.iter().all(|compare| holds(compare, lookup(&compare.key), &deadline));
-    let held = held || (mutants::is_on(Mutant::UnlockWithoutToken) && seeded::is_release(txn));
-    let branch = if held { &txn.then } else { &txn.otherwise };
 
+    // The compares select the branch.
+    let held = txn.predicates().all(|(key, predicate)| holds(predicate, lookup(key), || deadline(key)));
+    let held = held || (mutants::is_on(Mutant::UnlockWithoutToken) && seeded::is_release(txn));
+    let branch = if held { Branch::Then } else { Branch::Otherwise };
+
+    // Run its operations on an empty overlay. The first error ends the transaction.
     let written_max = bounds.txn_bytes_max * if txn.is_large() { LARGE_TXN_BYTES_FACTOR } else { 1 };
     let overlay = BTreeMap::new();
     let mut run = Run { lookup, bounds: *bounds, overlay, written: 0, written_max, returned: 0, copied: 0 };
-    let results = branch.iter().zip(0_u32..).map(|(op, index)| run.apply(op).map_err(|error| (index, error)));
+    let results =
+        txn.ops(branch).iter().zip(0_u32..).map(|(op, index)| run.apply(op).map_err(|error| (index, error)));
     let results = results.collect::<Result<Vec<TxnResult>, _>>()?;
     debug_assert_eq!(
         run.written,
@@ -108,7 +112,9 @@ pub(crate) fn evaluate<'a, 't>(
         "`written` is the size of the values in the overlay"
     );
 
-    let expiries = expiries_after(txn, held, &expiring, &run.overlay, &|key| run.present(key).is_some());
+    let expiries = expiries_after(txn, branch, &expiring, &run.overlay, &|key| run.present(key).is_some());
+
+    // The changes must fit into a log entry together with their keys.
     let changed_keys = run.overlay.keys().copied().chain(expiries.keys().map(Vec::as_slice));
     let item_bytes = if txn.is_large() { LARGE_TXN_ITEM_BYTES } else { 0 };
     let changed_bytes = run.written + changed_keys.map(|key| size(key) + item_bytes).sum::<u64>();
@@ -123,7 +129,7 @@ pub(crate) fn evaluate<'a, 't>(
 /// When keys expire after a branch. `expiring` has the read keys that had a deadline before, in ascending order.
 fn expiries_after(
     txn: &Txn,
-    held: bool,
+    branch: Branch,
     expiring: &[&[u8]],
     writes: &Writes<'_>,
     exists: &dyn Fn(&[u8]) -> bool,
@@ -133,19 +139,12 @@ fn expiries_after(
     for key in expiring.iter().filter(|key| matches!(writes.get(**key), Some(Some(_)))) {
         expiries.insert(key.to_vec(), Expiry::Unchanged);
     }
-    let branch = if held { &txn.then } else { &txn.otherwise };
-    for op in branch.iter().filter(|op| replaces(op)) {
+    for op in txn.ops(branch).iter().filter(|op| replaces(op)) {
         expiries.remove(op.key());
     }
-    for compare in &txn.compares {
-        let key = &compare.key[..];
-        let expiry = match compare.condition {
-            Condition::ThenExpires { held: after, ttl_ms } if after == held => {
-                ttl_ms.map_or(Expiry::Never, Expiry::In)
-            }
-            Condition::ThenKeepsDeadline { held: after } if after == held => Expiry::Unchanged,
-            _ => continue,
-        };
+    // The transaction's own expiries override that. A later one for the same key overrides an earlier one.
+    for (key, change) in txn.expiries().filter(|(_, change)| change.branch == branch) {
+        let expiry = change.expiry;
         let had_deadline = expiring.binary_search(&key).is_ok();
         // Without an entry, a written key never expires, and any other key keeps its deadline.
         let needs_entry = match expiry {
@@ -170,23 +169,22 @@ fn replaces(op: &TxnOp) -> bool {
     }
 }
 
-/// Whether a compare holds for the present value.
-fn holds(compare: &Compare, found: Option<(&[u8], u64)>, deadline: &dyn Fn(&[u8]) -> Option<u64>) -> bool {
-    match &compare.condition {
-        Condition::Present(present) => found.is_some() == *present,
-        Condition::Value(relation, given) => match found {
-            Some((value, _)) => relates(*relation, value.cmp(given)),
-            None => *relation == Relation::NotEqual,
+/// Whether a predicate holds for a key. `found` is the key's value and version, and `deadline` looks up its deadline.
+fn holds(predicate: Predicate<'_>, found: Option<(&[u8], u64)>, deadline: impl Fn() -> Option<u64>) -> bool {
+    match predicate {
+        Predicate::Present(present) => found.is_some() == present,
+        Predicate::Value(relation, given) => match found {
+            Some((value, _)) => relates(relation, value.cmp(given)),
+            None => relation == Relation::NotEqual,
         },
-        Condition::Version(relation, given) => {
-            relates(*relation, found.map_or(0, |(_, version)| version).cmp(given))
+        Predicate::Version(relation, given) => {
+            relates(relation, found.map_or(0, |(_, version)| version).cmp(&given))
         }
-        Condition::Number(relation, given) => {
+        Predicate::Number(relation, given) => {
             let present = found.map_or(Some(0), |(value, _)| number(value));
-            present.is_some_and(|present| relates(*relation, present.cmp(given)))
+            present.is_some_and(|present| relates(relation, present.cmp(&given)))
         }
-        Condition::Deadline(given) => deadline(&compare.key) == *given,
-        Condition::ThenExpires { .. } | Condition::ThenKeepsDeadline { .. } | Condition::Large => true,
+        Predicate::Deadline(given) => deadline() == given,
     }
 }
 

@@ -4,6 +4,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::txn::{Compare, Condition};
 
 type State = BTreeMap<Vec<u8>, (Vec<u8>, u64)>;
 
@@ -126,22 +127,22 @@ fn a_compare_that_does_not_hold_runs_the_other_branch() {
 
 #[test]
 fn an_absent_key_has_no_value_and_version_0() {
-    let holds = |condition| holds(&Compare { key: bytes("a"), condition }, None, &|_| None);
+    let holds = |predicate| holds(predicate, None, || None);
     for relation in [Relation::Equal, Relation::NotEqual, Relation::Less, Relation::Greater] {
-        assert_eq!(holds(Condition::Value(relation, Vec::new())), relation == Relation::NotEqual);
-        assert_eq!(holds(Condition::Version(relation, 0)), relation == Relation::Equal);
+        assert_eq!(holds(Predicate::Value(relation, b"")), relation == Relation::NotEqual);
+        assert_eq!(holds(Predicate::Version(relation, 0)), relation == Relation::Equal);
         let below = matches!(relation, Relation::NotEqual | Relation::Less);
-        assert_eq!(holds(Condition::Version(relation, 1)), below);
+        assert_eq!(holds(Predicate::Version(relation, 1)), below);
     }
-    assert!(holds(Condition::Present(false)));
-    assert!(!holds(Condition::Present(true)));
+    assert!(holds(Predicate::Present(false)));
+    assert!(!holds(Predicate::Present(true)));
 }
 
 #[test]
 fn numbers_are_compared_as_incr_reads_them() {
     let holds = |value: Option<&str>, relation, given| {
         let found = value.map(|value| (value.as_bytes(), 1));
-        holds(&Compare { key: bytes("a"), condition: Condition::Number(relation, given) }, found, &|_| None)
+        holds(Predicate::Number(relation, given), found, || None)
     };
     let relations = [Relation::Equal, Relation::NotEqual, Relation::Less, Relation::Greater];
     let all = |value, given| relations.map(|relation| holds(value, relation, given));

@@ -16,13 +16,25 @@
 //!
 //! A compare that doesn't hold is no error. It selects the branch `otherwise`, and the reply says which branch ran. An
 //! operation can fail, such as an `incr` of a value that isn't a number. Then the whole transaction has no effect.
+//!
+//! Besides its two branches, a transaction has three parts:
+//!
+//! | part | read with | added with |
+//! |---|---|---|
+//! | the compares, which select the branch | [`Txn::predicates`] | a [`Compare`] in the list |
+//! | the expiries, which set or keep a TTL after a branch | [`Txn::expiries`] | [`Txn::add_expiry`] |
+//! | the request for higher limits | [`Txn::is_large`] | [`Txn::make_large`] |
+//!
+//! Requests and logs store all three in one list. Only `stored` knows how, and you can skip it (ADR 77).
+
+mod stored;
 
 use std::collections::BTreeMap;
 
-use bincode::de::{BorrowDecoder, Decoder};
+use bincode::de::Decoder;
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
-use bincode::{BorrowDecode, Decode, Encode};
+use bincode::{Decode, Encode};
 use paxos::rsm::formats::Formats;
 use shardmaster::ids::ShardId;
 
@@ -32,51 +44,18 @@ use crate::limits::{
     LARGE_TXN_KEYS_FACTOR, TXN_COMPARES_MAX, TXN_OPS_MAX,
 };
 
-/// Maximum length of a list that is decoded at all. It is the number of compares of a large transaction, the longest
-/// valid list. So the limit changes no reply: a longer transaction would be refused in the same way after decoding.
-const DECODED_OPS_MAX: u64 = TXN_COMPARES_MAX as u64 * LARGE_TXN_KEYS_FACTOR;
+pub use stored::Condition;
 
 /// Reads and writes any keys in one atomic step.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode)]
 pub struct Txn<C = Condition> {
     /// The compares that select the branch. An empty list holds.
+    // The store's own transactions, with `C = Condition`, keep all their clauses here. Read them with `Txn::clauses`.
     pub compares: Vec<Compare<C>>,
     /// The operations to run if all compares hold.
     pub then: Vec<TxnOp>,
     /// The operations to run if a compare doesn't hold.
     pub otherwise: Vec<TxnOp>,
-}
-
-impl<X, C: Decode<X>> Decode<X> for Txn<C> {
-    fn decode<D: Decoder<Context = X>>(decoder: &mut D) -> Result<Txn<C>, DecodeError> {
-        Ok(Txn {
-            compares: decode_list(decoder)?,
-            then: decode_list(decoder)?,
-            otherwise: decode_list(decoder)?,
-        })
-    }
-}
-
-impl<'de, X, C: Decode<X>> BorrowDecode<'de, X> for Txn<C> {
-    fn borrow_decode<D: BorrowDecoder<'de, Context = X>>(decoder: &mut D) -> Result<Txn<C>, DecodeError> {
-        Txn::decode(decoder)
-    }
-}
-
-/// Decodes a list like `Vec`, but rejects one above [`DECODED_OPS_MAX`] before it decodes any item.
-fn decode_list<C, D: Decoder<Context = C>, T: Decode<C>>(decoder: &mut D) -> Result<Vec<T>, DecodeError> {
-    let count = u64::decode(decoder)?;
-    if count > DECODED_OPS_MAX {
-        return Err(DecodeError::Other("more compares or operations than any transaction may have"));
-    }
-    let count = usize::try_from(count).unwrap_or(usize::MAX);
-    decoder.claim_container_read::<T>(count)?;
-    let mut all = Vec::with_capacity(count.min(TXN_COMPARES_MAX));
-    for _ in 0..count {
-        decoder.unclaim_bytes_read(size_of::<T>());
-        all.push(T::decode(decoder)?);
-    }
-    Ok(all)
 }
 
 /// A condition on one key, checked before any operation runs.
@@ -88,43 +67,62 @@ pub struct Compare<C = Condition> {
     pub condition: C,
 }
 
-/// A condition on the value, version or deadline of a key.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
-pub enum Condition {
+/// What a transaction says about one key, apart from its operations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Clause<'a> {
+    /// The branch `then` runs only if this holds for the key.
+    Compare(Predicate<'a>),
+    /// Sets or keeps the key's TTL.
+    Expiry(ExpiryChange),
+    /// As the last clause, it makes the transaction [large](Txn::is_large). In any position, its key is locked for reading
+    /// and counts toward the limits.
+    LargeMarker,
+}
+
+/// A test of the value, version or deadline that a key has before the transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Predicate<'a> {
     /// Whether the key exists.
     Present(bool),
     /// Compares the value, in byte order. An absent key has no value, so only `NotEqual` holds for it.
-    Value(Relation, Vec<u8>),
+    Value(Relation, &'a [u8]),
     /// Compares the version. An absent key has version 0.
     Version(Relation, u64),
     /// Compares the value as a decimal number (i64), parsed as for [`TxnOp::Incr`]. An absent key is taken
     /// as 0. No relation holds for a value that isn't a number.
     Number(Relation, i64),
-    /// Always holds. After the branch that `held` selects, the key expires in this many ms, or never if it is
-    /// `None`. An absent key stays absent. It is part of the conditions because the operations can't get new
-    /// variants: programs match them exhaustively.
-    ThenExpires {
-        /// The branch: `then` if set, `otherwise` if not.
-        held: bool,
-        /// Time until the key expires, in ms.
-        ttl_ms: Option<u64>,
-    },
     /// Whether the key has this deadline, in ms of shard time. `None` holds for absent and for permanent keys.
     Deadline(Option<u64>),
-    /// Always holds. After the branch that `held` selects, the key has the deadline that it had before the transaction.
-    /// By itself it changes nothing.
-    ThenKeepsDeadline {
-        /// The branch: `then` if set, `otherwise` if not.
-        held: bool,
-    },
-    /// Always holds. As the last compare, it makes the transaction *large*:
-    ///
-    /// - It may have 131,072 keys, and carry and write 16 MiB. A node pauses while it applies that many.
-    /// - It doesn't read a value that it only deletes, or whose presence, version or deadline it compares.
-    ///
-    /// The second rule changes which transactions fail. So it can't apply to other transactions, or a replayed log would
-    /// have different results (P5).
-    Large,
+}
+
+/// Says when a key expires after one of the branches. An absent key stays absent. If a branch has several changes for
+/// one key, the last one counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ExpiryChange {
+    /// The change has an effect only if this branch runs.
+    pub branch: Branch,
+    /// When the key expires then.
+    pub expiry: Expiry,
+}
+
+/// One of the two lists of operations in a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Branch {
+    /// Runs if all compares hold.
+    Then,
+    /// Runs if a compare doesn't hold.
+    Otherwise,
+}
+
+/// When a key expires after a transaction. This is a duration, because each group counts its own time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub enum Expiry {
+    /// It doesn't.
+    Never,
+    /// As before the transaction.
+    Unchanged,
+    /// After this time in ms, counted from the moment at which the shard's group applies the decision.
+    In(u64),
 }
 
 /// The three basic conditions. The enum never gets new variants, because programs match it exhaustively.
@@ -138,73 +136,61 @@ pub enum FirstCondition {
     Version(Relation, u64),
 }
 
-/// Common interface of the types of conditions.
-pub trait AnyCondition {
-    /// Size of the value to compare with, in bytes. 0 if the condition contains none.
-    fn value_bytes(&self) -> usize;
+/// A type that the list of a [`Txn`] can hold.
+pub trait AsClause {
+    /// What it means.
+    fn as_clause(&self) -> Clause<'_>;
+}
 
-    /// Whether it changes when the key expires.
-    fn writes(&self) -> bool {
-        false
-    }
-
-    /// Whether it compares the deadline of the key.
-    fn reads_deadline(&self) -> bool {
-        false
-    }
-
-    /// Whether it depends on the bytes of the value.
-    fn needs_value(&self) -> bool {
-        true
-    }
-
-    /// Whether it is [`Condition::Large`].
-    fn is_large(&self) -> bool {
-        false
+impl AsClause for FirstCondition {
+    fn as_clause(&self) -> Clause<'_> {
+        Clause::Compare(match *self {
+            FirstCondition::Present(present) => Predicate::Present(present),
+            FirstCondition::Value(relation, ref value) => Predicate::Value(relation, value),
+            FirstCondition::Version(relation, version) => Predicate::Version(relation, version),
+        })
     }
 }
 
-impl AnyCondition for Condition {
-    fn value_bytes(&self) -> usize {
+impl Clause<'_> {
+    /// Size of the value to compare with, in bytes. 0 if the clause contains none.
+    pub fn value_bytes(self) -> usize {
         match self {
-            Condition::Value(_, value) => value.len(),
-            Condition::Present(_) | Condition::Version(..) | Condition::Number(..) | Condition::Large => 0,
-            Condition::ThenExpires { .. } | Condition::Deadline(_) | Condition::ThenKeepsDeadline { .. } => 0,
+            Clause::Compare(Predicate::Value(_, value)) => value.len(),
+            _ => 0,
         }
     }
 
-    fn writes(&self) -> bool {
-        matches!(self, Condition::ThenExpires { .. })
+    /// Whether it sets or removes a TTL. That changes the key, even if no operation does.
+    pub fn sets_ttl(self) -> bool {
+        matches!(self, Clause::Expiry(ExpiryChange { expiry: Expiry::In(_) | Expiry::Never, .. }))
     }
 
-    fn reads_deadline(&self) -> bool {
-        matches!(self, Condition::Deadline(_))
-    }
-
-    fn needs_value(&self) -> bool {
-        matches!(self, Condition::Value(..) | Condition::Number(..))
-    }
-
-    fn is_large(&self) -> bool {
-        matches!(self, Condition::Large)
-    }
-}
-
-impl AnyCondition for FirstCondition {
-    fn value_bytes(&self) -> usize {
-        match self {
-            FirstCondition::Value(_, value) => value.len(),
-            FirstCondition::Present(_) | FirstCondition::Version(..) => 0,
+    /// The way in which the clause uses its key.
+    fn access(self, is_large: bool) -> Access {
+        let needs_value = matches!(self, Clause::Compare(Predicate::Value(..) | Predicate::Number(..)));
+        Access {
+            // An expiry reads, too: its effect depends on whether the key exists.
+            reads: true,
+            writes: self.sets_ttl(),
+            reads_deadline: matches!(self, Clause::Compare(Predicate::Deadline(_))),
+            skips_value: is_large && !needs_value,
         }
     }
-}
 
-impl From<FirstCondition> for Condition {
-    fn from(condition: FirstCondition) -> Condition {
-        match condition {
-            FirstCondition::Present(present) => Condition::Present(present),
-            FirstCondition::Value(relation, value) => Condition::Value(relation, value),
-            FirstCondition::Version(relation, version) => Condition::Version(relation, version),
+    /// The formats that a release must support to read the clause.
+    fn formats(self) -> Formats {
+        match self {
+            Clause::Compare(predicate) => match predicate {
+                Predicate::Present(_) | Predicate::Value(..) | Predicate::Version(..) => Formats::BASE,
+                Predicate::Number(..) => Formats::NUMBERS,
+                Predicate::Deadline(_) => Formats::DEADLINES,
+            },
+            Clause::Expiry(change) => match change.expiry {
+                Expiry::In(_) | Expiry::Never => Formats::EXPIRY,
+                Expiry::Unchanged => Formats::DEADLINES,
+            },
+            Clause::LargeMarker => Formats::SLOW_BATCHES,
         }
     }
 }
@@ -416,40 +402,67 @@ impl<C> Default for Txn<C> {
     }
 }
 
-impl From<Txn<FirstCondition>> for Txn {
-    fn from(txn: Txn<FirstCondition>) -> Txn {
-        let compare = |Compare { key, condition }| Compare { key, condition: Condition::from(condition) };
-        let Txn { compares, then, otherwise } = txn;
-        Txn { compares: compares.into_iter().map(compare).collect(), then, otherwise }
-    }
-}
-
 impl Txn {
-    /// The formats that a release must support to read the transaction.
-    pub(crate) fn formats(&self) -> Formats {
-        let formats = |compare: &Compare| match compare.condition {
-            Condition::Present(_) | Condition::Value(..) | Condition::Version(..) => Formats::BASE,
-            Condition::Number(..) => Formats::NUMBERS,
-            Condition::ThenExpires { .. } => Formats::EXPIRY,
-            Condition::Deadline(_) | Condition::ThenKeepsDeadline { .. } => Formats::DEADLINES,
-            Condition::Large => Formats::SLOW_BATCHES,
-        };
-        let longest = self.compares.len().max(self.then.len()).max(self.otherwise.len());
-        let is_long = longest > BASE_TXN_OPS_MAX || self.has_more_keys_than(BASE_TXN_KEYS_MAX);
-        let of_size = if is_long { Formats::LARGE_TXNS } else { Formats::BASE };
-        self.compares.iter().map(formats).fold(of_size, Formats::max)
+    /// The compares, each with its key.
+    pub fn predicates(&self) -> impl Iterator<Item = (&[u8], Predicate<'_>)> {
+        self.clauses().filter_map(|(key, clause)| match clause {
+            Clause::Compare(predicate) => Some((key, predicate)),
+            Clause::Expiry(_) | Clause::LargeMarker => None,
+        })
+    }
+
+    /// The changes of expiries in their order, each with its key.
+    pub fn expiries(&self) -> impl Iterator<Item = (&[u8], ExpiryChange)> {
+        self.clauses().filter_map(|(key, clause)| match clause {
+            Clause::Expiry(change) => Some((key, change)),
+            Clause::Compare(_) | Clause::LargeMarker => None,
+        })
     }
 
     /// All times until keys expire, in ms.
     pub fn ttls(&self) -> impl Iterator<Item = u64> {
-        self.compares.iter().filter_map(|compare| match compare.condition {
-            Condition::ThenExpires { ttl_ms, .. } => ttl_ms,
-            _ => None,
+        self.expiries().filter_map(|(_, change)| match change.expiry {
+            Expiry::In(ttl_ms) => Some(ttl_ms),
+            Expiry::Never | Expiry::Unchanged => None,
         })
+    }
+
+    /// Sets or keeps the TTL of a key after a branch.
+    pub fn add_expiry(&mut self, key: Vec<u8>, change: ExpiryChange) {
+        debug_assert!(!self.is_large(), "the marker of a large transaction must stay its last clause");
+        self.compares.push(Compare { key, condition: Condition::of_expiry(change) });
+    }
+
+    /// Makes the transaction [large](Txn::is_large). Add no clause afterwards.
+    pub fn make_large(&mut self) {
+        // Every clause has a key. With the first key, the marker adds no shard and doesn't change the home shard.
+        let key = self.first_key().unwrap_or_default().to_vec();
+        self.compares.push(Compare { key, condition: Condition::Large });
+    }
+
+    /// The operations of a branch.
+    pub(crate) fn ops(&self, branch: Branch) -> &[TxnOp] {
+        match branch {
+            Branch::Then => &self.then,
+            Branch::Otherwise => &self.otherwise,
+        }
+    }
+
+    /// The formats that a release must support to read the transaction.
+    pub(crate) fn formats(&self) -> Formats {
+        let longest = self.compares.len().max(self.then.len()).max(self.otherwise.len());
+        let is_long = longest > BASE_TXN_OPS_MAX || self.has_more_keys_than(BASE_TXN_KEYS_MAX);
+        let of_size = if is_long { Formats::LARGE_TXNS } else { Formats::BASE };
+        self.clauses().map(|(_, clause)| clause.formats()).fold(of_size, Formats::max)
     }
 }
 
-impl<C: AnyCondition> Txn<C> {
+impl<C: AsClause> Txn<C> {
+    /// The clauses in the client's order, each with its key.
+    pub fn clauses(&self) -> impl ExactSizeIterator<Item = (&[u8], Clause<'_>)> {
+        self.compares.iter().map(|Compare { key, condition }| (&key[..], condition.as_clause()))
+    }
+
     /// The keys of the transaction in ascending order, each with its use in both branches.
     pub fn accesses(&self) -> BTreeMap<&[u8], Access> {
         self.sorted_accesses().into_iter().collect()
@@ -460,6 +473,7 @@ impl<C: AnyCondition> Txn<C> {
         let mut keys = Vec::with_capacity(self.compares.len() + self.then.len() + self.otherwise.len());
         keys.extend(self.uses());
         keys.sort_unstable_by_key(|(key, _)| *key);
+        // The uses of one key are neighbours now. Merge them into the first one.
         keys.dedup_by(|(key, access), (first, merged)| {
             let is_same = key == first;
             if is_same {
@@ -470,35 +484,31 @@ impl<C: AnyCondition> Txn<C> {
         keys
     }
 
-    /// Each use of a key by a compare or an operation. A key may come several times.
+    /// Each use of a key by a clause or an operation. A key may come several times.
     pub fn uses(&self) -> impl Iterator<Item = (&[u8], Access)> {
         let is_large = self.is_large();
-        let compares = self.compares.iter();
-        let compared = compares.map(move |Compare { key, condition }| {
-            (
-                &key[..],
-                Access {
-                    reads: true,
-                    writes: condition.writes(),
-                    reads_deadline: condition.reads_deadline(),
-                    skips_value: is_large && !condition.needs_value(),
-                },
-            )
-        });
+        let clauses = self.clauses().map(move |(key, clause)| (key, clause.access(is_large)));
+        // The keys are locked before the branch is known, so both branches count.
         let ops = self.then.iter().chain(&self.otherwise);
         let copied = ops.clone().filter_map(|op| match op {
             TxnOp::Copy { from, .. } => Some((&from[..], Access::READ)),
             _ => None,
         });
-        compared.chain(ops.map(move |op| (op.key(), op.access(is_large)))).chain(copied)
+        clauses.chain(ops.map(move |op| (op.key(), op.access(is_large)))).chain(copied)
     }
 
-    /// Whether its last compare is [`Condition::Large`].
+    /// Whether the transaction is *large*:
+    ///
+    /// - It may have 131,072 keys, and carry and write 16 MiB. A node pauses while it applies that many.
+    /// - It doesn't read a value that it only deletes, or whose presence, version or deadline it compares.
+    ///
+    /// The second rule changes which transactions fail. So it can't apply to other transactions, or a replayed log would
+    /// have different results (P5).
     pub fn is_large(&self) -> bool {
-        self.compares.last().is_some_and(|compare| compare.condition.is_large())
+        self.compares.last().is_some_and(|last| matches!(last.condition.as_clause(), Clause::LargeMarker))
     }
 
-    /// Number of compares and operations.
+    /// Number of clauses and operations.
     pub fn items(&self) -> u64 {
         (self.compares.len() + self.then.len() + self.otherwise.len()) as u64
     }
@@ -543,8 +553,7 @@ impl<C: AnyCondition> Txn<C> {
 
     /// Total size of all keys and values in the transaction, in bytes. Repeated ones count each time.
     pub fn bytes(&self) -> u64 {
-        let compares =
-            self.compares.iter().map(|Compare { key, condition }| key.len() + condition.value_bytes());
+        let clauses = self.clauses().map(|(key, clause)| key.len() + clause.value_bytes());
         let ops = self.then.iter().chain(&self.otherwise).map(|op| {
             op.key().len()
                 + match op {
@@ -554,20 +563,20 @@ impl<C: AnyCondition> Txn<C> {
                     TxnOp::Get { .. } | TxnOp::Delete { .. } | TxnOp::Incr { .. } => 0,
                 }
         });
-        compares.chain(ops).map(|bytes| bytes as u64).sum()
+        clauses.chain(ops).map(|bytes| bytes as u64).sum()
     }
 
     /// The first key that the transaction names. Its shard is the home shard. `None` if there is no key.
     pub fn first_key(&self) -> Option<&[u8]> {
-        let compared = self.compares.first().map(|compare| &compare.key[..]);
-        compared.or_else(|| self.then.iter().chain(&self.otherwise).next().map(TxnOp::key))
+        let of_clause = self.clauses().next().map(|(key, _)| key);
+        of_clause.or_else(|| self.then.iter().chain(&self.otherwise).next().map(TxnOp::key))
     }
 
     /// Whether neither branch can change anything. The reply to such a transaction isn't recorded: a retry
     /// runs it again.
     pub fn is_read_only(&self) -> bool {
         self.then.iter().chain(&self.otherwise).all(|op| matches!(op, TxnOp::Get { .. }))
-            && !self.compares.iter().any(|compare| compare.condition.writes())
+            && !self.clauses().any(|(_, clause)| clause.sets_ttl())
     }
 
     /// Whether a branch has an operation that may make the state larger. Only reads and deletes never do.

@@ -11,7 +11,7 @@ use paxos::rsm::room::Room;
 use shardmaster::ids::Owner;
 
 use crate::limits::{BASE_TXN_KEYS_MAX, TXN_KEYS_MAX};
-use crate::txn::language::Access;
+use crate::txn::language::{Access, Expiry};
 use shardmaster::ids::ShardId;
 
 /// An attempt of a transaction. Its number comes from a counter of the home shard that only grows and moves
@@ -160,17 +160,6 @@ pub struct Changes {
 pub(crate) struct ChangesView<'a> {
     pub(crate) writes: &'a [(Vec<u8>, Option<Vec<u8>>)],
     pub(crate) expiries: &'a [(Vec<u8>, Expiry)],
-}
-
-/// When a key expires after a transaction. This is a duration, because each group counts its own time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
-pub enum Expiry {
-    /// It doesn't.
-    Never,
-    /// As before the transaction.
-    Unchanged,
-    /// After this time in ms, counted from the moment at which the shard's group applies the decision.
-    In(u64),
 }
 
 /// The value of a key in a vote.

@@ -14,7 +14,7 @@
 //!
 //! A transaction passes through these modules:
 //!
-//! 1. `language` defines the compares and operations that a client sends.
+//! 1. `language` defines the compares, expiries and operations that a client sends.
 //! 2. `admit` runs the transaction at once, or adds it to the `queue` of its group.
 //! 3. `bundle` turns the queued transactions into one attempt of two-phase commit.
 //! 4. `commit` is the protocol between the coordinator and the participants. Its state is in `record` and `locks`.
@@ -45,12 +45,12 @@ mod step;
 mod table;
 
 pub use language::{
-    Access, AnyCondition, Compare, Condition, FirstCondition, InvalidTxn, Relation, Txn, TxnError, TxnOp,
-    TxnReply, TxnResult,
+    Access, AsClause, Branch, Clause, Compare, Condition, Expiry, ExpiryChange, FirstCondition, InvalidTxn,
+    Predicate, Relation, Txn, TxnError, TxnOp, TxnReply, TxnResult,
 };
 pub use messages::{
-    Age, Attempt, Changes, Conflict, Decision, Expiry, PreparedVote, TxnAnswer, TxnCommand, TxnDuty,
-    TxnState, TxnStatus,
+    Age, Attempt, Changes, Conflict, Decision, PreparedVote, TxnAnswer, TxnCommand, TxnDuty, TxnState,
+    TxnStatus,
 };
 
 pub(crate) use admit::{apply_txn, park};

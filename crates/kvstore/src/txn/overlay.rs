@@ -17,7 +17,7 @@ use crate::txn::bundled::{KeyUse, by_shard, keys_of};
 use crate::txn::evaluate::{Bounds, Evaluated, evaluate};
 use crate::txn::messages::VotedValue;
 use crate::txn::record::Undecided;
-use crate::txn::{Compare, Condition, Expiry, Txn, TxnError, TxnResult, seeded};
+use crate::txn::{Expiry, Predicate, Txn, TxnError, TxnResult, seeded};
 
 /// Stands for the version of a value that an earlier transaction wrote. The shard assigns the real one when it installs
 /// the value. No shard counts this far.
@@ -121,11 +121,11 @@ impl<'a> Overlay<'a> {
 
     /// Whether a transaction compares a version or a deadline that the shard hasn't assigned yet.
     pub(super) fn lacks_compared(&self, txn: &Txn) -> bool {
-        txn.compares.iter().any(|Compare { key, condition }| match condition {
-            Condition::Version(..) => {
+        txn.predicates().any(|(key, predicate)| match predicate {
+            Predicate::Version(..) => {
                 self.get(key).is_some_and(|(_, version)| version & !HAS_DEADLINE == UNKNOWN_VERSION)
             }
-            Condition::Deadline(_) => {
+            Predicate::Deadline(_) => {
                 self.cell(key).is_some_and(|cell| cell.has_new_deadline && cell.expires())
             }
             _ => false,
