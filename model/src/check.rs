@@ -184,8 +184,8 @@ fn supervise<W: World>(
     let began = Instant::now();
     let mut stop = None;
     while stop.is_none() && is_running() {
-        let overtime = (began.elapsed() > options.budget).then_some(Stop::Budget);
-        stop = (options.on_progress)(checker.unique_state_count()).or(overtime);
+        let over_budget = (began.elapsed() > options.budget).then_some(Stop::Budget);
+        stop = (options.on_progress)(checker.unique_state_count()).or(over_budget);
         std::thread::sleep(POLL_INTERVAL);
     }
     checker.model().stop.store(true, Ordering::Relaxed);

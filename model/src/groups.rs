@@ -54,7 +54,7 @@ pub fn append(client: u128, sequence: u64, key: &str, byte: u8) -> Request {
 
 /// Whether a reply says that the operation was executed.
 pub fn is_answer(reply: &Reply) -> bool {
-    !matches!(reply, Reply::Refused(_) | Reply::Handoff(_) | Reply::Between(_))
+    !matches!(reply, Reply::Refused(_) | Reply::Handoff(_) | Reply::CrossGroup(_))
 }
 
 /// Applies an entry with one request. Returns everything that is answered in this step, also to requests that

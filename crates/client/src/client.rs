@@ -848,10 +848,10 @@ fn failed(reply: &Reply) -> Error {
         | Reply::Expires { .. }
         | Reply::ClusterSnapshot(_)
         | Reply::Restore(_)
-        | Reply::BetweenEach(_)
+        | Reply::CrossGroupEach(_)
         | Reply::Mirror(_)
         | Reply::TxnFailed { .. }
-        | Reply::Between(_)
+        | Reply::CrossGroup(_)
         | Reply::Refused(_) => return Error { outcome: Outcome::Unknown, ..call::unexpected() },
     };
     Error { kind, outcome: Outcome::Executed, message }

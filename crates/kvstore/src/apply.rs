@@ -151,11 +151,11 @@ fn apply_group_request(store: &mut Store, bytes: &[u8], formats: Formats, step: 
     let reply = match request.command {
         GroupCommand::Handoff(command) => Reply::Handoff(handoff::apply(store, command, step)),
         GroupCommand::Txn(command) if txn::is_well_formed(store, &command) => {
-            Reply::Between(Box::new(apply_between(store, command, step)))
+            Reply::CrossGroup(Box::new(apply_between(store, command, step)))
         }
         GroupCommand::Txns(commands) if commands.iter().all(|it| txn::is_well_formed(store, it)) => {
             step.joins_responses = true;
-            Reply::BetweenEach(commands.into_iter().map(|it| apply_between(store, it, step)).collect())
+            Reply::CrossGroupEach(commands.into_iter().map(|it| apply_between(store, it, step)).collect())
         }
         GroupCommand::Txn(_) | GroupCommand::Txns(_) => Reply::Refused(Refusal::Invalid),
         GroupCommand::StartBundles => {

@@ -286,7 +286,7 @@ pub enum Reply {
         error: TxnError,
     },
     /// To a command between groups about a transaction.
-    Between(Box<TxnAnswer>),
+    CrossGroup(Box<TxnAnswer>),
     /// To an expire.
     Expires {
         /// Whether the key exists.
@@ -299,7 +299,7 @@ pub enum Reply {
     /// To a command of a mirror.
     Mirror(Box<MirrorReply>),
     /// To joined commands about transactions: the answer to each.
-    BetweenEach(Vec<TxnAnswer>),
+    CrossGroupEach(Vec<TxnAnswer>),
 }
 
 /// The reply to a [`RestoreCommand`](crate::backup::RestoreCommand).

@@ -173,9 +173,9 @@ fn reply_numbers(reply: &Reply) -> [u64; 3] {
         // These are never recorded.
         Reply::Refused(_)
         | Reply::Handoff(_)
-        | Reply::Between(_)
+        | Reply::CrossGroup(_)
         | Reply::ClusterSnapshot(_)
-        | Reply::BetweenEach(_)
+        | Reply::CrossGroupEach(_)
         | Reply::Mirror(_)
         | Reply::Restore(_) => [7, 0, 0],
         Reply::TxnFailed { op, error } => [9, u64::from(op), error as u64],

@@ -181,8 +181,8 @@ impl Bundles {
         };
         let done = self.log(state, at, &[entry(command)], 0)?;
         let answers = done.replies.iter().flat_map(|(_, reply)| match reply {
-            Reply::Between(answer) => std::slice::from_ref(&**answer),
-            Reply::BetweenEach(answers) => answers,
+            Reply::CrossGroup(answer) => std::slice::from_ref(&**answer),
+            Reply::CrossGroupEach(answers) => answers,
             _ => &[],
         });
         let next = commands

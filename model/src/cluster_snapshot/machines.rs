@@ -157,7 +157,7 @@ impl Machines {
     fn on_reply(&self, at: usize, input: &Input, id: RequestId, reply: Reply, out: &mut Output) {
         match (reply, input) {
             (Reply::ClusterSnapshot(reply), _) => out.to_coordinator = Some(reply),
-            (Reply::Between(answer), Input::Txn(command)) => {
+            (Reply::CrossGroup(answer), Input::Txn(command)) => {
                 let next = txn_duty(command).take(*answer);
                 out.sent.extend(next.into_iter().flat_map(|next| self.addressed(next)));
             }

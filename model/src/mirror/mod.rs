@@ -249,7 +249,7 @@ impl Mirror {
         let Some((at, _)) = state.clusters.owner(*side, command.to()) else { return Ok(false) };
         let before = state.clusters.clone();
         for (_, reply) in self.log(state, (*side, at), &[entry(command.clone())], 0)?.iter() {
-            if let Reply::Between(answer) = reply {
+            if let Reply::CrossGroup(answer) = reply {
                 self.send_txns(state, *side, txn_duty(command).take((**answer).clone()));
             }
         }

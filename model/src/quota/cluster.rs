@@ -187,7 +187,7 @@ impl Machines {
                 && let Some(at) = cluster.owner(command.to())
             {
                 for (_, reply) in self.log(cluster, at, &entry(command.clone()))?.iter() {
-                    if let Reply::Between(answer) = reply
+                    if let Reply::CrossGroup(answer) = reply
                         && command == duty.command
                     {
                         next = duty.take((**answer).clone());

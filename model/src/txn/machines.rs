@@ -292,7 +292,7 @@ fn enter_txn(store: &mut Store, command: TxnCommand) -> Replies {
 /// The answer to the command itself.
 fn own_answer(replies: &Replies) -> Option<TxnAnswer> {
     replies.iter().find_map(|(id, reply)| match reply {
-        Reply::Between(answer) if *id == SENDER => Some((**answer).clone()),
+        Reply::CrossGroup(answer) if *id == SENDER => Some((**answer).clone()),
         _ => None,
     })
 }

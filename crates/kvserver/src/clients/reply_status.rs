@@ -53,9 +53,9 @@ pub(crate) fn status_of_reply(reply: &Reply, only_try: bool) -> Status {
         | Reply::Expires { .. }
         | Reply::ClusterSnapshot(_)
         | Reply::Restore(_)
-        | Reply::BetweenEach(_)
+        | Reply::CrossGroupEach(_)
         | Reply::Mirror(_)
-        | Reply::Between(_)
+        | Reply::CrossGroup(_)
         | Reply::Handoff(_) => status(
             Code::Internal,
             "the reply doesn't match the operation",

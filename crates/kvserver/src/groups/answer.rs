@@ -245,7 +245,9 @@ mod tests {
                     let (leader, outcome_unknown) = (None, false);
                     CallResult::Refused(runtime::api::Refused { reason, leader, outcome_unknown })
                 }
-                _ => CallResult::Reply(machine::Reply::Store(Reply::Between(Box::new(TxnAnswer::Waiting)))),
+                _ => {
+                    CallResult::Reply(machine::Reply::Store(Reply::CrossGroup(Box::new(TxnAnswer::Waiting))))
+                }
             }
         }));
         let parts = FakeNode::parts(&node, |_| {});

@@ -828,8 +828,8 @@ fn with_answers(
     reply: Option<machine::Reply>,
 ) -> impl Iterator<Item = (OutboundMessage, Option<TxnAnswer>)> {
     let answers = match reply {
-        Some(machine::Reply::Store(Reply::Between(answer))) => vec![*answer],
-        Some(machine::Reply::Store(Reply::BetweenEach(answers))) => answers,
+        Some(machine::Reply::Store(Reply::CrossGroup(answer))) => vec![*answer],
+        Some(machine::Reply::Store(Reply::CrossGroupEach(answers))) => answers,
         Some(_) | None => Vec::new(),
     };
     let mut answers = answers.into_iter();

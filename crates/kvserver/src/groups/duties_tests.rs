@@ -50,7 +50,7 @@ fn rig(respond: impl Fn(GroupId, &TxnCommand) -> Option<TxnAnswer> + Send + 'sta
             };
             log.lock().push((*group, command.clone()));
             match respond(*group, &command) {
-                Some(answer) => CallResult::Reply(machine::Reply::Store(Reply::Between(Box::new(answer)))),
+                Some(answer) => CallResult::Reply(machine::Reply::Store(Reply::CrossGroup(Box::new(answer)))),
                 None => {
                     let reason = RefusedReason::NotLeader;
                     CallResult::Refused(Refused { reason, leader: None, outcome_unknown: false })

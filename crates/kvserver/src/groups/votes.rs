@@ -48,10 +48,10 @@ impl Granted {
         mut result: CallResult<Machine>,
     ) -> CallResult<Machine> {
         let answers = match &mut result {
-            CallResult::Reply(machine::Reply::Store(Reply::Between(answer))) => {
+            CallResult::Reply(machine::Reply::Store(Reply::CrossGroup(answer))) => {
                 std::slice::from_mut(&mut **answer)
             }
-            CallResult::Reply(machine::Reply::Store(Reply::BetweenEach(answers))) => answers,
+            CallResult::Reply(machine::Reply::Store(Reply::CrossGroupEach(answers))) => answers,
             _ => return result,
         };
         for (prepare, answer) in prepares.iter().zip(answers) {
@@ -154,9 +154,9 @@ mod tests {
     /// `None` if the attempt is refused permanently.
     fn weighed(granted: &mut Granted, number: u64, shard: u16, bytes: usize) -> Option<bool> {
         let answer = TxnAnswer::Granted(grant(bytes));
-        let result = CallResult::Reply(machine::Reply::Store(Reply::Between(Box::new(answer))));
+        let result = CallResult::Reply(machine::Reply::Store(Reply::CrossGroup(Box::new(answer))));
         match granted.weigh(&[Some((attempt(number), ShardId(shard)))], result) {
-            CallResult::Reply(machine::Reply::Store(Reply::Between(answer))) => {
+            CallResult::Reply(machine::Reply::Store(Reply::CrossGroup(answer))) => {
                 (*answer != TxnAnswer::Refused(Conflict::TooLarge)).then_some(*answer != TxnAnswer::Later)
             }
             _ => panic!("another answer"),

@@ -140,7 +140,7 @@ fn pending_writes_are_applied_wherever_pages_end_and_a_backup_continues_after_an
     let entry = home.entry(txn(ops));
     home.log(0, &[entry]);
     let prepare = home.store.txn_duties().into_iter().find(|duty| duty.urgent).unwrap();
-    let Some(Reply::Between(vote)) = other.log(0, &[between_groups(prepare.command.clone())]).pop() else {
+    let Some(Reply::CrossGroup(vote)) = other.log(0, &[between_groups(prepare.command.clone())]).pop() else {
         panic!()
     };
     home.log(0, &[between_groups(prepare.take(*vote).unwrap())]);

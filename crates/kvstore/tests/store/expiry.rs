@@ -105,7 +105,7 @@ impl Group {
 
     pub(crate) fn command(&mut self, command: TxnCommand) -> TxnAnswer {
         match self.log(0, &[between_groups(command)]).pop() {
-            Some(Reply::Between(answer)) => *answer,
+            Some(Reply::CrossGroup(answer)) => *answer,
             other => panic!("{other:?}"),
         }
     }

@@ -157,11 +157,11 @@ fn overwrite_in_a_full_group(value_bytes: usize) -> Vec<Reply> {
     batch.push(&between_groups(prepare.command.clone()));
     batch.limit(room(0));
     let (_, reply) = apply_bytes(&mut participant.store, &batch.finish(LogTime(0))).remove(0);
-    let Reply::Between(answer) = reply else { panic!("{reply:?}") };
+    let Reply::CrossGroup(answer) = reply else { panic!("{reply:?}") };
 
     let vote = prepare.take(*answer).unwrap();
     let mut replies = coordinator.log(0, &[between_groups(vote)]);
-    replies.retain(|reply| !matches!(reply, Reply::Between(_)));
+    replies.retain(|reply| !matches!(reply, Reply::CrossGroup(_)));
     replies
 }
 

@@ -64,7 +64,7 @@ fn between(
 fn exchange(home: &mut Store, other: &mut Store) {
     for duty in home.txn_duties().into_iter().filter(|duty| duty.urgent) {
         for reply in between(other, duty.command.clone()) {
-            let kvstore::command::Reply::Between(answer) = reply else { continue };
+            let kvstore::command::Reply::CrossGroup(answer) = reply else { continue };
             if let Some(next) = duty.take(*answer) {
                 between(home, next);
             }

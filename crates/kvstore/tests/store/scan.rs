@@ -123,7 +123,7 @@ proptest! {
         }
         for (n, key) in (1..).zip(&locked) {
             let replies = apply_between(&mut store, vec![prepare(n, key)]);
-            let Reply::Between(answer) = &replies[0].1 else { panic!("{replies:?}") };
+            let Reply::CrossGroup(answer) = &replies[0].1 else { panic!("{replies:?}") };
             prop_assert!(matches!(**answer, TxnAnswer::Granted(_)));
         }
         let cursors: Vec<_> = shards.into_iter().map(|shard| ShardCursor { shard, after: None }).collect();

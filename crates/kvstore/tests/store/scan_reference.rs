@@ -113,7 +113,9 @@ impl World {
         let attempt = Attempt { home: ELSEWHERE, number, age };
         let prepare = TxnCommand::Prepare { attempt, shard: shard(key), keys: vec![(key.to_vec(), access)] };
         let replies = apply_bytes(&mut self.store, &batch_of(0, &[between_groups(prepare)]));
-        assert!(matches!(&replies[0].1, Reply::Between(answer) if matches!(**answer, TxnAnswer::Granted(_))));
+        assert!(
+            matches!(&replies[0].1, Reply::CrossGroup(answer) if matches!(**answer, TxnAnswer::Granted(_)))
+        );
         if access == Access::WRITE {
             self.written.push(key.to_vec());
         }

@@ -49,7 +49,7 @@ fn ask_newest(store: &mut Store, request: &Request) -> Vec<(u128, Reply)> {
 fn between(store: &mut Store, command: TxnCommand) -> TxnAnswer {
     let replies = apply(store, &between_groups(command), Formats::default());
     match replies.into_iter().find(|(client, _)| *client == AGENT.0) {
-        Some((_, Reply::Between(answer))) => *answer,
+        Some((_, Reply::CrossGroup(answer))) => *answer,
         other => panic!("{other:?}"),
     }
 }

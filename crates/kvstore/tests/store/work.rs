@@ -70,7 +70,7 @@ fn after_a_lock(formats: Formats, op: &Op) -> (Group, Vec<Reply>) {
     assert_eq!(group.log(0, &entries), []);
     let unlock = TxnCommand::Decide { attempt: stranger(1, 1), shard: ShardId(0), decision: Decision::Abort };
     let mut replies = group.log(0, &[between_groups(unlock)]);
-    replies.retain(|reply| !matches!(reply, Reply::Between(_)));
+    replies.retain(|reply| !matches!(reply, Reply::CrossGroup(_)));
     (group, replies)
 }
 

@@ -519,7 +519,7 @@ impl World {
         self.lines.extend(view::stepped(&before, &self.view(at)));
         match reply {
             Some(reply) if self.withholds(at, &reply) => None,
-            Some(Reply::Between(answer)) => Some(*answer),
+            Some(Reply::CrossGroup(answer)) => Some(*answer),
             _ => {
                 let text = format!("{} gives another group an answer that it can't use.", text::group(at));
                 self.record_verdict(Err(Violation::new("P10", text)));

@@ -259,8 +259,8 @@ fn outcome_of_reply(reply: &Reply) -> Outcome {
         Reply::Acked
         | Reply::Refused(_)
         | Reply::Handoff(_)
-        | Reply::Between(_)
-        | Reply::BetweenEach(_)
+        | Reply::CrossGroup(_)
+        | Reply::CrossGroupEach(_)
         | Reply::ClusterSnapshot(_)
         | Reply::Restore(_)
         | Reply::Mirror(_) => Outcome::Unknown,

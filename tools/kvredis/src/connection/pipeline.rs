@@ -141,8 +141,8 @@ impl Pipeline {
         let mut running = Box::pin(engine.clone().run(job.clone()));
         let mut until = None;
         // The round finds out only while it runs how large it is.
-        while until < Some(deadline + job.overtime()) {
-            if let Ok(verdict) = timeout_at(*until.insert(deadline + job.overtime()), &mut running).await {
+        while until < Some(deadline + job.extra_time()) {
+            if let Ok(verdict) = timeout_at(*until.insert(deadline + job.extra_time()), &mut running).await {
                 return verdict;
             }
         }

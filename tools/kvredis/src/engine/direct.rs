@@ -14,9 +14,9 @@ use crate::abort::Abort;
 use crate::commands::Command;
 use crate::commands::expiry::Time;
 use crate::commands::strings::{SetOptions, step};
+use crate::extra_time::KEY_BYTES;
 use crate::layout;
 use crate::limits::{KEYS_MAX, LARGE_TXN_BYTES_MAX};
-use crate::overtime::KEY_BYTES;
 use crate::resp::Reply;
 use crate::user::User;
 use crate::view::Expiry;
@@ -60,7 +60,7 @@ impl Plan {
         let mut memory = user.gateway.budget.reserve();
         let bytes = job.commands().map(Command::bytes).sum::<usize>() + self.ops.len() * KEY_BYTES;
         memory.resize(2 * bytes).ok()?;
-        job.allow_overtime(bytes);
+        job.allow_extra_time(bytes);
         if !job.begin_commit() {
             return Some(Verdict::Failed(Abort::timeout()));
         }

@@ -10,8 +10,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::abort::Abort;
 use crate::commands::{Command, Run};
+use crate::extra_time::{self, ExtraTime};
 use crate::layout;
-use crate::overtime::{self, Overtime};
 use crate::peer::Peer;
 use crate::pressure::{Limit, Need, Shortage};
 use crate::resp::Reply;
@@ -72,16 +72,16 @@ pub(crate) struct Progress {
     /// That of the first refused round.
     pub(super) growth: Option<Growth>,
     /// That of the present round, and the most of any earlier one.
-    overtime: Option<Overtime>,
-    earlier_overtime: Duration,
+    extra_time: Option<ExtraTime>,
+    earlier_extra_time: Duration,
     /// The time of the rounds that have only found out what the job needs, of the first large ones that have lost a
     /// conflict, and that for an eviction.
     delay: Duration,
 }
 
 impl Progress {
-    fn overtime_of_rounds(&self) -> Duration {
-        self.overtime.as_ref().map(Overtime::get).unwrap_or_default().max(self.earlier_overtime)
+    fn extra_time_of_rounds(&self) -> Duration {
+        self.extra_time.as_ref().map(ExtraTime::get).unwrap_or_default().max(self.earlier_extra_time)
     }
 }
 
@@ -176,9 +176,9 @@ impl Job {
     }
 
     /// The time that the job may take beyond `--reply-timeout`, because it or its round is large.
-    pub(crate) fn overtime(&self) -> Duration {
+    pub(crate) fn extra_time(&self) -> Duration {
         let progress = self.progress.lock();
-        progress.overtime_of_rounds() + progress.delay
+        progress.extra_time_of_rounds() + progress.delay
     }
 
     pub(super) fn add_delay(&self, time: Duration) {
@@ -186,15 +186,15 @@ impl Job {
     }
 
     /// Allows the time for data of this size, without a round.
-    pub(super) fn allow_overtime(&self, bytes: usize) {
+    pub(super) fn allow_extra_time(&self, bytes: usize) {
         let mut progress = self.progress.lock();
-        progress.earlier_overtime = progress.earlier_overtime.max(overtime::for_bytes(bytes));
+        progress.earlier_extra_time = progress.earlier_extra_time.max(extra_time::for_bytes(bytes));
     }
 
-    pub(super) fn share_overtime(&self, of_round: &Overtime) {
+    pub(super) fn share_extra_time(&self, of_round: &ExtraTime) {
         let mut progress = self.progress.lock();
-        progress.earlier_overtime = progress.overtime_of_rounds();
-        progress.overtime = Some(of_round.clone());
+        progress.earlier_extra_time = progress.extra_time_of_rounds();
+        progress.extra_time = Some(of_round.clone());
     }
 
     /// Forbids further attempts. Returns whether a commit is in flight, so that the outcome is unknown.

@@ -178,7 +178,7 @@ impl Engine {
             }
             guesses = round.view.used_keys();
             explorations += u32::from(round.view.has_assumed());
-            let is_large = !round.view.overtime.get().is_zero();
+            let is_large = !round.view.extra_time.get().is_zero();
             let has_guessed = round.view.has_assumed() || round.view.relies_on_predictions();
             if has_guessed || (is_large && conflicts < REFUNDED_ROUNDS_MAX) {
                 for job in jobs_of(&batch) {

@@ -9,8 +9,8 @@ use super::job::{Job, Unit, Verdict};
 use crate::abort::Abort;
 use crate::budget::Reservation;
 use crate::commands::{Command, Prefetch};
+use crate::extra_time::COMMAND_BYTES;
 use crate::limits::REPLY_BYTES_MAX;
-use crate::overtime::COMMAND_BYTES;
 use crate::resp::Reply;
 use crate::view::{Shortcuts, View};
 
@@ -89,12 +89,12 @@ impl<'a> Round<'a> {
         match result {
             Err(abort) if self.view.lazy_copy_from == Some(LAZY_COPY_LEN) && abort.exceeds_round() => {
                 jobs[0].progress.lock().has_many_pages = true;
-                jobs[0].add_delay(self.view.overtime.get());
+                jobs[0].add_delay(self.view.extra_time.get());
                 None
             }
             Err(abort) if !is_merged && self.may_succeed_frugally(jobs[0], &abort) => {
                 jobs[0].progress.lock().is_frugal = true;
-                jobs[0].add_delay(self.view.overtime.get());
+                jobs[0].add_delay(self.view.extra_time.get());
                 None
             }
             Ok(verdicts) => Some(verdicts),
@@ -155,8 +155,8 @@ impl<'a> Round<'a> {
     async fn run_jobs(&mut self, jobs: &[&Job]) -> Result<Vec<Verdict>, Abort> {
         let gateway = &self.engine.user.gateway;
         for job in jobs {
-            job.share_overtime(&self.view.overtime);
-            job.allow_overtime(job.commands().count() * COMMAND_BYTES);
+            job.share_extra_time(&self.view.extra_time);
+            job.allow_extra_time(job.commands().count() * COMMAND_BYTES);
         }
         // Later units wait for the next round, so that a pipeline of slow scripts doesn't time out as a whole.
         let cutoff = Instant::now() + gateway.reply_timeout / 8;
@@ -183,7 +183,7 @@ impl<'a> Round<'a> {
         self.key_lists.resize(names.map(|name| key_bytes + name.len()).sum())?;
         let mut needed = Vec::new();
         for job in jobs {
-            job.share_overtime(&self.view.overtime);
+            job.share_extra_time(&self.view.extra_time);
             for command in job.commands().take_while(|command| command.spec.name != "select") {
                 let keys = command.names().map(|name| self.engine.user.key(job.database, name));
                 match command.prefetch() {

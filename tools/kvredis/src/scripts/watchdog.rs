@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use mlua::Lua;
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::overtime::Overtime;
+use crate::extra_time::ExtraTime;
 use crate::view::{Stop, View};
 
 /// Lets `SCRIPT KILL` reach the running scripts of a user.
@@ -42,7 +42,7 @@ pub(super) struct Watchdog {
     /// From this moment on, the client no longer waits.
     deadline: Instant,
     /// It extends both limits.
-    overtime: Overtime,
+    extra_time: ExtraTime,
     pub(super) verdict: Option<Stop>,
 }
 
@@ -57,7 +57,7 @@ impl Watchdog {
             cpu_time_end: cpu_time() + limit,
             next_check: Instant::now() + limit,
             deadline: Instant::now() + gateway.reply_timeout,
-            overtime: view.overtime.clone(),
+            extra_time: view.extra_time.clone(),
             verdict: None,
         }
     }
@@ -68,14 +68,14 @@ impl Watchdog {
                 .get_or_insert("ERR Script killed by user with SCRIPT KILL; it changed nothing".into());
         }
         let now = Instant::now();
-        if now > self.deadline && now > self.deadline + self.overtime.get() {
+        if now > self.deadline && now > self.deadline + self.extra_time.get() {
             self.verdict
                 .get_or_insert("TRYAGAIN not executed: the script took longer than --reply-timeout".into());
         }
         if now < self.next_check {
             return;
         }
-        if let Some(left) = (self.cpu_time_end + self.overtime.get()).checked_sub(cpu_time()) {
+        if let Some(left) = (self.cpu_time_end + self.extra_time.get()).checked_sub(cpu_time()) {
             self.next_check = now + left;
         } else {
             self.verdict.get_or_insert(

@@ -25,12 +25,12 @@ use crate::abort::Abort;
 use crate::budget::Reservation;
 use crate::bus::Counts;
 use crate::collection::{Collection, Item, Pager};
+use crate::extra_time::{ExtraTime, KEY_BYTES, QUERY_BYTES};
 use crate::layout::{self, Kind};
 use crate::limits::{
     BATCH_BYTES_MAX, KEYS_MAX, LARGE_TXN_BYTES_MAX, PAGE_WRITE_BYTES_MAX, REQUEST_BYTES_MAX,
     STRING_BYTES_MAX, TTL_MS_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX,
 };
-use crate::overtime::{KEY_BYTES, Overtime, QUERY_BYTES};
 use crate::peer::Peer;
 use crate::pressure::Shortage;
 use crate::user::User;
@@ -111,7 +111,7 @@ pub(crate) struct View {
     /// Whether a key was fetched after that. Its value may contain a later time.
     is_time_outdated: bool,
     has_counted_subscribers: bool,
-    pub(crate) overtime: Overtime,
+    pub(crate) extra_time: ExtraTime,
     pub(crate) changes: Changes,
     pub(crate) attempt: Attempt,
     /// If a `RENAME` or `COPY` is alone in the round: the length from which it leaves the pages to the commit.
@@ -151,7 +151,7 @@ impl View {
             time: None,
             is_time_outdated: false,
             has_counted_subscribers: false,
-            overtime: Overtime::default(),
+            extra_time: ExtraTime::default(),
             changes: Changes::default(),
             attempt: Attempt::default(),
             pager: Arc::new(Mutex::new(Pager::new(user.gateway.pages.clone()))),
@@ -511,7 +511,7 @@ impl View {
         }
         let read = self.fetched_bytes + self.fetched_key_bytes + self.fetched.len() * KEY_BYTES + pager.bytes;
         let written = self.changes.size() + self.changes.by_key.len() * KEY_BYTES + self.changes.page_bytes;
-        self.overtime.cover(read + written + self.fetches * QUERY_BYTES);
+        self.extra_time.cover(read + written + self.fetches * QUERY_BYTES);
         // The encoded values and the transaction are two more copies of the changes. A stage sends only a part at a time.
         self.memory.resize(read + pager.overhead + 2 * written + written.min(LARGE_TXN_BYTES_MAX))
     }

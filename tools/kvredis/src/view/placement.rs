@@ -20,11 +20,11 @@ use super::changes::{Change, Value};
 use super::{View, pages};
 use crate::abort::Abort;
 use crate::collection::{Collection, Encoded};
+use crate::extra_time::KEY_BYTES;
 use crate::limits::{
     LARGE_TXN_BYTES_MAX, LARGE_TXN_ITEM_BYTES, LARGE_TXN_KEYS_MAX, STRING_BYTES_MAX, TXN_BYTES_MAX,
     TXN_KEYS_MAX,
 };
-use crate::overtime::KEY_BYTES;
 use crate::user::User;
 
 /// Tests stage most collections of a few pages.
@@ -243,7 +243,7 @@ impl Placed {
                 None => self.leaves_garbage = true,
             }
         }
-        view.overtime.cover(self.freed.len() * KEY_BYTES);
+        view.extra_time.cover(self.freed.len() * KEY_BYTES);
     }
 
     fn add(&mut self, collection: &Collection, encoded: Encoded, freed: Vec<Vec<u8>>) {
@@ -298,7 +298,7 @@ impl Placed {
                 Vec::from_iter(read.map(|(number, page)| (page_key(copy.key(), copy.id(), number), page)));
             // Each page is read and written.
             bytes += 2 * pages.iter().map(|(key, page)| KEY_BYTES + key.len() + page.len()).sum::<usize>();
-            view.overtime.cover(bytes);
+            view.extra_time.cover(bytes);
             for batch in stage::batches(&pages) {
                 check_open(view, stage.write(&user.client, batch).await)?;
                 view.on_staged(batch);

@@ -98,8 +98,8 @@ impl Cluster {
             _ => between_groups(GroupCommand::Txns(commands.clone())),
         };
         let answers = match self.log(owner(commands[0].to()), &[entry]) {
-            Some(Reply::Between(answer)) => vec![*answer],
-            Some(Reply::BetweenEach(answers)) => answers,
+            Some(Reply::CrossGroup(answer)) => vec![*answer],
+            Some(Reply::CrossGroupEach(answers)) => answers,
             other => panic!("{other:?}"),
         };
         let duties = commands.into_iter().map(|command| TxnDuty { to: command.to(), urgent: true, command });

@@ -38,7 +38,7 @@ fn joined_votes_count_at_the_end_of_their_entry() {
     let mut cluster = Cluster::new(&Limits::default());
     let vote = last_vote(&mut cluster);
     let reply = cluster.log(0, &[between_groups(GroupCommand::Txns(vec![vote]))]);
-    assert_eq!(reply, Some(Reply::BetweenEach(vec![TxnAnswer::Undecided])));
+    assert_eq!(reply, Some(Reply::CrossGroupEach(vec![TxnAnswer::Undecided])));
     assert_eq!(cluster.winners(), [1]);
 }
 
@@ -47,7 +47,7 @@ fn a_single_vote_counts_at_once_also_after_another_entry() {
     let mut cluster = Cluster::new(&Limits::default());
     let vote = last_vote(&mut cluster);
     let reply = cluster.log(0, &[between_groups(GroupCommand::StartBundles), between_groups(vote)]);
-    let Some(Reply::Between(answer)) = reply else { panic!("{reply:?}") };
+    let Some(Reply::CrossGroup(answer)) = reply else { panic!("{reply:?}") };
     assert!(matches!(*answer, TxnAnswer::Decided(Decision::Commit { .. })), "{answer:?}");
 }
 

@@ -19,9 +19,9 @@ const BYTES_PER_SECOND: f64 = (4 << 20) as f64;
 
 /// Clones share the time.
 #[derive(Clone, Default)]
-pub(crate) struct Overtime(Arc<AtomicUsize>);
+pub(crate) struct ExtraTime(Arc<AtomicUsize>);
 
-impl Overtime {
+impl ExtraTime {
     /// Records the size of the data that a round reads and writes. The time never shrinks.
     pub(crate) fn cover(&self, bytes: usize) {
         self.0.fetch_max(bytes, Relaxed);
@@ -32,7 +32,7 @@ impl Overtime {
     }
 }
 
-/// The overtime for data of this size.
+/// The extra_time for data of this size.
 pub(crate) fn for_bytes(bytes: usize) -> Duration {
     Duration::from_secs_f64(bytes.saturating_sub(FREE_BYTES) as f64 / BYTES_PER_SECOND)
 }
