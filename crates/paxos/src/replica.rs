@@ -301,7 +301,7 @@ impl<C: Command> Replica<C> {
             }
             Message::CatchUp { from: slot, held } => self.on_catch_up(from, slot, &held, out),
             Message::CatchUpResponse { from: slot, entries, chosen_end, compacted_end } => {
-                self.on_caught(from, slot, entries, chosen_end, compacted_end, out);
+                self.on_catch_up_response(from, slot, entries, chosen_end, compacted_end, out);
             }
             Message::Transfer { ballot } => self.on_transfer(ballot, out),
         }
@@ -330,7 +330,7 @@ impl<C: Command> Replica<C> {
         // A ballot must end before the leader proposes again, because each Accept carries a commit notice.
         self.end_replaced_ballot(since, out);
         self.end_overtaken_ballot(out);
-        self.renew_leadership(out);
+        self.resume_proposals(out);
         self.deliver(out);
         self.bound_log();
         assert!(self.applied_end <= self.chosen_end || self.state_lost(), "P5: applied beyond chosen");

@@ -218,7 +218,7 @@ impl<C: Command> Replica<C> {
         self.deferred = false;
         let reads = self.kept_reads();
         let Elected { ahead, chosen_end, .. } = elected;
-        // `renew_leadership` proposes the adopted entries, beginning at the end of this step.
+        // `resume_proposals` proposes the adopted entries, beginning at the end of this step.
         self.role = Role::Leader(Leader::new(ballot, elected));
         // Commit notices of earlier leaders are useless now, since these leaders may be gone.
         self.commit_notice = None;
@@ -271,7 +271,8 @@ impl<C: Command> Replica<C> {
         let twice = leader.in_flight.insert(slot, proposal);
         assert!(twice.is_none(), "P3: {slot} proposed twice at {ballot}");
         for to in self.others() {
-            let (entry, chosen_end) = (entry.clone(), self.chosen_end);
+            let entry = entry.clone();
+            let chosen_end = self.chosen_end;
             out.send(self.node(), to, Message::Accept { ballot, slot, entry, chosen_end });
         }
         self.vote(slot, ballot, entry, out);
@@ -319,7 +320,7 @@ impl<C: Command> Replica<C> {
     }
 
     /// Continues proposals and transfers that waited for room in the window or for slots to be chosen.
-    pub(super) fn renew_leadership(&mut self, out: &mut Output<C>) {
+    pub(super) fn resume_proposals(&mut self, out: &mut Output<C>) {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.forget_below(self.chosen_end);
         while let Some((slot, entry)) = self.next_adopted() {

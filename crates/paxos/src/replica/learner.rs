@@ -187,7 +187,8 @@ impl<C: Command> Replica<C> {
         );
     }
 
-    pub(super) fn on_caught(
+    /// Stores the chosen entries that another replica has sent, and asks for more or for a snapshot if necessary.
+    pub(super) fn on_catch_up_response(
         &mut self,
         by: NodeId,
         start: Slot,

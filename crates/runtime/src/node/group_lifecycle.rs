@@ -100,7 +100,8 @@ impl<S: StateMachine> Node<S> {
         let leases = limits.leases || limits.pre_vote && self.network.memory.lock().lease_us() > 0;
         let config =
             Arc::new(Config { me: self.options.node, voters, limits: Limits { leases, ..limits.clone() } });
-        // The first commit after a start begins a segment, whose State record logs this end (P4).
+        // The first write to the log after a start begins a segment, whose State record has this end. That record keeps
+        // the next recovery from taking the votes below it for chosen (P4).
         let durable_end = recovered.state_end.max(recovered.trimmed_end);
         let replica = Replica::recover(config, recovered);
         let mut hosted = GroupReplica::new(self.env().clone(), instance, replica, machine, durable_end);

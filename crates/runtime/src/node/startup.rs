@@ -244,7 +244,7 @@ async fn open<S: StateMachine>(
     match (replayed.genesis.clone(), node.identity.cluster()) {
         (Some(genesis), _) => {
             node.identity.set_cluster(genesis.cluster)?;
-            node.found(genesis, replayed, true)?;
+            node.start_replicas(genesis, replayed, true)?;
         }
         // This directory belongs to a cluster, but its log, which contains the node's votes, is missing.
         (None, Some(_)) => return Err(StartError::LogLost(node.options.data_dir.join("log"))),
@@ -333,7 +333,12 @@ impl<S: StateMachine> SnapshotSource for Handle<S> {
 
 impl<S: StateMachine> Node<S> {
     /// Starts the replicas once Genesis is known. The options of a founder must match Genesis.
-    fn found(&mut self, genesis: Genesis, replayed: Replayed, restarted: bool) -> Result<(), StartError> {
+    fn start_replicas(
+        &mut self,
+        genesis: Genesis,
+        replayed: Replayed,
+        restarted: bool,
+    ) -> Result<(), StartError> {
         debug_assert!(self.genesis.is_none(), "a node starts its replicas once");
         let me = self.options.node;
         let founder = genesis.incarnation_of(me);
@@ -442,7 +447,7 @@ impl<S: StateMachine> Node<S> {
             return self.stop_voting(format!("the identity couldn't be written: {reason}"));
         }
         tracing::info!(cluster = %format_args!("{:032x}", genesis.cluster), "joined the cluster");
-        if let Err(reason) = self.found(genesis, Replayed::default(), false) {
+        if let Err(reason) = self.start_replicas(genesis, Replayed::default(), false) {
             self.stop_voting(reason.to_string());
         }
     }
