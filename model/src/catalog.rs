@@ -457,7 +457,8 @@ pub fn exactly_once() -> once::bounds::Bounds {
 
 /// A key that lives for 2 ms is written and renewed.
 pub fn expiry() -> expiry::bounds::Bounds {
-    let (key, ttl_ms) = (|| expiry::bounds::KEY.into(), expiry::bounds::TTL);
+    let key = || expiry::bounds::KEY.into();
+    let ttl_ms = expiry::bounds::TTL;
     let put = Op::PutFor { key: key(), value: vec![b'1'], ttl_ms };
     let renew = Op::Expire { key: key(), ttl_ms: Some(ttl_ms) };
     expiry::bounds::Bounds {

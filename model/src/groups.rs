@@ -108,7 +108,8 @@ pub(crate) fn tick(store: &mut Store, time: LogTime) -> Vec<(RequestId, Reply)> 
 
 /// The log entry for a command of a group.
 pub(crate) fn entry(command: impl Into<GroupCommand>) -> Vec<u8> {
-    let (client, sequence) = (SENDER.client, SENDER.sequence);
+    let client = SENDER.client;
+    let sequence = SENDER.sequence;
     GroupRequest { client, sequence, command: command.into() }.encode()
 }
 

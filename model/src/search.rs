@@ -156,7 +156,8 @@ impl<W: World> Search<W> {
     pub fn trace(&self, state: &Reached<W::State>, action: &W::Action) -> Vec<String> {
         let mut lines = vec![self.describe(action)];
         let Some(next) = self.next_state(state, action.clone()) else { return lines };
-        let (before, after) = (format!("{state:?}"), format!("{next:?}"));
+        let before = format!("{state:?}");
+        let after = format!("{next:?}");
         let changed = after.lines().filter(|line| !before.lines().any(|old| old == *line));
         lines.extend(changed.map(|line| format!("  {line}")));
         if next.fault.is_none() {

@@ -191,7 +191,9 @@ impl World for Wide {
 
     fn new(bounds: Bounds) -> Wide {
         let replicas::bounds::Bounds { lost, prompt, fetching, queue, .. } = bounds.replicas;
-        assert!(lost.is_empty() && !prompt && fetching.is_empty(), "a wide model treats all messages alike");
+        assert!(lost.is_empty(), "a wide model treats all messages alike");
+        assert!(!prompt, "a wide model treats all messages alike");
+        assert!(fetching.is_empty(), "a wide model treats all messages alike");
         assert_eq!(queue, 0, "a round doesn't wait for a disk");
         Wide {
             plain: Arc::new(Replicas::new(bounds.replicas.clone())),

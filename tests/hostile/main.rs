@@ -68,7 +68,8 @@ fn messages(rng: &mut Rng, call: &Call, all: &[Call]) -> Vec<Vec<u8>> {
 
 /// Sends random text to one of the ports.
 async fn send_text(cluster: &TestCluster, node: usize, rng: &mut Rng) {
-    let (one, other) = (*rng.pick(&pages()), *rng.pick(&pages()));
+    let one = *rng.pick(&pages());
+    let other = *rng.pick(&pages());
     let bytes = mutate(rng, one.as_bytes(), other.as_bytes(), &[], 1 << 16);
     let listen = &cluster.configs()[node].listen;
     let mut stream =
@@ -150,8 +151,11 @@ async fn attack(cases: u64) {
     let methods = include_str!("../../crates/wire/proto/synod.proto").matches("\n  rpc ").count();
     let called: BTreeSet<&str> = all.iter().map(|call| call.path).collect();
     assert_eq!(called.len(), methods, "a call of every method");
-    let (before, mut most) = (memory(), 0);
-    let (mut answered, mut refused, mut silent) = (0, 0, 0);
+    let before = memory();
+    let mut most = 0;
+    let mut answered = 0;
+    let mut refused = 0;
+    let mut silent = 0;
     for case in 0..cases {
         let mut rng = Rng::of_case("node_calls", fuzz::seed(), case);
         let node = rng.below(3);
@@ -196,7 +200,8 @@ async fn attack(cases: u64) {
         grown >> 20
     );
     assert!(grown < MEMORY_MAX, "{grown} bytes more memory");
-    assert!(answered > 0 && refused > 0);
+    assert!(answered > 0);
+    assert!(refused > 0);
     cluster.stop().await;
     assert_eq!(PANICS.load(Ordering::SeqCst), 0);
 }

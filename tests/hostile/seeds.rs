@@ -53,7 +53,8 @@ fn session() -> Option<v1::Session> {
 
 fn request(op: Op) -> Bytes {
     let shard = shard_of(op.key().unwrap_or_default(), SHARDS);
-    let (sequence, ack_through) = (Sequence(7), Sequence(0));
+    let sequence = Sequence(7);
+    let ack_through = Sequence(0);
     let request =
         Request { client: ClientId(1 << 77), sequence, ack_through, sent_at: LogTime(5), shard, op };
     codec::encode(&request).into()
@@ -109,7 +110,8 @@ fn txn() -> Vec<u8> {
 
 /// Requests between groups about moves that the shardmaster never ordered.
 fn group_calls() -> Vec<Bytes> {
-    let (shard, epoch) = (ShardId(3), Epoch(2));
+    let shard = ShardId(3);
+    let epoch = Epoch(2);
     let orders = [Order::Greet, Order::Abandon { shard, epoch }, Order::Release { shard, epoch }];
     let entry = |order| GroupRequest {
         client: ClientId(1 << 100),

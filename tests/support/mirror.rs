@@ -88,10 +88,8 @@ impl Mirror {
     pub fn refused(&self, line: &str, code: &str) -> String {
         let output = self.command(line).output().expect("kvmirror starts");
         let text = stderr(&output) + &String::from_utf8_lossy(&output.stdout);
-        assert!(
-            output.status.code() == Some(4) && text.contains(&format!("\"{code}\"")),
-            "{line}: {output:?}"
-        );
+        assert_eq!(output.status.code(), Some(4), "{line}: {output:?}");
+        assert!(text.contains(&format!("\"{code}\"")), "{line}: {output:?}");
         text
     }
 

@@ -167,7 +167,8 @@ impl Nodes {
     /// # Panics
     /// If a file can't be written.
     pub fn at(plan: Plan, addresses: Vec<Ipv4Addr>) -> Nodes {
-        assert!((1..=NODES_MAX).contains(&plan.nodes) && addresses.len() == plan.nodes as usize);
+        assert!((1..=NODES_MAX).contains(&plan.nodes));
+        assert_eq!(addresses.len(), plan.nodes as usize);
         let dir = tempfile::tempdir().expect("a temporary directory");
         let proxy = plan.proxied.then(Proxy::start);
         let nodes: Vec<Node> = (1..)
@@ -261,7 +262,8 @@ impl Nodes {
         self.last_id = id;
         let ip = self.address(id);
         let is_free = self.nodes.iter().all(|node| node.ip != ip);
-        assert!(is_free && self.proxy.is_none(), "there is room for a node without a proxy");
+        assert!(is_free, "there is room for a node without a proxy");
+        assert!(self.proxy.is_none(), "there is room for a node without a proxy");
         let node = Node {
             id,
             within: Vec::new(),
@@ -371,7 +373,8 @@ impl Nodes {
         let mut line = node.within.iter().map(PathBuf::from).chain([program]);
         let mut command = Command::new(line.next().expect("there is a program"));
         command.args(line);
-        let (config, log) = (node.dir.join("node.toml"), node.dir.join("kvserver.log"));
+        let config = node.dir.join("node.toml");
+        let log = node.dir.join("kvserver.log");
         let child = NodeProcess::spawn(command, &config, &log, &settings).expect("a node can be started");
         let pid = child.id();
         node.child = Some(child);
@@ -445,7 +448,8 @@ impl Nodes {
             let chosen = LogRequest { group, limit: 1, ..LogRequest::default() };
             let mut node = node.ok()?;
             let end = node.log(chosen).await.ok()?.into_inner().chosen_end;
-            let (from, to) = (end.saturating_sub(8), end + 64);
+            let from = end.saturating_sub(8);
+            let to = end + 64;
             let all = LogRequest { group, from, to, limit: 100, ..LogRequest::default() };
             Some(node.log(all).await.ok()?.into_inner().slots)
         })
@@ -526,7 +530,8 @@ impl Nodes {
     }
 
     async fn serve(&self, within: Duration) -> Result<(), client::Error> {
-        let (endpoints, timeout) = (self.endpoints(), within);
+        let endpoints = self.endpoints();
+        let timeout = within;
         let options = ClientOptions { endpoints, timeout, ..ClientOptions::default() };
         let client = Client::connect(options).await?;
         // Enough keys for every group to have one.

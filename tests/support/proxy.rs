@@ -244,7 +244,8 @@ fn inodes() -> BTreeMap<String, String> {
     const TIME_WAIT: &str = "06";
     let inode = |line: &str| {
         let mut columns = line.split_ascii_whitespace();
-        let (local, remote) = (columns.nth(1)?, columns.next()?);
+        let local = columns.nth(1)?;
+        let remote = columns.next()?;
         columns.next().filter(|state| *state != TIME_WAIT)?;
         Some((format!("{local} {remote}"), columns.nth(5)?.to_string()))
     };
@@ -371,7 +372,8 @@ mod tests {
     }
 
     fn round_trip(client: &mut std::net::TcpStream) -> std::io::Result<Duration> {
-        let (began, mut echoed) = (std::time::Instant::now(), [0; 5]);
+        let began = std::time::Instant::now();
+        let mut echoed = [0; 5];
         client.write_all(b"hello")?;
         client.read_exact(&mut echoed)?;
         assert_eq!(&echoed, b"hello");

@@ -58,7 +58,8 @@ impl Seen {
         // Abandoned operations have no end.
         let time = |op: &Operation| (op.returned != u64::MAX).then(|| op.returned - op.invoked);
         let longest = recorder.look(|operations| operations.iter().filter_map(time).max());
-        let (history, errors) = (recorder.history(), recorder.errors());
+        let history = recorder.history();
+        let errors = recorder.errors();
         let unknown = history.operations.iter().filter(|op| op.outcome == Outcome::Unknown).count();
         let longest = Duration::from_micros(longest.unwrap_or(0));
         Seen { history, errors, longest, elapsed, unknown }
@@ -66,7 +67,8 @@ impl Seen {
 
     /// Describes the results in one line.
     pub fn summary(&self) -> String {
-        let (operations, seconds) = (self.history.operations.len(), self.elapsed.as_secs_f64());
+        let operations = self.history.operations.len();
+        let seconds = self.elapsed.as_secs_f64();
         format!(
             "{operations} operations in {seconds:.1} s ({:.0}/s), {} of unknown outcome, {} errors, longest wait {:?}",
             operations as f64 / seconds,
@@ -155,7 +157,8 @@ impl Running {
         keys: Vec<Vec<u8>>,
         work: impl Fn(Worker) -> F,
     ) -> Running {
-        let (recorder, mut workers) = (Recorder::default(), Workers::default());
+        let recorder = Recorder::default();
+        let mut workers = Workers::default();
         for seed in 0..clients as u64 {
             workers.spawn(recorder.wrap(connect().await), Prng::new(seed), &work);
         }
@@ -294,7 +297,8 @@ impl Load {
     async fn work(self, mut worker: Worker) {
         let mut number = 0;
         while !worker.is_stopped() {
-            let (client, rng) = (&worker.client, &mut worker.rng);
+            let client = &worker.client;
+            let rng = &mut worker.rng;
             let key = key(rng.below(self.keys));
             let is_lost = rng.below(100) < self.lost_percent;
             let timeout =

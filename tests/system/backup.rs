@@ -34,7 +34,8 @@ fn path(dir: &Path, name: &str) -> String {
 
 /// Writes a file for `kvctl import`, with values of 100 bytes.
 fn records(dir: &Path, count: u64) -> String {
-    let (file, mut text) = (path(dir, "records.jsonl"), String::new());
+    let file = path(dir, "records.jsonl");
+    let mut text = String::new();
     (0..count).for_each(|n| writeln!(text, r#"{{"key":"record/{n:09}","value":"{n:0100}"}}"#).unwrap());
     fs::write(&file, text).unwrap();
     file
@@ -42,7 +43,8 @@ fn records(dir: &Path, count: u64) -> String {
 
 /// The keys of a backup, in order.
 fn entries(file: &[u8]) -> Result<Vec<SnapshotEntry>, BackupFileError> {
-    let (mut reader, mut entries) = (BackupReader::new(file)?, Vec::new());
+    let mut reader = BackupReader::new(file)?;
+    let mut entries = Vec::new();
     while let Some(part) = reader.next_part()? {
         entries.extend(part.entries);
     }
@@ -67,11 +69,8 @@ fn assert_balanced(listing: &str) {
 #[track_caller]
 fn assert_ends(output: &Output, code: i32, part: &str) {
     let text = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned();
-    assert!(
-        crate::exit_code(output.status) == Some(code) && text.contains(part),
-        "{}: {text}",
-        output.status
-    );
+    assert_eq!(crate::exit_code(output.status), Some(code), "{}: {text}", output.status);
+    assert!(text.contains(part), "{}: {text}", output.status);
 }
 
 fn command(nodes: &Nodes, arguments: &[&str]) -> Command {
@@ -103,7 +102,8 @@ impl Load {
     fn start(client: &Client) -> Load {
         let mut load = Load { tasks: JoinSet::new(), latencies: Arc::default() };
         for seed in 0..4 {
-            let (client, mut random) = (client.clone(), SmallRng::seed_from_u64(seed));
+            let client = client.clone();
+            let mut random = SmallRng::seed_from_u64(seed);
             load.tasks.spawn(async move {
                 loop {
                     let [from, to] =
@@ -114,12 +114,14 @@ impl Load {
             });
         }
         for seed in 0..16 {
-            let (client, latencies) = (client.clone(), load.latencies.clone());
-            let (mut random, keys) = (SmallRng::seed_from_u64(seed), env_or("KEYS", 3_000));
+            let client = client.clone();
+            let latencies = load.latencies.clone();
+            let mut random = SmallRng::seed_from_u64(seed);
+            let keys = env_or("KEYS", 3_000);
             load.tasks.spawn(async move {
                 loop {
-                    let (key, began) =
-                        (format!("record/{:09}", random.random_range(0..keys)), Instant::now());
+                    let key = format!("record/{:09}", random.random_range(0..keys));
+                    let began = Instant::now();
                     client.put(key.as_bytes(), &[b'x'; 100]).await.unwrap();
                     latencies.lock().push(began.elapsed());
                 }
@@ -148,7 +150,9 @@ impl Load {
 #[test]
 #[ignore = "slow: restores a backup into five processes"]
 fn a_backup_under_load_is_one_moment_and_comes_back_in_a_larger_cluster() {
-    let (dir, runtime, addresses) = (tempfile::tempdir().unwrap(), runtime(), addresses(5));
+    let dir = tempfile::tempdir().unwrap();
+    let runtime = runtime();
+    let addresses = addresses(5);
     let _inside = runtime.enter();
     let mut old = Nodes::at(Plan { groups: 4, ..Plan::new(3) }, addresses[..3].to_vec());
     // This client connects before the cluster has an id.
@@ -161,7 +165,8 @@ fn a_backup_under_load_is_one_moment_and_comes_back_in_a_larger_cluster() {
     kvctl(&old.endpoints(), &["import", &records(dir.path(), env_or("KEYS", 3_000))]);
     kvctl(&old.endpoints(), &["put", "brief", "1", "--ttl", "1h"]);
 
-    let (mut load, file) = (Load::start(&client), path(dir.path(), "backup"));
+    let mut load = Load::start(&client);
+    let file = path(dir.path(), "backup");
     until("a transfer", TIMEOUT, || kvctl(&old.endpoints(), &["scan", "account/"]).lines().nth(8).map(drop));
     println!("before: {}", load.measure(|| sleep(Duration::from_secs(env_or("BEFORE_SECONDS", 0)))));
     println!(
@@ -207,7 +212,8 @@ fn a_backup_under_load_is_one_moment_and_comes_back_in_a_larger_cluster() {
 #[ignore = "slow: runs kvctl dozens of times"]
 fn an_interrupted_backup_continues_with_its_snapshot_and_keys_come_back_one_by_one() {
     let demo = Demo::start(&["--shards", "16"]);
-    let (file, partial) = (path(demo.dir(), "backup"), path(demo.dir(), "backup.partial"));
+    let file = path(demo.dir(), "backup");
+    let partial = path(demo.dir(), "backup.partial");
     let run = |arguments: &[&str]| demo.kvctl(&[&["--timeout", "30s", "backup"], arguments].concat());
     demo.ok(&["import", &records(demo.dir(), 2_000)]);
     let expected = demo.ok(&["scan"]);
@@ -221,7 +227,8 @@ fn an_interrupted_backup_continues_with_its_snapshot_and_keys_come_back_one_by_o
     demo.ok(&["del", "--prefix", "record/00000001"]);
     demo.ok(&["fault", "kill", "--node", "1"]);
     assert_ends(&run(&["create", &file]), 0, "continuing");
-    assert!(listing(&file) == expected && !Path::new(&partial).exists());
+    assert_eq!(listing(&file), expected);
+    assert!(!Path::new(&partial).exists());
     assert_ends(&run(&["create", &file]), 4, "--overwrite");
 
     assert_ends(&run(&["create", &format!("{file}s/")]), 2, "regular file");
@@ -241,9 +248,11 @@ fn an_interrupted_backup_continues_with_its_snapshot_and_keys_come_back_one_by_o
     assert_ends(&run(&["create", &file, "--overwrite"]), 0, "is gone; beginning again");
     assert!(listing(&file) == expected);
 
-    let (intact, mut random) = (fs::read(&file).unwrap(), SmallRng::seed_from_u64(1));
+    let intact = fs::read(&file).unwrap();
+    let mut random = SmallRng::seed_from_u64(1);
     for round in 0..1_000 {
-        let (mut damaged, at) = (intact.clone(), random.random_range(0..intact.len()));
+        let mut damaged = intact.clone();
+        let at = random.random_range(0..intact.len());
         damaged[at] ^= random.random_range(1..=255_u8);
         assert!(entries(&damaged).is_err(), "byte {at}");
         if round < env_or("VERIFIED", 3) {
@@ -265,7 +274,8 @@ fn a_demo_begins_with_a_backup_of_version_1_and_a_watch_continues_from_a_snapsho
     let mut events = lines.map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
     let first = events.find(|event| event["kind"] != "cursor").unwrap();
     end(watch, Signal::KILL);
-    assert!(first["kind"] == "put" && first["key"] == "e", "{first}");
+    assert_eq!(first["kind"], "put", "{first}");
+    assert_eq!(first["key"], "e", "{first}");
 
     // The setting may be removed after the restore.
     assert!(demo.stop());
@@ -294,7 +304,8 @@ fn every_changed_missing_or_added_byte_is_noticed() {
     for at in 0..intact.len() {
         let mut damaged = intact.clone();
         damaged[at] ^= 1 << (at % 8);
-        assert!(entries(&damaged).is_err() && entries(&intact[..at]).is_err(), "byte {at}");
+        assert!(entries(&damaged).is_err(), "byte {at}");
+        assert!(entries(&intact[..at]).is_err(), "byte {at}");
     }
     assert!(entries(&[&intact[..], b"\n"].concat()).is_err());
 }

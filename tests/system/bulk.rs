@@ -43,7 +43,8 @@ fn an_import_that_is_killed_again_and_again_equals_its_input() {
         }
         // The pipe stays open, so the import can't end before the kill.
         let mut child = demo.command(&["import", "-"]).args(options).stdin(Stdio::piped()).spawn().unwrap();
-        let (mut pipe, text) = (child.stdin.take().unwrap(), text.clone());
+        let mut pipe = child.stdin.take().unwrap();
+        let text = text.clone();
         let _feeder =
             std::thread::spawn(move || (std::io::Write::write_all(&mut pipe, text.as_bytes()), pipe));
         let began = Instant::now();
@@ -72,7 +73,8 @@ fn an_import_that_is_killed_again_and_again_equals_its_input() {
 #[test]
 #[ignore = "slow: watches 4,500 changes on processes"]
 fn a_watcher_sees_each_record_and_each_delete_of_a_batch() {
-    let (demo, runtime) = (Demo::start(&["--shards", "4"]), runtime());
+    let demo = Demo::start(&["--shards", "4"]);
+    let runtime = runtime();
     let client = runtime.block_on(work::connect(demo.endpoints()));
     let mut watch =
         runtime.block_on(client.watch(WatchedKeys::Prefix(b"k".to_vec()), WatchOptions::default())).unwrap();
@@ -159,7 +161,8 @@ async fn a_move_keeps_its_configured_rate_and_predicts_its_end() {
     let master = client.shardmaster();
     master.leave(2, false).await.unwrap();
     sleep(Duration::from_secs(3)).await;
-    let (rate, asked) = (master.migrations().await.unwrap().copy_rates.remove(0), Instant::now());
+    let rate = master.migrations().await.unwrap().copy_rates.remove(0);
+    let asked = Instant::now();
     assert_eq!((rate.group, &rate.limited_by[..]), (1, "copy_rate"));
     assert!(rate.bytes_per_s.abs_diff(RATE) < RATE / 5, "{rate:?}");
     while !master.migrations().await.unwrap().migrations.is_empty() && asked.elapsed() < TIMEOUT {

@@ -48,7 +48,8 @@ impl Bank {
 
     /// Begins a transaction. Those that begin at the same moment arrive in one batch.
     fn begin(&self, txn: Transaction) -> Timed {
-        let (client, began) = (self.client.clone(), Instant::now());
+        let client = self.client.clone();
+        let began = Instant::now();
         tokio::spawn(async move { (client.transact(txn).await, began.elapsed()) })
     }
 
@@ -56,7 +57,8 @@ impl Bank {
     /// take far longer than [`PROMPT`].
     async fn transfer(&self, what: &str, limit: Duration) {
         let transfer = |_| self.begin(Transaction::new().incr(&self.home[0], -1).incr(&self.other[0], 1));
-        let (running, mut longest) = ([(); 64].map(transfer), Duration::ZERO);
+        let running = [(); 64].map(transfer);
+        let mut longest = Duration::ZERO;
         for transfer in running {
             let (result, took) = transfer.await.unwrap();
             result.unwrap();
@@ -117,7 +119,8 @@ async fn a_member_that_reads_too_much_fails_alone() {
     let read = |keys: &[String]| {
         bank.begin(keys.iter().fold(Transaction::new().when_absent(&bank.home[1]), Transaction::when_present))
     };
-    let (both, one) = (read(&large), read(&large[..1]));
+    let both = read(&large);
+    let one = read(&large[..1]);
     bank.transfer("beside a huge member", PREPARE).await;
     assert_eq!(both.await.unwrap().0.unwrap_err().failed_step(), Some((0, TxnError::TooLarge)));
     assert!(one.await.unwrap().0.unwrap().held);
@@ -136,7 +139,8 @@ async fn a_full_tenant_fails_only_its_own_members() {
     let write = |key, by: i64| {
         bank.begin(Transaction::new().incr(&bank.home[0], -by).incr(&bank.other[0], by).put(key, "2"))
     };
-    let (adds, overwrites) = (write("full/second", 1000), write("full/first", 100));
+    let adds = write("full/second", 1000);
+    let overwrites = write("full/first", 100);
     bank.transfer("beside a full tenant", PROMPT).await;
     assert!(adds.await.unwrap().0.unwrap_err().is_quota_exceeded());
     overwrites.await.unwrap().0.unwrap();

@@ -23,7 +23,8 @@ async fn put_at_once(calls: usize, value_bytes: usize) {
     kv.put(put.clone()).await.unwrap();
     let mut puts = JoinSet::new();
     for _ in 0..calls {
-        let (mut kv, put) = (kv.clone(), put.clone());
+        let mut kv = kv.clone();
+        let put = put.clone();
         puts.spawn(async move { kv.put(put).await.err() });
     }
     let errors = tokio::time::timeout(Duration::from_secs(120), puts.join_all()).await.unwrap();

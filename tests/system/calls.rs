@@ -92,8 +92,11 @@ impl Stream {
 
     fn put(&self, sequence: u64, key: &[u8], value: &[u8]) -> v1::Call {
         let op = StoreOp::Put { key: key.to_vec(), value: value.to_vec() };
-        let (ack_through, sent_at, shard) = (Sequence(0), LogTime(self.log_time), shard_of(key, SHARDS));
-        let (client, sequence) = (ClientId(77), Sequence(sequence));
+        let ack_through = Sequence(0);
+        let sent_at = LogTime(self.log_time);
+        let shard = shard_of(key, SHARDS);
+        let client = ClientId(77);
+        let sequence = Sequence(sequence);
         let request = Request { client, sequence, ack_through, sent_at, shard, op };
         v1::Call {
             id: 1,
@@ -113,7 +116,8 @@ fn reply(answer: &v1::answer::Result) -> Reply {
 
 #[tokio::test]
 async fn both_protocols_serve_and_a_follower_helps() {
-    let (cluster, key) = (start().await, key_of(1, 0));
+    let cluster = start().await;
+    let key = key_of(1, 0);
     lead(&cluster, 1, 1).await;
     let mut stream = Stream::open(channel(&cluster, 1).await).await;
     let routing = stream.hello.routing.clone().unwrap();
@@ -181,7 +185,8 @@ async fn a_request_that_the_grpc_library_refuses_has_a_code_and_an_outcome() {
 
 #[tokio::test]
 async fn a_large_value_is_read_whole_and_a_frame_of_too_many_calls_is_refused() {
-    let (cluster, key) = (start().await, key_of(1, 0));
+    let cluster = start().await;
+    let key = key_of(1, 0);
     let value: Bytes = (0..2_000_000_u32).map(|n| (n % 251) as u8).collect::<Vec<_>>().into();
     let mut kv = kv(&cluster, cluster.wait().leader(1).await.unwrap()).await;
     kv.put(put(&key, value.clone())).await.unwrap();
@@ -246,7 +251,8 @@ async fn many_cancelled_calls_leave_their_connection_open() {
     bytes.extend(frame(PING, 0, 0, &[7; 8]));
     stream.write_all(&bytes).await.unwrap();
     let kinds = kinds_until(&mut stream, PING).await;
-    assert!(kinds.last() == Some(&PING) && !kinds.contains(&GOAWAY), "{kinds:?}");
+    assert_eq!(kinds.last(), Some(&PING), "{kinds:?}");
+    assert!(!kinds.contains(&GOAWAY), "{kinds:?}");
 }
 
 // ------------------------------------------------------------------------------------------------ unary calls
@@ -287,7 +293,8 @@ async fn until_answered(mut kv: KvClient<Channel>, request: v1::IncrRequest) {
     let began = Instant::now();
     while let Err(status) = kv.incr(request.clone()).await {
         let is_final = matches!(status.code(), Code::InvalidArgument | Code::FailedPrecondition);
-        assert!(!is_final && began.elapsed() < TIMEOUT, "{status:?}");
+        assert!(!is_final, "{status:?}");
+        assert!(began.elapsed() < TIMEOUT, "{status:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -300,9 +307,11 @@ async fn counts_are_right_while_calls_are_cancelled_and_leaders_change() {
     let cluster = start().await;
     // The callers stay connected to this node, which is a follower at first and later the leader.
     let caller = kv(&cluster, 1).await;
-    let (over, outcomes) = (Arc::new(AtomicBool::new(false)), Arc::new(Outcomes::default()));
+    let over = Arc::new(AtomicBool::new(false));
+    let outcomes = Arc::new(Outcomes::default());
 
-    let (mut cancelled, stop) = (caller.clone(), over.clone());
+    let mut cancelled = caller.clone();
+    let stop = over.clone();
     let bursts = tokio::spawn(async move {
         while !stop.load(Ordering::Relaxed) {
             for _ in 0..50 {
@@ -318,14 +327,16 @@ async fn counts_are_right_while_calls_are_cancelled_and_leaders_change() {
         tokio::spawn(async move {
             for sequence in 1..=WRITES {
                 // As the .proto file describes it: each write only needs a number.
-                let (client, ack_through) = (vec![client; 16].into(), sequence - 1);
+                let client = vec![client; 16].into();
+                let ack_through = sequence - 1;
                 let session = v1::Session { client, sequence, ack_through, sent_at: 0 };
                 until_answered(kv.clone(), incr("exact", Some(session))).await;
             }
         })
     });
     let without = (1..=CALLERS).map(|_| {
-        let (mut kv, outcomes) = (caller.clone(), outcomes.clone());
+        let mut kv = caller.clone();
+        let outcomes = outcomes.clone();
         tokio::spawn(async move {
             for _ in 1..=WRITES {
                 outcomes.note(&kv.incr(incr("plain", None)).await);
@@ -355,7 +366,8 @@ async fn counts_are_right_while_calls_are_cancelled_and_leaders_change() {
         .map(|count| count.load(Ordering::Relaxed));
     let plain = number(&mut kv, "plain").await;
     println!("{done} done, {unknown} unknown, {not} not executed: {plain}");
-    assert!(done > 0 && (done..=done + unknown).contains(&plain), "{plain}: {done}, {unknown}, {not}");
+    assert!(done > 0, "{plain}: {done}, {unknown}, {not}");
+    assert!((done..=done + unknown).contains(&plain), "{plain}: {done}, {unknown}, {not}");
 }
 
 #[tokio::test]
@@ -371,7 +383,8 @@ async fn a_scan_by_any_node_ends_and_has_every_key_once() {
         kv.put(put(&key.clone().into(), "v")).await.unwrap();
     }
     for limit in [1, 2, 7, 0] {
-        let (mut found, mut pages) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut pages = 0;
         let mut scan = v1::ScanRequest { limit, ..v1::ScanRequest::default() };
         loop {
             let page = kv.scan(scan.clone()).await.unwrap().into_inner();
@@ -409,7 +422,8 @@ async fn a_transaction_over_two_groups_is_done_in_both_or_in_none() {
     lead(&cluster, 2, 2).await;
     // The requests go to node 3, which leads neither group.
     let mut kv = kv(&cluster, 3).await;
-    let (a, b) = (key_of(1, 0), key_of(2, 0));
+    let a = key_of(1, 0);
+    let b = key_of(2, 0);
     let get = |key: &Bytes| Op::Get(key.clone());
     let put =
         |key: &Bytes, value: &'static str| Op::Put(v1::TxnPut { key: key.clone(), value: value.into() });
@@ -418,7 +432,8 @@ async fn a_transaction_over_two_groups_is_done_in_both_or_in_none() {
         Op::Copy(v1::TxnCopy { key: key.clone(), from: from.clone(), source: None })
     };
     let done = kv.txn(then([put(&a, "1"), put(&b, "2")])).await.unwrap().into_inner();
-    assert!(done.held && done.results.len() == 2);
+    assert!(done.held);
+    assert_eq!(done.results.len(), 2);
     // Copies in both directions.
     kv.txn(then([copy(&b, &a), copy(&a, &b)])).await.unwrap();
     let read = kv.txn(then([get(&a), get(&b)])).await.unwrap().into_inner();
@@ -428,7 +443,8 @@ async fn a_transaction_over_two_groups_is_done_in_both_or_in_none() {
     let otherwise = then([get(&b)]).then;
     let request = v1::TxnRequest { compares: vec![compare], otherwise, ..then([incr(&a), incr(&b)]) };
     let response = kv.txn(request).await.unwrap().into_inner();
-    assert!(!response.held && values(&response) == [Some("1".into())]);
+    assert!(!response.held);
+    assert_eq!(values(&response), [Some("1".into())]);
     // An operation in the other group that fails.
     let cas = Op::Cas(v1::TxnCas { key: b.clone(), expected: None, value: "x".into() });
     let failed = kv.txn(then([incr(&a), cas])).await.unwrap_err();

@@ -29,7 +29,9 @@ fn assert_whole(demo: &Demo) {
         let links = &node["links"];
         let is_cut = |which: &str| links[which].as_array().is_none_or(|cut| !cut.is_empty());
         assert_eq!(node["process"], "runs", "{node}");
-        assert!(!is_cut("deaf_to") && !is_cut("mute_to") && links["loss_percent"] == 0, "{node}");
+        assert!(!is_cut("deaf_to"), "{node}");
+        assert!(!is_cut("mute_to"), "{node}");
+        assert_eq!(links["loss_percent"], 0, "{node}");
     }
 }
 
@@ -60,7 +62,8 @@ fn linearizable_through_all_faults_and_whole_after_them() {
             "a fault that never fired proves nothing: {report}"
         );
     }
-    assert!(report["moves"].as_u64() > Some(0) && report["operations"].as_u64() > Some(0), "{report}");
+    assert!(report["moves"].as_u64() > Some(0), "{report}");
+    assert!(report["operations"].as_u64() > Some(0), "{report}");
     assert!(stderr(&output).contains(&format!("seed {}\n", report["seed"])), "{}", stderr(&output));
 
     assert_whole(&demo);
@@ -77,8 +80,10 @@ fn leases_without_faults() {
     let output = demo.kvctl(&["--consistency", "lease", "check", "linearizable", "--seconds", "1"]);
     let report = String::from_utf8_lossy(&output.stdout);
     assert_eq!(code(&output), 0, "{report}\n{}", stderr(&output));
-    assert!(report.starts_with("linearizable: ") && report.contains("checked in "), "{report}");
-    assert!(!report.contains("faults") && !report.contains("moves"), "{report}");
+    assert!(report.starts_with("linearizable: "), "{report}");
+    assert!(report.contains("checked in "), "{report}");
+    assert!(!report.contains("faults"), "{report}");
+    assert!(!report.contains("moves"), "{report}");
 }
 
 /// Waits until a node satisfies a condition.

@@ -50,7 +50,8 @@ fn health_reports_a_degraded_cluster_and_waiting_commands_outlast_an_outage() {
     let killed = demo.ok(&["fault", "kill", "leader", "--group", "g2"]);
     let first = format!("n{}", killed.split(' ').nth(1).unwrap());
     let health = demo.ok(&["health", "--wait", "2m"]);
-    assert!(health.contains("degraded") && health.contains(&format!("{first} is down")), "{health}");
+    assert!(health.contains("degraded"), "{health}");
+    assert!(health.contains(&format!("{first} is down")), "{health}");
 
     let killed = demo.ok(&["fault", "kill", "leader", "--group", "shardmaster"]);
     let second = format!("n{}", killed.split(' ').nth(1).unwrap());
@@ -156,7 +157,8 @@ fn commands_as_people_type_them() {
         let output = demo.kvctl(&line.split(' ').collect::<Vec<_>>());
         let text = [&output.stdout[..], &output.stderr].concat();
         let text = String::from_utf8(text).unwrap();
-        assert!(code(&output) == *exit && text.contains(part), "{line}: {} {text}", code(&output));
+        assert_eq!(code(&output), *exit, "{line}: {} {text}", code(&output));
+        assert!(text.contains(part), "{line}: {} {text}", code(&output));
     }
     assert_eq!(demo.ok(&["scan", "--keys-only"]), "visits\n", "what bench wrote is gone");
     let url = format!("http://{}", demo.port(1, "client"));
@@ -200,7 +202,8 @@ fn a_trace_shows_what_changes_something() {
     let traced = traced();
     let lines: Vec<&str> = traced.lines().filter(|line| line.ends_with("put \"greeting\" (5 B)")).collect();
     let count = |part: &str| lines.iter().filter(|line| line.contains(part)).count();
-    assert!(count(" propose ") > 0 && count(" write Accepted ") >= 2, "{traced}");
+    assert!(count(" propose ") > 0, "{traced}");
+    assert!(count(" write Accepted ") >= 2, "{traced}");
     assert_eq!(count(" chosen s"), 3, "{traced}");
     // Only the lines of one node are in order however late they arrive.
     let proposal = lines.iter().find(|line| line.contains(" propose ")).unwrap();

@@ -51,7 +51,8 @@ async fn a_binary_that_isnt_one_is_told_of() {
     assert!(matches!(missing, Error::NoBinary { .. }), "{missing}");
     let wrong = on_processes().binary("/bin/false").start().await.err().unwrap();
     let text = wrong.to_string();
-    assert!(matches!(wrong, Error::Node(..)) && text.contains("it said nothing"), "{text}");
+    assert!(matches!(wrong, Error::Node(..)), "{text}");
+    assert!(text.contains("it said nothing"), "{text}");
 }
 
 #[test]

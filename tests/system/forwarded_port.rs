@@ -66,7 +66,8 @@ fn commands_work_through_one_port() {
     assert!(run("--node-timeout 30s health").starts_with("healthy"));
     let status: serde_json::Value = serde_json::from_str(&run("--node-timeout 30s -o json status")).unwrap();
     let groups = status["groups"].as_array().unwrap();
-    assert!(groups.len() == 4 && groups.iter().all(|it| it["replicas"].as_array().unwrap().len() == 3));
+    assert_eq!(groups.len(), 4);
+    assert!(groups.iter().all(|it| it["replicas"].as_array().unwrap().len() == 3));
     assert_eq!(kvctl(&stranger.endpoints(), &["export", "key-"]), "");
 }
 

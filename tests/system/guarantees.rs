@@ -207,7 +207,8 @@ fn check_failover(layout: Layout) {
 fn check_restore(layout: Layout) {
     let addresses = addresses(1);
     let old = Cluster::start_at(layout, Plan::new(1), &addresses);
-    let (endpoints, dir) = (old.endpoints(), tempfile::tempdir().unwrap());
+    let endpoints = old.endpoints();
+    let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("backup").display().to_string();
     let mut program = Program::begin(&endpoints);
     kvctl(&endpoints, &["backup", "create", &file]);
@@ -231,10 +232,12 @@ fn check_restore(layout: Layout) {
 
 fn check_full_store(layout: Layout) {
     let nodes = Cluster::start(layout, Plan::new(1).with("--limits.state=16MiB"));
-    let (endpoints, program) = (nodes.endpoints(), Program::begin(&nodes.endpoints()));
+    let endpoints = nodes.endpoints();
+    let program = Program::begin(&nodes.endpoints());
     let put = |key: u8| program.runtime.block_on(program.client.put(&[0, key], &[0; 500_000]));
     let (last, refusal) = (0..=255).find_map(|key| Some((key, put(key).err()?))).unwrap();
-    assert!(refusal.is_state_full() && refusal.outcome == client::Outcome::NotExecuted, "{refusal}");
+    assert!(refusal.is_state_full(), "{refusal}");
+    assert_eq!(refusal.outcome, client::Outcome::NotExecuted, "{refusal}");
     assert_eq!(program.runtime.block_on(program.client.get(&[0, last], READ)), Ok(None));
     program.reads_the_whole_transaction();
     assert!([WatchKind::Put, WatchKind::Resync].contains(&program.resumed_watch()));

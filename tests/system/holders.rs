@@ -63,7 +63,8 @@ fn the_leader_and_the_candidates_of_an_election_end_when_another_cluster_answers
         command.args(["--ttl", "10m", "--", "sh", "-c", "echo leading; exec sleep 100"]);
         spawn(command)
     };
-    let (mut leader, mut candidate) = (elect("one"), elect("two"));
+    let mut leader = elect("one");
+    let mut candidate = elect("two");
     assert_eq!([&mut leader, &mut candidate].map(first_line), ["leading"; 2]);
     // The second one loses its key to a rival, and waits.
     kvctl(&old.endpoints(), &["put", "two", "rival"]);

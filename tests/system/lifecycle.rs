@@ -29,7 +29,8 @@ fn nodes_that_start_one_after_the_other_form_a_cluster() {
         });
         if id < 3 {
             let answer = page(&nodes, id, "/readyz");
-            assert!(answer.starts_with("HTTP/1.1 202") && answer.contains("first start"), "{answer}");
+            assert!(answer.starts_with("HTTP/1.1 202"), "{answer}");
+            assert!(answer.contains("first start"), "{answer}");
         }
     }
     until("a cluster", TIMEOUT, || page(&nodes, 1, "/readyz").ends_with("\r\n\r\nok\n").then_some(()));
@@ -63,7 +64,8 @@ fn a_transfer_waits_for_the_election_of_a_leader() {
     let mut nodes = Nodes::start(Plan::new(3));
     nodes.kill(&[2, 3]);
     until("a group without a leader", TIMEOUT, || nodes.leader(1).is_none().then_some(()));
-    let (endpoints, first) = (nodes.endpoints(), nodes.endpoint(1));
+    let endpoints = nodes.endpoints();
+    let first = nodes.endpoint(1);
     let transfer = ["member", "transfer-leader", "--group", "1", "--to", "1"];
 
     let refused = kvctl_alone(&[&["--timeout", "1s", "-e", &first][..], &transfer].concat());
@@ -133,18 +135,16 @@ fn a_drained_node_leads_nothing_that_others_can() {
     // An operator's choice doesn't keep a drained node from handing over.
     kvctl(&endpoints, &["member", "transfer-leader", "--group", "1", "--to", "1"]);
     let text = kvctl(&endpoints, &["node", "drain", "1", "--dry-run"]);
-    assert!(
-        text.contains("group 1: n")
-            && text.contains(" will lead instead of n1\n")
-            && text.ends_with("nothing was changed\n"),
-        "{text}"
-    );
+    assert!(text.contains("group 1: n"), "{text}");
+    assert!(text.contains(" will lead instead of n1\n"), "{text}");
+    assert!(text.ends_with("nothing was changed\n"), "{text}");
     assert!(nodes.led_by(1).unwrap().contains(&1));
     let text = kvctl(&endpoints, &["node", "drain", "1", "--wait"]);
     assert!(text.ends_with("n1 leads no group and can be stopped\n"), "{text}");
     assert_eq!(nodes.led_by(1), Some(Vec::new()));
     let (code, text) = fails(&["member", "transfer-leader", "--group", "1", "--to", "1"]);
-    assert!(code == 4 && text.contains("n1 is drained"), "{code} {text}");
+    assert_eq!(code, 4, "{code} {text}");
+    assert!(text.contains("n1 is drained"), "{code} {text}");
 
     // All nodes restart, and the node is still drained. While the others restart, it may have to lead.
     for id in nodes.ids() {
@@ -204,7 +204,8 @@ fn a_demo_whose_output_nobody_reads_ends_on_sigterm() {
     until("a demo", TIMEOUT, || dir.path().join("demo.json").exists().then_some(()));
     rustix::process::kill_process(Pid::from_child(&demo), Signal::TERM).unwrap();
     let status = until("the end of the demo", TIMEOUT, || demo.try_wait().unwrap());
-    assert!(status.success() && !dir.path().join("demo.json").exists(), "{status}");
+    assert!(status.success(), "{status}");
+    assert!(!dir.path().join("demo.json").exists(), "{status}");
 }
 
 /// Stops all nodes and restarts them with other addresses. `knows(node, other)` tells whether the

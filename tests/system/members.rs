@@ -55,7 +55,8 @@ fn one_command_replaces_a_node_that_lost_its_disk() {
     let running = LOAD.start(nodes.endpoints());
     let lost = nodes.await_leader(0);
     let others: Vec<u32> = (1..=3).filter(|id| *id != lost).collect();
-    let (old, spare) = (lost.to_string(), 4);
+    let old = lost.to_string();
+    let spare = 4;
     let replace = ["node", "replace", &old, "--with", "4"];
     assert!(refused(&nodes, 4, &replace).contains("node 4 hasn't registered"));
     nodes.kill(&[lost]);
@@ -63,7 +64,8 @@ fn one_command_replaces_a_node_that_lost_its_disk() {
     assert_eq!(nodes.add_registered_node(), spare);
 
     let planned = kvctl(&nodes.endpoints(), &[&replace[..], &["--dry-run"]].concat());
-    assert!(planned.contains("shardmaster: ") && planned.contains("nothing was changed"), "{planned}");
+    assert!(planned.contains("shardmaster: "), "{planned}");
+    assert!(planned.contains("nothing was changed"), "{planned}");
     assert_members(&nodes, &[1, 2, 3]);
     kvctl(&nodes.endpoints(), &[&replace[..], &["--wait"]].concat());
     let now = [&others[..], &[spare]].concat();
@@ -145,10 +147,8 @@ fn a_new_node_takes_keys_that_expire_although_it_never_heard_a_node_that_is_down
     let silent = "n3 is silent: its replacement is due in";
     until("status says what will happen", TIMEOUT, || run(&nodes, "status").contains(silent).then_some(()));
     let removed = run(&nodes, "node remove 3 --wait");
-    assert!(
-        removed.contains("group 1: members n1 n2 n3 -> n1 n2 n4") && removed.ends_with("done\n"),
-        "{removed}"
-    );
+    assert!(removed.contains("group 1: members n1 n2 n3 -> n1 n2 n4"), "{removed}");
+    assert!(removed.ends_with("done\n"), "{removed}");
     assert!(run(&nodes, "node remove 3").ends_with("the change was already made\n"));
     assert!(refused(&nodes, 4, &["node", "remove", "2"]).contains("no node can take the place of n2"));
 }

@@ -38,7 +38,9 @@ fn get(nodes: &Nodes, key: &str) -> String {
 
 #[test]
 fn a_wrong_file_overwrites_nothing() {
-    let (source, target, third) = (single(), single(), single());
+    let source = single();
+    let target = single();
+    let third = single();
     kvctl(&source.endpoints(), &["put", "a", "source"]);
     kvctl(&third.endpoints(), &["put", "a", "third"]);
     between(&target, &source).refused("run", "SWAPPED");
@@ -59,7 +61,9 @@ fn a_wrong_file_overwrites_nothing() {
 
 #[test]
 fn the_commands_that_a_refused_failover_advises_work() {
-    let (source, target, nowhere) = (single(), single(), Nodes::plan(Plan::new(1)));
+    let source = single();
+    let target = single();
+    let nowhere = Nodes::plan(Plan::new(1));
     let mirror = between(&source, &target);
     drop(mirror.start());
     let follow_advice = |side: &str| {
@@ -100,7 +104,9 @@ impl Environment for LateTarget {
 
 #[test]
 fn a_failover_overrides_an_earlier_one_of_which_it_learns_late() {
-    let (source, target, nowhere) = (single(), single(), Nodes::plan(Plan::new(1)));
+    let source = single();
+    let target = single();
+    let nowhere = Nodes::plan(Plan::new(1));
     let mirror = between(&source, &target);
     drop(mirror.start());
     between(&nowhere, &target).ok("failover --to target --accept-loss");
@@ -120,7 +126,8 @@ fn the_secondary_does_not_hide_that_the_primary_rejects_a_token() {
         dir.path().join(name).to_str().unwrap().to_owned()
     };
     let token = file("token", "the-token-of-the-client");
-    let (mut source, target) = (single(), single());
+    let mut source = single();
+    let target = single();
     drop(between(&source, &target).start());
     source.stop(1);
     let setting = format!("KVSERVER_AUTH__TOKEN_FILE={}", file("other", "the-token-of-the-primary"));
@@ -140,8 +147,11 @@ fn the_secondary_does_not_hide_that_the_primary_rejects_a_token() {
 #[test]
 #[ignore = "slow: runs a dozen commands on two clusters"]
 fn an_import_continues_after_a_switchover_and_finds_what_a_failover_has_lost() {
-    let (source, target, dir) = (single(), single(), tempfile::tempdir().unwrap());
-    let (mirror, file) = (between(&source, &target), dir.path().join("in.tsv"));
+    let source = single();
+    let target = single();
+    let dir = tempfile::tempdir().unwrap();
+    let mirror = between(&source, &target);
+    let file = dir.path().join("in.tsv");
     // A malformed last line stops the import at a known place.
     let import = |nodes: &Nodes, text: &str, flags: &[&str]| {
         fs::write(&file, text).unwrap();
@@ -153,7 +163,8 @@ fn an_import_continues_after_a_switchover_and_finds_what_a_failover_has_lost() {
     drop(mirror.start());
     mirror.switch_to("target");
     let said = import(&target, "a\t1\nb\t2\nstop\n", &[]);
-    assert!(said.contains("continuing after 1 record") && said.contains("imported 1 record"), "{said}");
+    assert!(said.contains("continuing after 1 record"), "{said}");
+    assert!(said.contains("imported 1 record"), "{said}");
 
     mirror.ok("failover --to source --accept-loss");
     let whole = "a\t1\nb\t2\nc\t3\n";
@@ -170,9 +181,12 @@ fn an_import_continues_after_a_switchover_and_finds_what_a_failover_has_lost() {
 #[test]
 #[ignore = "slow: restarts both clusters"]
 fn a_mirror_catches_up_after_outages_of_its_process_and_of_either_cluster() {
-    let (mut source, mut target) = (single(), start(Plan::new(3).with_long_leases()));
-    let (mirror, runtime) = (between(&source, &target), runtime());
-    let (client, long) = (runtime.block_on(connect(source.endpoints())), vec![7; 8 << 20]);
+    let mut source = single();
+    let mut target = start(Plan::new(3).with_long_leases());
+    let mirror = between(&source, &target);
+    let runtime = runtime();
+    let client = runtime.block_on(connect(source.endpoints()));
+    let long = vec![7; 8 << 20];
     runtime.block_on(client.multi_put(&[("deleted", "1"), ("changed", "1")])).unwrap();
     drop(mirror.start());
     runtime.block_on(async {
@@ -190,7 +204,8 @@ fn a_mirror_catches_up_after_outages_of_its_process_and_of_either_cluster() {
     assert_eq!(mirror.ok("verify")["keys"], 2);
     mirror.switch_to("target");
     runtime.block_on(async {
-        let (client, read) = (connect(mirror.endpoints.clone()).await, Consistency::Linearizable);
+        let client = connect(mirror.endpoints.clone()).await;
+        let read = Consistency::Linearizable;
         assert_eq!(client.get(b"deleted", read).await.unwrap(), None);
         assert!(matches!(client.ttl(b"changed", read).await.unwrap(), Ttl::In(_)));
         assert!(client.get(b"\xff\0", read).await.unwrap().unwrap().value == long);
@@ -200,7 +215,8 @@ fn a_mirror_catches_up_after_outages_of_its_process_and_of_either_cluster() {
 #[test]
 #[ignore = "slow: fills a node"]
 fn a_full_cluster_moves_to_a_larger_one() {
-    let (source, target) = (start(Plan::new(1).with("--limits.state=16MiB")), single());
+    let source = start(Plan::new(1).with("--limits.state=16MiB"));
+    let target = single();
     runtime().block_on(async {
         let client = connect(source.endpoints()).await;
         for key in 0..=255 {
@@ -239,11 +255,13 @@ fn a_secondary_with_the_same_limit_follows_when_all_data_of_a_full_store_is_repl
 #[test]
 #[ignore = "slow: waits for a cluster that doesn't answer"]
 fn a_write_runs_in_one_cluster_even_if_the_old_primary_has_missed_a_failover() {
-    let (source, target) = (single(), single());
+    let source = single();
+    let target = single();
     let mirror = between(&source, &target);
     kvctl(&source.endpoints(), &["put", "n", "0"]);
     drop(mirror.start());
-    let (nowhere, runtime) = (Nodes::plan(Plan::new(1)), runtime());
+    let nowhere = Nodes::plan(Plan::new(1));
+    let runtime = runtime();
     let options = ClientOptions { endpoints: mirror.endpoints.clone(), ..ClientOptions::default() };
     let reader = until("a connection", TIMEOUT, || runtime.block_on(Client::connect(options.clone())).ok());
     let snapshot = || runtime.block_on(async { reader.snapshot(SnapshotOptions::default()).await.map(drop) });
@@ -266,7 +284,9 @@ fn a_write_runs_in_one_cluster_even_if_the_old_primary_has_missed_a_failover() {
 #[test]
 #[ignore = "slow: waits for a time to live"]
 fn keys_expire_only_in_the_primary_and_a_wiped_primary_is_replaced() {
-    let (source, target, wiped) = (single(), single(), single());
+    let source = single();
+    let target = single();
+    let wiped = single();
     let mirror = between(&source, &target);
     kvctl(&source.endpoints(), &["put", "kept", "1"]);
     drop(mirror.start());

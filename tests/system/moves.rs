@@ -46,7 +46,8 @@ impl Filled {
     }
 
     async fn assert_whole(&self) {
-        let (mut scan, mut found) = (self.client.scan(b"bulk-", ScanOptions::default()), Vec::new());
+        let mut scan = self.client.scan(b"bulk-", ScanOptions::default());
+        let mut found = Vec::new();
         while let Some(page) = scan.next_page().await.unwrap() {
             found.extend(page.into_iter().map(|pair| (pair.key, pair.value)));
         }
@@ -80,7 +81,8 @@ impl Mover {
 
     /// Requests a change, and doesn't wait until the shards have moved.
     async fn step(&mut self) {
-        let (master, random) = (self.on.client.shardmaster(), &mut self.random);
+        let master = self.on.client.shardmaster();
+        let random = &mut self.random;
         let groups = master.query(0).await.unwrap().groups;
         let all: BTreeSet<u32> = groups.iter().map(|group| group.id).collect();
         let staying: Vec<_> = groups.iter().filter(|group| group.state != "leaving").collect();
@@ -231,7 +233,8 @@ async fn a_paused_old_owner_serves_nothing_when_it_comes_back() {
     let mut answers = BTreeMap::new();
     for round in 1..=env_or("MOVES_PAUSES", 3) {
         let place = client.routing().await.locate(KEY).unwrap();
-        let (shard, source) = (u32::from(place.shard.0), place.group.0);
+        let shard = u32::from(place.shard.0);
+        let source = place.group.0;
         let old = cluster.wait().leader(source).await.unwrap();
         let address = cluster.endpoints()[old as usize - 1].clone();
         // After this read the node has a lease, and connections for the later reads.
@@ -298,7 +301,8 @@ async fn p99(client: &Client, keys: &[String]) -> Duration {
 /// Stops the only node of a group, and requests moves from it, to it, and between other groups.
 async fn lose_a_group(builder: Builder, records: u64) {
     let on = Filled::start(builder, records).await;
-    let (cluster, client) = (&on.cluster, &on.client);
+    let cluster = &on.cluster;
+    let client = &on.client;
     let master = client.shardmaster();
     master.join(4, &[3], false).await.unwrap();
     cluster.wait().settled().await.unwrap();
@@ -306,7 +310,8 @@ async fn lose_a_group(builder: Builder, records: u64) {
     let owned = |group: u32| -> Vec<u32> {
         (0..).zip(&desired).filter(|(_, owner)| **owner == group).map(|(shard, _)| shard).collect()
     };
-    let (lost, others) = (owned(4), owned(1));
+    let lost = owned(4);
+    let others = owned(1);
     let is_theirs = |key: &String| lost.contains(&u32::from(kvstore::key::shard_of(key.as_bytes(), 16).0));
     let (theirs, ours): (Vec<_>, Vec<_>) = (0..200).map(|n| format!("name-{n}")).partition(is_theirs);
     client.put(theirs[0].as_bytes(), b"kept").await.unwrap();

@@ -34,9 +34,11 @@ impl Cache {
 #[tokio::test]
 async fn a_cache_in_front_of_the_store() {
     let cluster = TestCluster::builder().groups(1).replicas(1).start().await.unwrap();
-    let (writer, recorder) = (cluster.client().await.unwrap(), cluster.recorder());
+    let writer = cluster.client().await.unwrap();
+    let recorder = cluster.recorder();
     let mut cache = Cache { client: cluster.client().await.unwrap(), known: HashMap::new() };
-    let (reader, mut rng) = (recorder.new_client(), cluster.rng("keys"));
+    let reader = recorder.new_client();
+    let mut rng = cluster.rng("keys");
     for round in 0..20 {
         let key = format!("key-{}", rng.below(3)).into_bytes();
         writer.put(&key, format!("value {round}").as_bytes()).await.unwrap();

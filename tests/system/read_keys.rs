@@ -49,7 +49,8 @@ async fn the_largest_read_is_confirmed_by_one_transaction_after_a_move() {
         Vec::from_iter(client.read_keys(&keys, Linearizable).await.unwrap().states.into_iter().flatten())
     };
     let rewrite = async |states: &[KeyState]| {
-        let (mut txn, mut expiries) = (Transaction::new(), Vec::new());
+        let mut txn = Transaction::new();
+        let mut expiries = Vec::new();
         for (key, state) in keys.iter().zip(states) {
             txn = txn.when_version(key, state.version).put(key, "new");
             expiries.extend([KeyExpiry::when_deadline(key, state.deadline), KeyExpiry::keep(key)]);
@@ -92,7 +93,8 @@ async fn reads_end_and_see_whole_transfers_while_other_groups_keep_locking_their
         let found = client.multi_get(&keys).await.unwrap();
         assert_eq!(found.into_iter().flatten().map(|found| number(found.value)).sum::<i64>(), 0, "P17");
     }
-    assert!(divided > 0 && transfers.try_join_next().is_none());
+    assert!(divided > 0);
+    assert!(transfers.try_join_next().is_none());
 }
 
 #[tokio::test]

@@ -100,7 +100,8 @@ async fn write_and_read(client: &Client, value: &[u8]) {
 
 /// Replaces nodes 1 to 3 by nodes 4 to 6, one after the other, and ends them.
 async fn replace_all(cluster: &TestCluster) -> Vec<testcluster::Fault> {
-    let (master, mut ended) = (cluster.client().await.unwrap().shardmaster(), Vec::new());
+    let master = cluster.client().await.unwrap().shardmaster();
+    let mut ended = Vec::new();
     for old in 1..=3 {
         master.replace_node(old, old + 3, false).await.unwrap();
         let deadline = Instant::now() + Duration::from_secs(60);
@@ -116,7 +117,8 @@ async fn replace_all(cluster: &TestCluster) -> Vec<testcluster::Fault> {
 #[tokio::test]
 #[ignore = "slow: simulates two clusters"]
 async fn a_node_without_replicas_is_enough_wherever_the_other_addresses_lead() {
-    let (cluster, stranger) = (start(1, 1).await, start(2, 0).await);
+    let cluster = start(1, 1).await;
+    let stranger = start(2, 0).await;
     let elsewhere: [&dyn Fn(u32) -> Route; 4] =
         [&|_| Route::Refusal, &|_| Route::Silence, &|node| to(&cluster, node % 3 + 1), &|node| {
             to(&stranger, node)
@@ -143,7 +145,8 @@ async fn a_node_without_replicas_is_enough_wherever_the_other_addresses_lead() {
 #[tokio::test]
 #[ignore = "slow: simulates two clusters"]
 async fn a_broken_tunnel_sends_no_call_to_the_cluster_at_the_other_addresses() {
-    let (cluster, stranger) = (start(3, 0).await, start(4, 0).await);
+    let cluster = start(3, 0).await;
+    let stranger = start(4, 0).await;
     let network = Network::forwarding(&cluster, 1);
     network.open(&stranger);
     let client = network.client(1).await;
@@ -166,7 +169,8 @@ async fn clients_of_one_node_are_linearizable_under_faults() {
     for (seed, relay) in [(5, 1), (6, 4)] {
         let cluster = start(seed, 1).await;
         let network = Network::forwarding(&cluster, relay);
-        let (end, mut clients) = (Instant::now() + Duration::from_secs(12), JoinSet::new());
+        let end = Instant::now() + Duration::from_secs(12);
+        let mut clients = JoinSet::new();
         for number in 0..3 {
             let client = cluster.recorder().wrap(network.client(number).await);
             let mut random = cluster.rng(&format!("client {number}"));
@@ -244,7 +248,8 @@ async fn idle_clients_outlive_the_replacement_of_all_nodes() {
 async fn relayed_clients_that_read_nothing_do_not_block_large_reads() {
     let builder = TestCluster::builder().mode(Mode::Sim).seed(11).groups(1).shards(1);
     let cluster = builder.configure(|config| config.serving.answer_bytes = 1 << 20).start().await.unwrap();
-    let (client, value) = (cluster.client().await.unwrap(), vec![7; 900 << 10]);
+    let client = cluster.client().await.unwrap();
+    let value = vec![7; 900 << 10];
     client.put(b"large", &value).await.unwrap();
     let leader = cluster.wait().leader(1).await.unwrap();
     let network = Network::forwarding(&cluster, leader % 3 + 1);

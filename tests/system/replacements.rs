@@ -14,13 +14,17 @@ use tests::work::env_or;
 #[test]
 #[ignore = "slow: replaces several nodes"]
 fn an_interrupted_replacement_ends_by_itself_or_by_the_same_command() {
-    let (mut nodes, mut random) = (cluster(), random());
+    let mut nodes = cluster();
+    let mut random = random();
     let running = LOAD.start(nodes.all_endpoints());
-    let (wanted, mut interruptions, mut replacements) = (env_or("SYNOD_INTERRUPTIONS", 4), 0, 0);
+    let wanted = env_or("SYNOD_INTERRUPTIONS", 4);
+    let mut interruptions = 0;
+    let mut replacements = 0;
     // Follows the duration of a replacement on this machine, so that all its phases are interrupted.
     let mut window = Duration::from_secs(1);
     while interruptions < wanted {
-        let (old, new) = (nodes.ids()[0], nodes.add_registered_node());
+        let old = nodes.ids()[0];
+        let new = nodes.add_registered_node();
         if random.random_bool(0.5) {
             nodes.destroy(old);
         }

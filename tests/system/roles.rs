@@ -99,14 +99,17 @@ fn read(query: &Query) -> Kind {
 }
 
 fn write(op: Op, sent_at: u64) -> Kind {
-    let (sequence, ack_through, sent_at) = (Sequence(1), Sequence(0), LogTime(sent_at));
+    let sequence = Sequence(1);
+    let ack_through = Sequence(0);
+    let sent_at = LogTime(sent_at);
     let request = Request { client: ClientId(7), sequence, ack_through, sent_at, shard: SHARD, op };
     Kind::Write(codec::encode(&request).into())
 }
 
 /// Returns all kinds of reads and of writes with a key.
 fn calls_with(key: &str) -> (Vec<Kind>, Vec<Kind>) {
-    let (key, shards) = (|| Vec::from(key), || vec![ShardCursor { shard: SHARD, after: None }]);
+    let key = || Vec::from(key);
+    let shards = || vec![ShardCursor { shard: SHARD, after: None }];
     let txn = |op| Box::new(Txn { compares: Vec::new(), then: Vec::new(), otherwise: vec![op] });
     let when = |condition| {
         Op::Txn(Txn { compares: vec![Compare { key: key(), condition }], ..Txn::default() }.into())
@@ -222,7 +225,8 @@ fn the_audit_log_has_calls_refusals_and_reloads_but_no_secrets_or_forged_lines()
     assert_eq!(refused.status.code(), Some(7), "{}", stderr(&refused));
     for command in [&["status", "--watch"][..], &["health"], &["node", "list"], &["txn", "list"]] {
         let message = stderr(&demo.kvctl(&[&["--timeout=60s", "--token-file", &token], command].concat()));
-        assert!(message.starts_with("error[NOT_ALLOWED]") && message.contains("lacks the role"), "{message}");
+        assert!(message.starts_with("error[NOT_ALLOWED]"), "{message}");
+        assert!(message.contains("lacks the role"), "{message}");
     }
     demo.ok(&["--timeout=60s", "rebalance", "pause"]);
     await_line(&["audit: refused", r#"user="guest" address="127."#, "forged"]);

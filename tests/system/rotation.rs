@@ -67,7 +67,8 @@ impl Cluster {
         for (node, config) in (1..).zip(&self.configs) {
             let log = || fs::read_to_string(format!("{dir}/n{node}/kvserver.log")).unwrap();
             let reloads = || log().matches("audit: reloaded").count();
-            let (before, own) = (reloads(), format!("{dir}/{certs}/n{node}"));
+            let before = reloads();
+            let own = format!("{dir}/{certs}/n{node}");
             let tls = format!(
                 "[tls]\ncert = '{own}.pem'\nkey = '{own}.key'\nca = '{dir}/{ca}'\n\
                  peers = '{peers}'\nclients = '{others}'\nhttp = '{others}'\n"
@@ -98,7 +99,8 @@ impl Cluster {
         }));
         kill_process(Pid::from_child(&bench), Signal::INT).unwrap();
         let output = bench.wait_with_output().unwrap();
-        assert!(changed.is_ok() && !output.stdout.is_empty(), "{}", stderr(&output));
+        assert!(changed.is_ok(), "{}", stderr(&output));
+        assert!(!output.stdout.is_empty(), "{}", stderr(&output));
         let result: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(result["errors"], 0, "{result}");
     }
@@ -150,7 +152,8 @@ fn an_encrypted_cluster_replaces_a_node_moves_shards_and_is_backed_up() {
     let dir = &nodes.dir().to_owned();
     fs::write(dir.join("access.toml"), "users.admin.roles = ['admin']").unwrap();
     let start_securely = |nodes: &mut Nodes, node: u32| {
-        let (file, at) = (dir.join(format!("n{node}/node.toml")), dir.display());
+        let file = dir.join(format!("n{node}/node.toml"));
+        let at = dir.display();
         let config = format!(
             "cluster_name = 'prod'\nauth.file = '{at}/access.toml'\n{}[tls]\npeers = 'require'\n\
              cert = '{at}/certs/n{node}.pem'\nkey = '{at}/certs/n{node}.key'\nca = '{at}/certs/ca.pem'\n",
@@ -209,7 +212,8 @@ fn certs_adds_what_is_missing_and_never_replaces_a_key() {
     ok(dir, "--cacert certs/ca.pem certs create --config prod");
     let lasting =
         || ["ca.pem", "ca.key", "n1.key", "n2.key", "admin.key"].map(|name| read(&format!("certs/{name}")));
-    let (before, first) = (lasting(), read("certs/n1.pem"));
+    let before = lasting();
+    let first = read("certs/n1.pem");
     fs::remove_file(dir.join("certs/n2.pem")).unwrap();
     assert_eq!(ok(dir, "certs create --config prod").matches("created").count(), 1);
     assert!(ok(dir, "-o json certs create --config prod --host lb.example").contains("lacks lb.example"));

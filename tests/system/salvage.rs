@@ -48,7 +48,8 @@ fn salvaged(dirs: &[PathBuf]) -> (String, String) {
 
 fn refused(output: &Output, code: i32, part: &str) {
     let report = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(code) && report.contains(part), "{:?}\n{report}", output.status);
+    assert_eq!(output.status.code(), Some(code), "{:?}\n{report}", output.status);
+    assert!(report.contains(part), "{:?}\n{report}", output.status);
     assert_eq!(output.stdout, b"");
 }
 
@@ -100,12 +101,14 @@ fn the_last_of_three_nodes_brings_its_records_to_a_new_cluster() {
     let before = snapshot(&dirs[2]);
     let (found, report) = salvaged(&dirs[2..]);
     assert!(found == expected, "{report}");
-    assert!(report.contains("nobody can say how many") && !report.contains("no copy"), "{report}");
+    assert!(report.contains("nobody can say how many"), "{report}");
+    assert!(!report.contains("no copy"), "{report}");
     assert!(snapshot(&dirs[2]) == before, "a file has changed");
 
     // Two of three are a majority.
     let (found, report) = salvaged(&dirs[..2]);
-    assert!(found == expected && report.contains("without any loss"), "{report}");
+    assert_eq!(found, expected, "{report}");
+    assert!(report.contains("without any loss"), "{report}");
 
     let dump = old.dir().join("dump");
     fs::write(&dump, salvaged(&dirs[2..]).0).unwrap();
@@ -203,7 +206,8 @@ fn data_of_earlier_releases_can_be_salvaged() {
 
 #[test]
 fn what_cannot_be_salvaged_is_refused_by_name() {
-    let (one, other) = (released::V0_1.data(), released::V0_1.data());
+    let one = released::V0_1.data();
+    let other = released::V0_1.data();
     let [n1, n2] = ["n1", "n2"].map(|node| one.dir.path().join(node).join("data"));
     let copy = other.dir.path().join("n1").join("data");
     refused(&salvage(&[n1.clone(), copy]), 2, "both belong to node 1");

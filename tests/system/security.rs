@@ -118,7 +118,8 @@ impl Node {
         let text = stderr(&output);
         assert_eq!(output.status.code(), Some(7), "{arguments:?}: {text}");
         assert!(text.starts_with("error[NOT_AUTHENTICATED]: "), "{text}");
-        assert!(text.contains("hint: ") && text.contains("outcome: not executed"), "{text}");
+        assert!(text.contains("hint: "), "{text}");
+        assert!(text.contains("outcome: not executed"), "{text}");
         text
     }
 }
@@ -133,7 +134,8 @@ fn a_token_is_asked_for_everywhere_but_for_health() {
         path.display().to_string()
     };
     let tokens = file("tokens", &format!("# an old one and\n{TOKEN}-old\n# a new one\n{TOKEN}\n"));
-    let (right, wrong) = (file("right", TOKEN), file("wrong", "not-the-token-of-this-test"));
+    let right = file("right", TOKEN);
+    let wrong = file("wrong", "not-the-token-of-this-test");
     let node = Node::start(addresses(1)[0], &["--auth.token_file", &tokens]);
     for token in [&right, &tokens] {
         node.ok(&["--token-file", token, "put", "k", "v"]);
@@ -155,10 +157,8 @@ fn a_token_is_asked_for_everywhere_but_for_health() {
     ] {
         assert!(node.refused(command).contains("a token is needed"));
         let message = node.refused(&[&["--token-file", &wrong], command].concat());
-        assert!(
-            message.contains("isn't one of this node's") && !message.contains("of-this-test"),
-            "{message}"
-        );
+        assert!(message.contains("isn't one of this node's"), "{message}");
+        assert!(!message.contains("of-this-test"), "{message}");
     }
     assert_eq!(
         node.ok(&["--token-file", &right, "-o", "raw", "get", "k"]),
@@ -167,7 +167,8 @@ fn a_token_is_asked_for_everywhere_but_for_health() {
     );
     for path in ["/metrics", "/api/v1/state", "/api/v1/events"] {
         let page = node.page(path, "");
-        assert!(page.starts_with("HTTP/1.1 401") && page.contains("www-authenticate: Bearer"), "{page}");
+        assert!(page.starts_with("HTTP/1.1 401"), "{page}");
+        assert!(page.contains("www-authenticate: Bearer"), "{page}");
     }
     let bearer = format!("Authorization: Bearer {TOKEN}\r\n");
     assert!(node.page("/metrics", &bearer).starts_with("HTTP/1.1 200"));
@@ -176,7 +177,8 @@ fn a_token_is_asked_for_everywhere_but_for_health() {
     assert!(node.page("/livez", "").starts_with("HTTP/1.1 200"));
     grpc(&node.0.endpoint(1));
     let log = node.0.node(1).log();
-    assert!(log.contains("TRACE") && !log.contains("of-this-test"), "a token is in the log");
+    assert!(log.contains("TRACE"), "a token is in the log");
+    assert!(!log.contains("of-this-test"), "a token is in the log");
 }
 
 /// Checks that health checks work without a token, and nothing else does.
@@ -233,12 +235,14 @@ fn grpc(address: &str) {
 #[test]
 fn over_tls_both_sides_are_who_they_should_be() {
     let dir = tempfile::tempdir().unwrap();
-    let (ours, theirs) = (Authority::new(dir.path(), "ours"), Authority::new(dir.path(), "theirs"));
+    let ours = Authority::new(dir.path(), "ours");
+    let theirs = Authority::new(dir.path(), "theirs");
     let ip = addresses(1)[0];
     let (cert, key) = ours.sign("node", &[&ip.to_string(), "localhost"]);
     let (my_cert, my_key) = ours.sign("me", &["me"]);
     let (strange_cert, strange_key) = theirs.sign("stranger", &["stranger"]);
-    let (ca, strange_ca) = (ours.ca(), theirs.ca());
+    let ca = ours.ca();
+    let strange_ca = theirs.ca();
     let node = Node::start(ip, &["--tls.cert", &cert, "--tls.key", &key]);
     node.ok(&["--cacert", &ca, "put", "k", "v"]);
     assert_eq!(node.ok(&["--cacert", &ca, "-o", "raw", "get", "k"]), "v");

@@ -19,7 +19,8 @@ async fn transfer(cluster: &TestCluster) {
 /// Returns the lifetime of a key if the leader changes after each `term`.
 async fn life_of_a_key(term: Duration, change: impl AsyncFn(&TestCluster)) -> Duration {
     let cluster = TestCluster::builder().mode(Mode::Sim).seed(12).groups(1).start().await.unwrap();
-    let (client, began) = (cluster.client().await.unwrap(), Instant::now());
+    let client = cluster.client().await.unwrap();
+    let began = Instant::now();
     client.put_for(b"k", b"v", TTL).await.unwrap();
     while client.get(b"k", Consistency::Linearizable).await.unwrap().is_some() {
         assert!(began.elapsed() < 20 * TTL, "the key doesn't expire");

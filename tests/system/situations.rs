@@ -155,7 +155,8 @@ impl World {
 
     /// Gives node 1 an access file with one user, who has no role. Waits until a read there fails with this code.
     fn restrict_first_node(&self, user: &str, code: &str) {
-        let (access, config) = (self.demo.dir().join("access.toml"), self.demo.dir().join("n1/node.toml"));
+        let access = self.demo.dir().join("access.toml");
+        let config = self.demo.dir().join("n1/node.toml");
         fs::write(&access, format!("[users.{user}]\nroles = []\n")).unwrap();
         fs::write(&config, format!("{}[auth]\nfile = {access:?}\n", fs::read_to_string(&config).unwrap()))
             .unwrap();

@@ -54,7 +54,8 @@ async fn overwrite(client: &Client, keys: usize, value_bytes: usize) {
 
 async fn back_up(client: &Client) -> Result<usize, client::Error> {
     let snapshot = client.snapshot(SnapshotOptions { watch: true }).await?;
-    let (mut backup, mut keys) = (snapshot.backup(Default::default()), 0);
+    let mut backup = snapshot.backup(Default::default());
+    let mut keys = 0;
     while let Some(part) = backup.next_part().await? {
         keys += part.entries.len();
     }
@@ -64,7 +65,8 @@ async fn back_up(client: &Client) -> Result<usize, client::Error> {
 
 /// Writes three times the limit, while a watcher gets every change, backups are taken, and a group joins and leaves.
 async fn overwrite_while_watched(cluster: TestCluster, keys: usize, value_bytes: usize) {
-    let (client, rounds) = (cluster.client().await.unwrap(), 24);
+    let client = cluster.client().await.unwrap();
+    let rounds = 24;
     let mut watch = client.watch(prefix("data/"), WatchOptions::default()).await.unwrap();
     let watcher = tokio::spawn(async move {
         for _ in 0..rounds * keys {
@@ -116,12 +118,14 @@ async fn histories_of_small_values_fit_the_node_with_the_least_memory() {
 async fn a_write_is_refused_at_once_when_the_smallest_node_is_full() {
     let cluster = simulated(|config| config.bounds.state_bytes = [0, LIMIT, 0][config.node as usize - 1]);
     let cluster = cluster.start().await.unwrap();
-    let (client, fitting) = (cluster.client().await.unwrap(), LIMIT as usize / LARGE - 1);
+    let client = cluster.client().await.unwrap();
+    let fitting = LIMIT as usize / LARGE - 1;
     // The leader learns of node 2's state with the next message from it. Until then it accepts a few more values.
     for written in 0..=fitting + 4 {
         let began = Instant::now();
         if let Err(error) = client.put(&key(written), &[7; LARGE]).await {
-            assert!(error.kind == ErrorKind::TooLarge && written >= fitting, "after {written}: {error}");
+            assert_eq!(error.kind, ErrorKind::TooLarge, "after {written}: {error}");
+            assert!(written >= fitting, "after {written}: {error}");
             assert!(began.elapsed() < Duration::from_secs(5), "waiting doesn't help: {:?}", began.elapsed());
             return;
         }
@@ -164,7 +168,8 @@ async fn histories_fit_a_nearly_full_disk() {
 #[ignore = "slow: writes four times the limit"]
 async fn writes_in_progress_make_others_wait_but_not_fail() {
     let cluster = simulated(small).groups(4).replicas(1).start().await.unwrap();
-    let (client, mut writes) = (cluster.client().await.unwrap(), JoinSet::new());
+    let client = cluster.client().await.unwrap();
+    let mut writes = JoinSet::new();
     for number in 0..64 {
         let client = client.clone();
         writes.spawn(async move {
@@ -183,7 +188,8 @@ async fn a_backup_that_exceeds_the_limit_is_refused_by_name() {
         let client = source.client().await.unwrap();
         overwrite(&client, 12, LARGE).await;
         let snapshot = client.snapshot(SnapshotOptions::default()).await.unwrap();
-        let (mut backup, mut parts) = (snapshot.backup(Default::default()), Vec::new());
+        let mut backup = snapshot.backup(Default::default());
+        let mut parts = Vec::new();
         while let Some(part) = backup.next_part().await.unwrap() {
             parts.push(part);
         }
@@ -197,7 +203,8 @@ async fn a_backup_that_exceeds_the_limit_is_refused_by_name() {
     let mut restore = target.client().await.unwrap().restore(&header, 0).await.unwrap();
     for part in parts {
         if let Err(error) = restore.load(part).await {
-            assert!(error.kind == ErrorKind::TooLarge && error.message.contains("limits.state"), "{error:?}");
+            assert_eq!(error.kind, ErrorKind::TooLarge, "{error:?}");
+            assert!(error.message.contains("limits.state"), "{error:?}");
             return;
         }
     }
@@ -270,7 +277,8 @@ async fn a_full_store_keeps_its_locks_reads_watches_and_expiry_and_a_refused_wri
     }
 
     let error = client.append(b"short", &[7; 2 * KIB]).await.unwrap_err();
-    assert!(error.is_state_full() && error.outcome == client::Outcome::NotExecuted, "{error}");
+    assert!(error.is_state_full(), "{error}");
+    assert_eq!(error.outcome, client::Outcome::NotExecuted, "{error}");
     let found = client.get(b"short", client::Consistency::Linearizable).await.unwrap().unwrap();
     assert_eq!((found.value, found.version), (b"x".to_vec(), version));
     assert!(tokio::time::timeout(options.ttl, kept.at_risk()).await.is_err());

@@ -43,13 +43,16 @@ struct Caller {
 impl Caller {
     fn write(&mut self, command: HandoffCommand) -> Bytes {
         self.sent += 1;
-        let (client, sequence) = (ClientId(1 << 100), Sequence(self.sent));
+        let client = ClientId(1 << 100);
+        let sequence = Sequence(self.sent);
         GroupRequest { client, sequence, command: command.into() }.encode().into()
     }
 
     async fn submit(&mut self, command: HandoffCommand) -> Result<HandoffReply, Status> {
         let kind = Some(Kind::Write(self.write(command)));
-        let (group, from, cluster) = (self.group, self.node, self.cluster.clone());
+        let group = self.group;
+        let from = self.node;
+        let cluster = self.cluster.clone();
         let call = v1::GroupCall { group, generation: 1, from, cluster, kind };
         let answer = GroupsClient::new(self.leader.clone()).submit(call).await?.into_inner();
         let Some(Answered::Reply(reply)) = answer.result else { panic!("{answer:?}") };
@@ -61,7 +64,9 @@ impl Caller {
 
     /// Makes every call that nodes make on the peer port, and returns the answers.
     async fn call_everything(&mut self, release: HandoffCommand) -> Vec<(&'static str, Result<(), Status>)> {
-        let (group, generation, from) = (self.group, 1, self.node);
+        let group = self.group;
+        let generation = 1;
+        let from = self.node;
         let cluster = || self.cluster.clone();
         let mut groups = GroupsClient::new(self.leader.clone());
         let mut peer = PeerClient::new(self.leader.clone());

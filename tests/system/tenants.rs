@@ -59,7 +59,8 @@ async fn start(tenant: Tenant) -> (TestCluster, Client) {
 
 /// Checks that the computed usage equals a scan. Returns the number of keys.
 async fn checked_keys(client: &Client) -> u64 {
-    let (mut scan, mut found) = (client.scan(b"shop/", ScanOptions::default()), Vec::new());
+    let mut scan = client.scan(b"shop/", ScanOptions::default());
+    let mut found = Vec::new();
     while let Some(page) = scan.next_page().await.unwrap() {
         found.extend(page.iter().map(|pair| (pair.key.len() + pair.value.len()) as u64));
     }
@@ -88,7 +89,8 @@ impl Load {
     {
         let mut load = Load { callers: JoinSet::new(), done: Arc::default() };
         for caller in 0..callers {
-            let (client, done) = (client.clone(), load.done.clone());
+            let client = client.clone();
+            let done = load.done.clone();
             load.callers.spawn(async move {
                 for number in (caller..).step_by(callers as usize) {
                     match call(client.clone(), number).await {
@@ -175,17 +177,14 @@ async fn a_tenant_in_one_shard_gets_its_whole_limit_and_keeps_its_data_under_a_l
             .unwrap();
         let error =
             client.transact(Transaction::new().put(home, "x").put("shop/new", "x")).await.unwrap_err();
-        assert!(
-            error.is_quota_exceeded()
-                && client.get(home.as_bytes(), Consistency::Lease).await.unwrap().is_none()
-        );
+        assert!(error.is_quota_exceeded());
+        assert!(client.get(home.as_bytes(), Consistency::Lease).await.unwrap().is_none());
     }
     set(&client, &[Tenant { max_bytes: Some(1), ..shop() }]).await;
     for home in ["a", "b", "c", "d"] {
         let overwrite = |value| client.transact(Transaction::new().get(home).put("shop/{tag}0", value));
-        assert!(
-            overwrite("as big").await.is_ok() && overwrite("too big").await.unwrap_err().is_quota_exceeded()
-        );
+        assert!(overwrite("as big").await.is_ok());
+        assert!(overwrite("too big").await.unwrap_err().is_quota_exceeded());
     }
     assert_eq!(checked_keys(&client).await, 50);
     set(&client, &[]).await;
@@ -330,7 +329,8 @@ async fn transfers_between_groups_take_no_room() {
     sleep(SECOND).await;
     let began = Instant::now();
     client.put(b"shop/last", b"").await.unwrap();
-    assert!(began.elapsed() < SECOND && load.done() > 100);
+    assert!(began.elapsed() < SECOND);
+    assert!(load.done() > 100);
 }
 
 #[tokio::test]
@@ -373,7 +373,8 @@ async fn a_quiet_tenant_passes_the_queue_of_a_noisy_one() {
         config.bounds.piece_bytes = 8 << 10;
     });
     let cluster = builder.start().await.unwrap();
-    let (noisy, quiet) = (connect(&cluster, TIMEOUT).await, connect(&cluster, TIMEOUT).await);
+    let noisy = connect(&cluster, TIMEOUT).await;
+    let quiet = connect(&cluster, TIMEOUT).await;
     let mut overtakers = Vec::new();
     for tenants in [vec![], vec![shop()]] {
         set(&quiet, &tenants).await;
@@ -390,13 +391,15 @@ async fn a_quiet_tenant_passes_the_queue_of_a_noisy_one() {
         quiet.put(b"quiet", b"").await.unwrap();
         overtakers.push(load.done() - before);
     }
-    assert!(overtakers[0] > 150 && overtakers[1] < 50, "{overtakers:?}");
+    assert!(overtakers[0] > 150, "{overtakers:?}");
+    assert!(overtakers[1] < 50, "{overtakers:?}");
 }
 
 #[test]
 #[ignore = "slow: starts three clusters"]
 fn usage_equals_a_scan_after_expiry_a_restore_and_a_switchover() {
-    let (first, runtime) = (Demo::start(&["--shards", "16"]), runtime());
+    let first = Demo::start(&["--shards", "16"]);
+    let runtime = runtime();
     let [restored, secondary] = ["true", "false"].map(|awaits| {
         let mut nodes = Nodes::plan(Plan::new(1).with(&format!("--awaits_backup={awaits}")));
         nodes.start_all();
@@ -438,8 +441,9 @@ fn usage_equals_a_scan_after_expiry_a_restore_and_a_switchover() {
 #[test]
 #[ignore = "slow: runs twenty commands"]
 fn the_page_about_tenants_works_as_written() {
-    let (page, demo, dir) =
-        (include_str!("../../docs/how-to/tenants.md"), Demo::start(&[]), tempfile::tempdir().unwrap());
+    let page = include_str!("../../docs/how-to/tenants.md");
+    let demo = Demo::start(&[]);
+    let dir = tempfile::tempdir().unwrap();
     let script = format!("export KVCTL_DEMO='{}'\n{}", demo.dir().display(), manual::blocks(page, "sh"));
     manual::run(page, &script, dir.path());
     assert!(std::fs::read_to_string(dir.path().join("usage.html")).unwrap().contains("shop"));

@@ -85,7 +85,8 @@ impl Bank {
                 return bank.read_all();
             }
             let (first, second) = bank.accounts.split_at(bank.accounts.len() / 2);
-            let (from, to) = (worker.rng.pick(first), worker.rng.pick(second));
+            let from = worker.rng.pick(first);
+            let to = worker.rng.pick(second);
             transfer(from, to, 1)
         };
         self.work(cluster, 6, timeout, draw).await
@@ -154,7 +155,8 @@ async fn bank_with_kills_and_moves(builder: Builder, rounds: u64) {
         if worker.index < TRANSFERRING { bank.transfer(worker) } else { bank.read_all() }
     };
     let running = bank.work(&cluster, TRANSFERRING + 3, TIMEOUT, draw).await;
-    let (mut moves, mut healed) = (0, Instant::now());
+    let mut moves = 0;
+    let mut healed = Instant::now();
     for round in 0..rounds as u32 {
         moves += move_shard(&cluster, round * 5 % SHARDS, (round + 1) % GROUPS + 1).await;
         running.await_answers(2).await;
@@ -170,7 +172,8 @@ async fn bank_with_kills_and_moves(builder: Builder, rounds: u64) {
     await_resolved(&cluster, healed).await;
     let readings = bank.check(&mut seen);
     println!("{rounds} kills, {moves} moves, {readings} sums; {}", seen.summary());
-    assert!(moves > 0 && readings > 10, "a fault that never fired proves nothing");
+    assert!(moves > 0, "a fault that never fired proves nothing");
+    assert!(readings > 10, "a fault that never fired proves nothing");
     seen.assert_no_errors();
 }
 

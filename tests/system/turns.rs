@@ -14,7 +14,8 @@ const ALONE: [&str; 4] = ["reads", "appends", "scans", "transactions on one key"
 const SWAPPING: usize = 20;
 
 async fn step(worker: &Worker, a: &str, b: &str) -> Result<(), client::Error> {
-    let (client, key) = (&worker.client, a.as_bytes());
+    let client = &worker.client;
+    let key = a.as_bytes();
     match worker.index {
         0 => client.get_by(key, Consistency::Lease).await.map(drop),
         1 => client.append(key, b".").await.map(drop),
@@ -39,7 +40,8 @@ async fn contend(builder: Builder) -> Vec<usize> {
     let [a, b] = [1, 2].map(|group| key_of_group(&routing, group, 0));
     let both = [&a, &b].map(|key| key.clone().into_bytes());
     let work = |worker: Worker| {
-        let (a, b) = (a.clone(), b.clone());
+        let a = a.clone();
+        let b = b.clone();
         async move {
             while !worker.is_stopped() {
                 let _recorded = step(&worker, &a, &b).await;

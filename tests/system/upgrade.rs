@@ -85,7 +85,9 @@ fn limit_tenant(endpoints: &[String]) {
 /// Sends each kind of write that clients of the release know, to both groups.
 async fn write_everything(client: &Client, round: u32) {
     let key = |name: &str| format!("{name}-{round}").into_bytes();
-    let (a, b, n) = (key("a"), key("b"), key("n"));
+    let a = key("a");
+    let b = key("b");
+    let n = key("n");
     client.put(&a, b"1").await.unwrap();
     client.put(&key("tenant/a"), b"1").await.unwrap();
     client.put(&b, &vec![7; 300_000]).await.unwrap();
@@ -225,7 +227,8 @@ fn a_released_cluster_is_upgraded_node_by_node_under_bank_transfers() {
     let old = released::binaries(Profile::Dev).join("kvserver");
     let mut nodes = released_cluster(Plan::new(3));
     nodes.await_serving(TIMEOUT);
-    let (runtime, endpoints) = (runtime(), nodes.endpoints());
+    let runtime = runtime();
+    let endpoints = nodes.endpoints();
     let client = runtime.block_on(connect(endpoints.clone()));
     let routing = runtime.block_on(client.routing());
     let accounts =

@@ -28,7 +28,8 @@ fn object(demo: &Demo, line: &str) -> Value {
 #[track_caller]
 fn assert_fails(demo: &Demo, line: &str, code: i32, phrase: &str) {
     let output = run(demo, line);
-    assert!(output.status.code() == Some(code) && stderr(&output).contains(phrase), "{line}: {output:?}");
+    assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+    assert!(stderr(&output).contains(phrase), "{line}: {output:?}");
 }
 
 fn write(demo: &Demo, name: &str, contents: impl AsRef<[u8]>) {
@@ -55,11 +56,13 @@ fn concurrent_changes_all_count_and_a_file_restores_them() {
     write(demo, "doubtful", "[tenants.c]\nprefix = 'c/*'\nsize = 10");
     for line in ["tenant set c --prefix c/* --size 10", "tenant apply doubtful --prune"] {
         let warnings = object(demo, &format!("{line} --dry-run"))["warnings"].to_string();
-        assert!(warnings.contains("not as a wildcard") && warnings.contains("has no unit"), "{warnings}");
+        assert!(warnings.contains("not as a wildcard"), "{warnings}");
+        assert!(warnings.contains("has no unit"), "{warnings}");
     }
 
     let saved = ok(demo, "tenant list --toml");
-    assert!(saved.contains("keys = 9") && saved.contains("b64"), "{saved}");
+    assert!(saved.contains("keys = 9"), "{saved}");
+    assert!(saved.contains("b64"), "{saved}");
     write(demo, "empty", "");
     assert_fails(demo, "tenant apply empty --prune", 2, "line 1");
     write(demo, "cut", saved.split("[tenants.b]").next().unwrap());
@@ -103,8 +106,10 @@ fn samples_over_tls_outlast_a_node_and_the_cluster() {
 
     write(demo, "prices", "currency = 'EUR'\nhourly = 1\n");
     let text = ok(demo, "usage --from samples --prices prices --html page");
-    assert!(text.contains("(unmeasured)") && text.contains("n3 didn't answer in 1 sample"), "{text}");
+    assert!(text.contains("(unmeasured)"), "{text}");
+    assert!(text.contains("n3 didn't answer in 1 sample"), "{text}");
     assert!(fs::read_to_string(demo.dir().join("page")).unwrap().contains("<svg"));
     let csv = ok(demo, "usage --from samples --prices prices --csv");
-    assert!(csv.contains(r#"a,"=""=1+1""",1,5,"#) && csv.contains("\n(idle),"), "{csv}");
+    assert!(csv.contains(r#"a,"=""=1+1""",1,5,"#), "{csv}");
+    assert!(csv.contains("\n(idle),"), "{csv}");
 }

@@ -185,7 +185,8 @@ async fn watchers_under_faults(seed: u64) {
     let one = WatchedKeys::Key(b"key-0".to_vec());
     let mut watchers = Vec::new();
     for (keys, events) in [(everything(), usize::MAX), (everything(), 40), (one, 7)] {
-        let (seen, begun) = (Seen::default(), Arc::new(AtomicBool::new(false)));
+        let seen = Seen::default();
+        let begun = Arc::new(AtomicBool::new(false));
         let task = follow(cluster.clone(), keys.clone(), events, seen.clone(), begun.clone());
         let task = tokio::spawn(task);
         while !begun.load(Ordering::Relaxed) {
@@ -213,7 +214,8 @@ async fn watchers_under_faults(seed: u64) {
     cluster.wait().quiescent().await.unwrap();
     let expected = logs.changes();
     let known = expected.values().flatten().count();
-    assert!(known > 300 && known > expected.len() * 3 / 4, "{known} of {}", expected.len());
+    assert!(known > 300, "{known} of {}", expected.len());
+    assert!(known > expected.len() * 3 / 4, "{known} of {}", expected.len());
     for (keys, seen, task) in watchers {
         let is_mine = |change: &Option<Change>| match change {
             Some((key, _)) => keys.contains(key),
@@ -313,7 +315,8 @@ async fn a_node_reports_changes_of_groups_that_it_has_no_part_in() {
         client.put(format!("key {n}").as_bytes(), b"1").await.unwrap();
     }
     let owners = client.routing().await.owners;
-    assert!(owners.contains(&GroupId(1)) && owners.contains(&GroupId(2)));
+    assert!(owners.contains(&GroupId(1)));
+    assert!(owners.contains(&GroupId(2)));
     let mut keys = std::collections::BTreeSet::new();
     while keys.len() < 50 {
         let response = tokio::time::timeout(TIMEOUT, responses.message()).await.unwrap();
@@ -404,7 +407,8 @@ fn a_watch_goes_on_with_another_node_and_later_from_its_cursor() {
     demo.ok(&["del", "users/2"]);
     let mut second = watch(&first.cursor).begun();
     demo.ok(&["put", "users/3", "eve"]);
-    let (deleted, put) = (second.next(), second.next());
+    let deleted = second.next();
+    let put = second.next();
     let mut kinds = [deleted["kind"].clone(), put["kind"].clone()];
     kinds.sort_by_key(Value::to_string);
     assert_eq!(kinds, ["deleted", "put"], "keys of other shards have no order");
@@ -422,7 +426,8 @@ fn a_watch_goes_on_with_another_node_and_later_from_its_cursor() {
 #[test]
 fn a_command_handles_each_change_and_a_file_keeps_the_place() {
     let demo = Demo::start(&["--groups", "1", "--nodes", "1"]);
-    let (place, log) = (demo.dir().join("place"), demo.dir().join("handled"));
+    let place = demo.dir().join("place");
+    let log = demo.dir().join("handled");
     let from = format!("@{}", place.display());
     // It fails at the value `bad` until there is a file `fixed`.
     let script = format!(
@@ -451,13 +456,15 @@ fn a_command_handles_each_change_and_a_file_keeps_the_place() {
         let output = demo.kvctl(&["watch", "--from", "w1.yesterday"]);
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
-    assert!(wrong == Some(2) && stderr.contains("isn't the cursor of a watch"), "{stderr}");
+    assert_eq!(wrong, Some(2), "{stderr}");
+    assert!(stderr.contains("isn't the cursor of a watch"), "{stderr}");
 }
 
 #[test]
 fn a_command_runs_without_a_reader_from_an_empty_file_and_from_a_resync() {
     let demo = Demo::start(&["--groups", "1", "--nodes", "1"]);
-    let (place, log) = (demo.dir().join("place"), demo.dir().join("handled"));
+    let place = demo.dir().join("place");
+    let log = demo.dir().join("handled");
     let from = format!("@{}", place.display());
     let script = format!("echo $SYNOD_KIND >> '{}'", log.display());
     let watch = |prefix| {
@@ -474,9 +481,11 @@ fn a_command_runs_without_a_reader_from_an_empty_file_and_from_a_resync() {
     until("a cursor", TIMEOUT, || std::fs::read(&place).ok().filter(|cursor| !cursor.is_empty()));
     demo.ok(&["put", "ab", "1"]);
     let (code, stderr) = end(first);
-    assert!(code == Some(0) && stderr.contains("has no position yet"), "{stderr}");
+    assert_eq!(code, Some(0), "{stderr}");
+    assert!(stderr.contains("has no position yet"), "{stderr}");
     let (code, stderr) = end(watch("ab"));
-    assert!(code == Some(2) && stderr.contains("write the word start"), "{stderr}");
+    assert_eq!(code, Some(2), "{stderr}");
+    assert!(stderr.contains("write the word start"), "{stderr}");
     std::fs::write(&place, "start\n").unwrap();
     assert_eq!(end(watch("ab")).0, Some(0));
     assert_eq!(std::fs::read_to_string(&log).unwrap(), "put\nresync\nexists\n");

@@ -27,7 +27,8 @@ fn every_command_has_help_and_runs_nothing_for_it() {
     for name in ["quick", "lint", "check", "fix", "record", "replay", "install", "ci"] {
         assert!(overview.contains(&format!("  {name} ")), "{overview}");
         let output = x(&[name, "--help"]);
-        assert!(output.status.success() && output.stderr.is_empty(), "{name}: {output:?}");
+        assert!(output.status.success(), "{name}: {output:?}");
+        assert!(output.stderr.is_empty(), "{name}: {output:?}");
         assert!(output.stdout.starts_with(format!("cargo x {name}").as_bytes()), "{name}: {output:?}");
     }
 }

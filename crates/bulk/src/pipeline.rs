@@ -128,7 +128,8 @@ impl<T: 'static> Pipeline<T> {
         let Some((result, size, sent)) = ended.await else { return Event::Room };
         self.size.keys -= size.keys;
         self.size.bytes -= size.bytes;
-        let (now, seen) = (self.began.elapsed(), client.contention());
+        let now = self.began.elapsed();
+        let seen = client.contention();
         self.pacer.on_other_calls(seen.other_calls - self.seen.other_calls, now);
         if seen.throttled > self.seen.throttled {
             self.was_throttled = true;

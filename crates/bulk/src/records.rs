@@ -96,7 +96,8 @@ pub fn reason(error: &serde_json::Error) -> String {
 /// Puts quotes around numbers, `true` and `false`, so that they are read exactly as written.
 fn quote_words(json: &[u8]) -> Vec<u8> {
     let mut quoted = Vec::with_capacity(json.len() + 4);
-    let (mut in_string, mut is_escaped) = (false, false);
+    let mut in_string = false;
+    let mut is_escaped = false;
     let mut rest = json;
     while let Some((byte, after)) = rest.split_first() {
         if !in_string && matches!(byte, b'-' | b'0'..=b'9' | b't' | b'f') {
@@ -129,7 +130,8 @@ fn read_tsv(line: &[u8]) -> Result<Option<Record>, String> {
         return Ok(None);
     }
     let tab = line.iter().position(|byte| *byte == b'\t').ok_or("no TAB between key and value")?;
-    let (key, mut value) = (&line[..tab], &line[tab + 1..]);
+    let key = &line[..tab];
+    let mut value = &line[tab + 1..];
     if line.len() > 1 && line.iter().all(|byte| *byte == b'\t') {
         return Ok(None);
     }

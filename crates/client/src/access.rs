@@ -329,7 +329,8 @@ mod tests {
             dialer: None,
         };
         assert!(!format!("{access:?} {:?}", access.bearer()).contains("secret"));
-        assert!(Token::new("two words").is_err() && Token::new("").is_err());
+        assert!(Token::new("two words").is_err());
+        assert!(Token::new("").is_err());
     }
 
     #[test]

@@ -67,7 +67,8 @@ impl Drop for Connection {
 /// for routing tables. They all end before the client goes over to another cluster, so nothing stale arrives afterwards.
 async fn run_links(shared: Arc<Shared>) {
     loop {
-        let (mut tasks, mut links) = (JoinSet::new(), 0);
+        let mut tasks = JoinSet::new();
+        let mut links = 0;
         tasks.spawn(refresh(shared.clone()));
         while !shared.with(|engine| engine.cluster.pair.has_successor()) {
             while links < shared.with(|engine| engine.cluster.links()) {

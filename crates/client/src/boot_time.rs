@@ -95,7 +95,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn without_a_suspend_it_agrees_with_the_timers() {
-        let (since, age) = (BootTime::now(), Duration::from_millis(2_250));
+        let since = BootTime::now();
+        let age = Duration::from_millis(2_250);
         since.reaches_age(age).await;
         assert_eq!((since.elapsed(), since.instant.elapsed()), (age, age));
     }

@@ -95,7 +95,8 @@ impl Scan {
             self.connection.shared.with(|engine| (engine.options.timeout, engine.cluster.router.shards()));
         let deadline = Instant::now() + timeout;
         self.merge.spread(shards)?;
-        let (mut redirects, mut pause) = (0, MOVED_PAUSE);
+        let mut redirects = 0;
+        let mut pause = MOVED_PAUSE;
         while self.left > 0 {
             let most = usize::try_from(self.left).unwrap_or(usize::MAX).min(self.page());
             let pairs = self.merge.take(most);
@@ -155,7 +156,8 @@ impl Scan {
         let known: usize = by_group.values().map(Vec::len).sum();
         let requests = by_group.into_iter().map(|(group, shards)| {
             let prefix = self.merge.prefix.clone();
-            let (consistency, keys_only) = (self.options.consistency, self.options.keys_only);
+            let consistency = self.options.consistency;
+            let keys_only = self.options.keys_only;
             let with_ttls = self.ttls.is_some();
             async move {
                 if with_ttls {
@@ -171,7 +173,8 @@ impl Scan {
                 call::page(shared, group, &query, consistency).await
             }
         });
-        let (mut came, mut known_now) = (false, false);
+        let mut came = false;
+        let mut known_now = false;
         let mut moved = known < asked;
         // The pages of other groups are kept if one fails, because a tenant has paid for them.
         let mut answers = call::all(requests).await;

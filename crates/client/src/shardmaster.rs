@@ -265,7 +265,8 @@ impl Shardmaster {
             {
                 return Err(with_outcome(error, lost));
             }
-            let (mut locked_out, mut was_let_in) = (None, false);
+            let mut locked_out = None;
+            let mut was_let_in = false;
             for address in self.shared.with(|engine| engine.cluster.gather_addresses()) {
                 let within = end.saturating_duration_since(Instant::now()).min(TRY_TIMEOUT);
                 if within.is_zero() {
@@ -409,20 +410,24 @@ mod tests {
     #[test]
     fn only_what_a_node_vouches_for_is_not_executed() {
         let silent = refused("h:1", &Status::unavailable("the connection broke"));
-        assert!(silent.lost && silent.next == Next::Again);
+        assert!(silent.lost);
+        assert_eq!(silent.next, Next::Again);
         let mut status = Status::unavailable("group 0 has no leader");
         status
             .metadata_mut()
             .insert(metadata::OUTCOME_KEY, tonic::metadata::MetadataValue::from_static("not executed"));
         assert!(!refused("h:1", &status).lost);
         let known = refused("h:1", &Status::failed_precondition("there is no group 9"));
-        assert!(known.next == Next::Nothing && !known.lost && known.error.kind == ErrorKind::Precondition);
+        assert_eq!(known.next, Next::Nothing);
+        assert!(!known.lost);
+        assert_eq!(known.error.kind, ErrorKind::Precondition);
     }
 
     #[test]
     fn who_isnt_let_in_may_be_by_another_node() {
         let out = refused("h:1", &Status::unauthenticated("a token is needed"));
-        assert!(out.next == Next::NotHere && !out.lost);
+        assert_eq!(out.next, Next::NotHere);
+        assert!(!out.lost);
         assert_eq!(
             (out.error.kind, out.error.message.as_str()),
             (ErrorKind::NotAuthenticated, "h:1: a token is needed")

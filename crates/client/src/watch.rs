@@ -318,7 +318,8 @@ impl Watch {
     fn try_next(&mut self) {
         self.closed.get_or_insert_with(Instant::now);
         let (address, pause) = self.next_address();
-        let (connection, request) = (self.connection.clone(), self.request());
+        let connection = self.connection.clone();
+        let request = self.request();
         self.opening.spawn(async move {
             sleep(pause).await;
             let Some(address) = address else {
@@ -432,6 +433,7 @@ fn event_of(event: v1::WatchEvent) -> Option<WatchEvent> {
     };
     let previous =
         event.previous.map(|previous| Versioned { value: previous.value.into(), version: previous.version });
-    let (key, value) = (event.key.into(), event.value.into());
+    let key = event.key.into();
+    let value = event.value.into();
     Some(WatchEvent { kind, key, value, version: event.version, previous })
 }

@@ -78,7 +78,9 @@ impl Exit {
 impl Failure {
     /// Creates a failure without a hint or an outcome.
     pub fn new(exit: Exit, code: impl Into<String>, message: impl Into<String>) -> Failure {
-        let (code, message, is_temporary) = (code.into(), message.into(), exit == Exit::Unavailable);
+        let code = code.into();
+        let message = message.into();
+        let is_temporary = exit == Exit::Unavailable;
         Failure {
             exit,
             code,
@@ -104,7 +106,8 @@ impl Failure {
     /// Creates a failure for a client that the nodes reject, or that doesn't trust the nodes.
     pub fn not_authenticated(message: &str) -> Failure {
         let message = message.to_owned();
-        let (kind, outcome) = (ErrorKind::NotAuthenticated, Outcome::NotExecuted);
+        let kind = ErrorKind::NotAuthenticated;
+        let outcome = Outcome::NotExecuted;
         Failure::from(client::Error { kind, outcome, message })
     }
 

@@ -319,7 +319,8 @@ pub fn duration_in(unit: Duration, text: &str) -> Result<u64, String> {
     if let Ok(count) = text.parse() {
         return Ok(count);
     }
-    let (nanos, unit_nanos) = (duration(text)?.as_nanos(), unit.as_nanos());
+    let nanos = duration(text)?.as_nanos();
+    let unit_nanos = unit.as_nanos();
     if nanos % unit_nanos != 0 {
         return Err(format!("expected a multiple of {unit:?}"));
     }
@@ -394,7 +395,8 @@ mod tests {
     #[test]
     fn the_file_has_the_forms_of_other_files() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, token) = (directory.path().join("kvctl.toml"), directory.path().join("token"));
+        let path = directory.path().join("kvctl.toml");
+        let token = directory.path().join("token");
         std::fs::write(&token, "a-token").unwrap();
         let read = |text: &str| {
             std::fs::write(&path, text).unwrap();
@@ -413,7 +415,8 @@ mod tests {
         };
         let none = Flags::default();
         let flag = Flags { node_timeout: Some(Duration::from_secs(4)), ..Flags::default() };
-        let (env, file) = ([("KVCTL_NODE_TIMEOUT", "3s")], "node_timeout = '2s'");
+        let env = [("KVCTL_NODE_TIMEOUT", "3s")];
+        let file = "node_timeout = '2s'";
         assert_eq!(millis(&none, &[], ""), Ok(900));
         assert_eq!(millis(&none, &[], file), Ok(2000));
         assert_eq!(millis(&none, &env, file), Ok(3000));

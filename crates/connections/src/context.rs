@@ -48,7 +48,8 @@ impl Context {
         parent_pipe: Option<Rc<ParentDeathPipe>>,
         stdin_is_free: bool,
     ) -> Context {
-        let (connected, borrowed) = (RefCell::new(connected), RefCell::default());
+        let connected = RefCell::new(connected);
+        let borrowed = RefCell::default();
         Context {
             settings,
             parent_pipe,

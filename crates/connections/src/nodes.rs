@@ -130,7 +130,8 @@ impl CallOptions {
 
 /// Returns the options for a call to one node.
 pub fn reach(context: &Context) -> CallOptions {
-    let (within, access) = (context.settings.node_timeout, context.settings.access.clone());
+    let within = context.settings.node_timeout;
+    let access = context.settings.access.clone();
     CallOptions { within, access, relay: context.relay.clone(), channels: None }
 }
 
@@ -305,7 +306,9 @@ where
 {
     let mut asked = JoinSet::new();
     for node in nodes {
-        let (node, reach, ask) = (node.clone(), reach.clone(), ask.clone());
+        let node = node.clone();
+        let reach = reach.clone();
+        let ask = ask.clone();
         asked.spawn(tokio::time::timeout(reach.within, async move {
             let node = reach.shardmaster(&node).await.ok()?;
             Some(ask(node).await.ok()?.into_inner())

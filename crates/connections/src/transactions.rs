@@ -365,6 +365,7 @@ mod tests {
             groups: vec![2],
         })];
         let list = List::new(&[], &answers, &Routing::default());
-        assert!(list.text().contains("waiting") && list.text().contains("5 (group ?)"), "{}", list.text());
+        assert!(list.text().contains("waiting"), "{}", list.text());
+        assert!(list.text().contains("5 (group ?)"), "{}", list.text());
     }
 }

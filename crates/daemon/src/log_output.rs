@@ -138,6 +138,7 @@ mod tests {
         }
         log.flush_within(Duration::from_secs(60));
         let written = String::from_utf8(written.lock().clone()).unwrap();
-        assert!(written.starts_with("first\nxxx") && written.contains("x5 lines of this log are missing"));
+        assert!(written.starts_with("first\nxxx"));
+        assert!(written.contains("x5 lines of this log are missing"));
     }
 }

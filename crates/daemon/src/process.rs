@@ -159,7 +159,8 @@ fn configuration(file: Option<&Path>, flags: Layers) -> Result<Config, ConfigErr
     let config = read(layers, &origin)?;
     match file.and_then(|file| data_beside(&config, file)) {
         Some(found) => {
-            let (dir, here) = (config.data_dir.display(), std::env::current_dir().unwrap_or_default());
+            let dir = config.data_dir.display();
+            let here = std::env::current_dir().unwrap_or_default();
             let reason = format!(
                 "{dir:?} isn't in {}, where this was started, but {} is there: write the whole path, or start the node where it \
                  was started before",
@@ -362,8 +363,10 @@ mod tests {
     fn a_filter_for_kvserver_includes_the_shared_code() {
         let logs_ports =
             |value| log_filter(value).unwrap().would_enable("server::ports", &tracing::Level::INFO);
-        assert!(logs_ports("warn,kvserver=info") && logs_ports("kvserver::ports"));
-        assert!(!logs_ports("runtime") && !logs_ports("kvserver=info,server=warn"));
+        assert!(logs_ports("warn,kvserver=info"));
+        assert!(logs_ports("kvserver::ports"));
+        assert!(!logs_ports("runtime"));
+        assert!(!logs_ports("kvserver=info,server=warn"));
     }
 
     #[test]

@@ -60,7 +60,8 @@ pub fn history(prng: &mut Prng, shape: Shape) -> History {
     }
     let mut history = History { initial: map.clone(), operations: Vec::new() };
     let mut flying: Vec<Option<InFlight>> = (0..shape.clients).map(|_| None).collect();
-    let (mut called, mut now) = (0, 0);
+    let mut called = 0;
+    let mut now = 0;
     while called < shape.operations || flying.iter().any(Option::is_some) {
         let client = usize::try_from(prng.below(shape.clients as u64)).unwrap_or(0);
         now += 1;
@@ -104,7 +105,8 @@ fn draw(prng: &mut Prng, shape: Shape, number: usize) -> Txn {
         Kind::Transactions if prng.chance(500) => alone(step(prng, shape, number)),
         Kind::Transactions => {
             let steps = |prng: &mut Prng, count| (0..count).map(|_| step(prng, shape, number)).collect();
-            let (many, few) = (1 + prng.below(3), prng.below(2));
+            let many = 1 + prng.below(3);
+            let few = prng.below(2);
             let compares = (0..prng.below(2)).map(|_| compare(prng, shape.keys)).collect();
             Txn { compares, then: steps(prng, many), otherwise: steps(prng, few) }
         }
@@ -112,7 +114,8 @@ fn draw(prng: &mut Prng, shape: Shape, number: usize) -> Txn {
             Txn { then: (0..shape.keys).map(|n| TxnOp::Get { key: key(n) }).collect(), ..Txn::default() }
         }
         Kind::Bank => {
-            let (from, amount) = (prng.below(shape.keys), prng.between(1, 5).cast_signed());
+            let from = prng.below(shape.keys);
+            let amount = prng.between(1, 5).cast_signed();
             let to = (from + 1 + prng.below(shape.keys - 1)) % shape.keys;
             let then =
                 vec![TxnOp::Incr { key: key(from), by: -amount }, TxnOp::Incr { key: key(to), by: amount }];

@@ -71,7 +71,8 @@ impl<'a> Op<'a> {
 
     /// Derives the remaining fields from the outcome.
     fn learn(&mut self) {
-        let (mut reads, mut writes) = (BTreeSet::new(), BTreeSet::new());
+        let mut reads = BTreeSet::new();
+        let mut writes = BTreeSet::new();
         reads.extend(self.compares.iter().map(|(key, _)| *key));
         for step in self.ways().into_iter().flat_map(|held| self.steps(held)) {
             let (reading, writing) = match step.op {

@@ -42,7 +42,8 @@ impl Sets {
     /// Unites the sets of these members.
     pub(super) fn link(&mut self, members: &[usize]) {
         for pair in members.windows(2) {
-            let (a, b) = (self.find(pair[0]), self.find(pair[1]));
+            let a = self.find(pair[0]);
+            let b = self.find(pair[1]);
             self.0[a.max(b)] = a.min(b);
         }
     }
@@ -63,7 +64,8 @@ pub(super) fn split(history: &History) -> Vec<Part<'_>> {
         sets.link(&keys);
     }
     // Operations without any key form a part of their own.
-    let (mut keys, mut operations) = (BTreeMap::new(), BTreeMap::new());
+    let mut keys = BTreeMap::new();
+    let mut operations = BTreeMap::new();
     for (key, number) in &numbers {
         keys.entry(Some(sets.find(*number))).or_insert_with(Vec::new).push(*key);
     }

@@ -367,7 +367,8 @@ impl<'p, 'a> Search<'p, 'a> {
     }
 
     fn unlink(&mut self, op: usize) {
-        let (previous, next) = (self.previous[op], self.next[op]);
+        let previous = self.previous[op];
+        let next = self.next[op];
         self.next[previous] = next;
         self.previous[next] = previous;
     }
@@ -375,7 +376,8 @@ impl<'p, 'a> Search<'p, 'a> {
     /// Restores a list entry. Entries are restored in reverse order, so the neighbours are the same as
     /// before.
     fn relink(&mut self, op: usize) {
-        let (previous, next) = (self.previous[op], self.next[op]);
+        let previous = self.previous[op];
+        let next = self.next[op];
         self.next[previous] = op;
         self.previous[next] = op;
     }

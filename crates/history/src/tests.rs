@@ -132,7 +132,8 @@ fn what_nobody_knows_of_takes_effect_late_or_never() {
 fn a_stale_read() {
     let stale = [put((1, 1, 2), "a", "x"), put((2, 3, 4), "a", "y"), get((3, 5, 6), "a", "x")];
     let table = wrong(&history(&stale), &[3]);
-    assert!(table.contains("before: a = \"y\"") && table.contains("get a -> \"x\""), "{table}");
+    assert!(table.contains("before: a = \"y\""), "{table}");
+    assert!(table.contains("get a -> \"x\""), "{table}");
     // Each read would be valid alone, but not both.
     let back = [put((1, 1, 9), "a", "x"), get((2, 2, 3), "a", "x"), get((3, 4, 5), "a", "")];
     wrong(&history(&back), &[1, 2, 3]);

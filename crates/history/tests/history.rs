@@ -80,7 +80,8 @@ fn some_order_explains(history: &History, map: &Map, done: &mut Vec<bool>) -> bo
 
 #[test]
 fn it_agrees_with_trying_every_order() {
-    let (mut right, mut wrong) = (0, 0);
+    let mut right = 0;
+    let mut wrong = 0;
     for seed in 0..2_000 {
         let prng = &mut Prng::new(seed);
         let kind = *prng.pick(&[Kind::Registers, Kind::Transactions]);
@@ -97,13 +98,15 @@ fn it_agrees_with_trying_every_order() {
         assert_eq!(found, expected, "seed {seed}: {history:#?}");
         *if expected { &mut right } else { &mut wrong } += 1;
     }
-    assert!(right > 500 && wrong > 500, "{right} right and {wrong} wrong histories prove little");
+    assert!(right > 500, "{right} right and {wrong} wrong histories prove little");
+    assert!(wrong > 500, "{right} right and {wrong} wrong histories prove little");
 }
 
 #[test]
 #[ignore = "slow: checks many histories"]
 fn most_changes_of_a_result_are_seen() {
-    let (mut changed, mut seen) = (0, 0);
+    let mut changed = 0;
+    let mut seen = 0;
     for seed in 0..100 {
         let prng = &mut Prng::new(seed);
         let kind = *prng.pick(&[Kind::Registers, Kind::Transactions, Kind::Bank]);
@@ -116,5 +119,6 @@ fn most_changes_of_a_result_are_seen() {
             seen += u32::from(!is_ordered(&history, &format!("seed {seed}")));
         }
     }
-    assert!(changed > 50 && seen * 10 > changed * 7, "{seen} of {changed} changes were seen");
+    assert!(changed > 50, "{seen} of {changed} changes were seen");
+    assert!(seen * 10 > changed * 7, "{seen} of {changed} changes were seen");
 }

@@ -187,7 +187,8 @@ async fn start_node(
     let starting = Starting::new(env, &config).await?;
     let Starting { client_addr, http_addr, .. } = starting;
     let env = starting.env.clone();
-    let (between, relayed) = (InterGroupService::default(), RelayedCalls::default());
+    let between = InterGroupService::default();
+    let relayed = RelayedCalls::default();
     let waits = ForwardedWaits::default();
     let on_peer_port = Routes::new(
         KeepRoom.around(
@@ -199,7 +200,8 @@ async fn start_node(
     .add_service(relayed.clone())
     .add_service(waits.server());
     let genesis = genesis(&config)?;
-    let (empty, waiting) = (genesis.encode(), genesis.awaiting_backup().encode());
+    let empty = genesis.encode();
+    let waiting = genesis.awaiting_backup().encode();
     // `awaits_backup` may be removed after the restore. But a node that has it must never serve an empty cluster.
     let (wanted, other_genesis) = if config.awaits_backup { (waiting, None) } else { (empty, Some(waiting)) };
     let options = NodeOptions { other_genesis, ..config.node_options(env.clone(), wanted) };
@@ -303,7 +305,8 @@ mod tests {
         }
         let config = genesis.encode();
         let birth = |group| {
-            let (generation, founders) = (Generation(1), &[][..]);
+            let generation = Generation(1);
+            let founders = &[][..];
             machine(&GroupInit { group: GroupId(group), generation, config: &config, founders })
         };
         let served: Vec<_> = birth(2).store().unwrap().shards().collect();

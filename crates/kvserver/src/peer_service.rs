@@ -286,7 +286,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_with_roles_believes_a_timestamp_only_as_far_as_another_node_confirms_it() {
-        let (ahead, service) = (FakeNode::parts(&Arc::default(), |_| {}), InterGroupService::default());
+        let ahead = FakeNode::parts(&Arc::default(), |_| {});
+        let service = InterGroupService::default();
         ahead.context.raise_log_time(600_000);
         service.begin(ahead.peer_handlers());
         let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).unwrap();
@@ -304,7 +305,8 @@ mod tests {
             sent_at
         };
         assert_eq!(believed(), 900_000, "without roles, clients are trusted");
-        let (file, mut settings) = (tempfile::NamedTempFile::new().unwrap(), Config::example().security());
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut settings = Config::example().security();
         std::fs::write(&file, "users.shop.roles = []").unwrap();
         settings.auth.file = file.path().to_owned();
         assert!(behind.context.security.reload(settings.read(), 0));

@@ -138,7 +138,8 @@ fn salvage(dirs: &[PathBuf], progress: &ProgressBar) -> anyhow::Result<u64> {
         Survivors::open(dirs, |dir| progress.set_message(format!("reading the log in {}", dir.display())))?;
     let genesis = Genesis::decode(&survivors.genesis().config)?;
     let mut found = Salvage::new(genesis.shards());
-    let (mut report, mut is_complete) = (String::new(), true);
+    let mut report = String::new();
+    let mut is_complete = true;
     let groups = survivors.groups();
     for (at, (group, generation)) in groups.iter().copied().enumerate() {
         progress.set_message(format!(
@@ -174,7 +175,8 @@ fn salvage(dirs: &[PathBuf], progress: &ProgressBar) -> anyhow::Result<u64> {
 fn about_group(group: GroupId, found: &SalvagedGroup<Machine>) -> String {
     let name = if group == SHARDMASTER { " (shardmaster)" } else { "" };
     let from = nodes(&found.nodes);
-    let (last, heard) = (found.end.0.saturating_sub(1), found.heard_end.0.saturating_sub(1));
+    let last = found.end.0.saturating_sub(1);
+    let heard = found.heard_end.0.saturating_sub(1);
     let mut line = format!("group {}{name}, from {from}: ", group.0);
     let _written = match (last, heard) {
         (0, 0) => write!(line, "no entries"),
@@ -298,7 +300,8 @@ mod tests {
         let about = |end, heard_end, missing: &[(u64, u64)]| {
             let missing = missing.iter().map(|(start, end)| Slot(*start)..Slot(*end)).collect();
             let nodes = vec![NodeId(3)];
-            let (end, heard_end) = (Slot(end), Slot(heard_end));
+            let end = Slot(end);
+            let heard_end = Slot(heard_end);
             let is_complete = end == heard_end && end > Slot(1);
             let found = SalvagedGroup {
                 state: None,

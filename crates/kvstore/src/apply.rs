@@ -347,7 +347,8 @@ fn run_parked(store: &mut Store, shard: ShardId, step: &mut Step<'_>) {
 /// had no effect.
 fn expire_waiters(store: &mut Store, step: &mut Step<'_>) {
     txn::expire_queued(store, step);
-    let (now, wait_ms) = (store.log_time.0, store.limits.parked_ms);
+    let now = store.log_time.0;
+    let wait_ms = store.limits.parked_ms;
     let is_over = |first: &Parked| now > first.since.0.saturating_add(wait_ms);
     let shards: Vec<ShardId> = store.busy().collect();
     for shard in shards {

@@ -503,7 +503,8 @@ mod tests {
 
     #[test]
     fn peeking_finds_the_key_of_every_operation() {
-        let (key, value) = (&b"key"[..], &b"value"[..]);
+        let key = &b"key"[..];
+        let value = &b"value"[..];
         for op in [
             Op::Put { key, value },
             Op::Append { key, value },
@@ -517,7 +518,8 @@ mod tests {
             Op::Expire { key, ttl_ms: None },
             Op::Claim { key, value, ttl_ms: 1 },
         ] {
-            let (client, shard) = (ClientId(9), ShardId(300));
+            let client = ClientId(9);
+            let shard = ShardId(300);
             let request = Request {
                 client,
                 sequence: Sequence(2),

@@ -384,7 +384,9 @@ fn handoff_line(command: HandoffCommand) -> String {
             format!("freeze {shard} {epoch}, staged through change {staged}")
         }
         HandoffCommand::Chunk(chunk) => {
-            let (shard, epoch, items) = (chunk.shard, chunk.epoch, chunk.items.len());
+            let shard = chunk.shard;
+            let epoch = chunk.epoch;
+            let items = chunk.items.len();
             let last = if chunk.is_last() { ", the last one" } else { "" };
             format!("chunk of {items} items of {shard} {epoch}{last}")
         }
@@ -450,7 +452,8 @@ mod tests {
         let mut batch = BatchBuilder::default();
         for (sequence, op) in (7..).zip(ops) {
             let client = ClientId(0x1234_abcd << 96);
-            let (ack_through, sent_at) = (Sequence(0), LogTime(0));
+            let ack_through = Sequence(0);
+            let sent_at = LogTime(0);
             let request =
                 Request { client, sequence: Sequence(sequence), ack_through, sent_at, shard: ShardId(0), op };
             batch.push(&codec::encode(&request));
@@ -577,7 +580,8 @@ mod tests {
         ];
         let mut batch = BatchBuilder::default();
         for command in commands {
-            let (client, sequence) = (ClientId(1), Sequence(1));
+            let client = ClientId(1);
+            let sequence = Sequence(1);
             batch.push(&GroupRequest { client, sequence, command: command.into() }.encode());
         }
         let batch = batch.finish(LogTime(42));
@@ -598,7 +602,8 @@ mod tests {
             let mut batch = BatchBuilder::default();
             for key in keys {
                 let op = Op::Put { key: (*key).into(), value: vec![0; 5] };
-                let (ack_through, sent_at) = (Sequence(0), LogTime(0));
+                let ack_through = Sequence(0);
+                let sent_at = LogTime(0);
                 let client = ClientId(1);
                 let sequence = Sequence(1);
                 let shard = ShardId(0);
@@ -615,13 +620,15 @@ mod tests {
     #[test]
     fn commands_that_write_a_key_are_found() {
         let request = |op| {
-            let (ack_through, sent_at) = (Sequence(0), LogTime(0));
+            let ack_through = Sequence(0);
+            let sent_at = LogTime(0);
             let client = ClientId(1);
             let sequence = Sequence(1);
             let shard = ShardId(0);
             codec::encode(&Request { client, sequence, ack_through, sent_at, shard, op })
         };
-        let (key, value) = (|| b"k".to_vec(), || b"new".to_vec());
+        let key = || b"k".to_vec();
+        let value = || b"new".to_vec();
         let txn = |op| Op::Txn(Box::new(Txn { then: vec![op], ..Txn::default() }));
         let of = |key, value| Written { key, value };
         let age = Age { sent_at: LogTime(1), client: ClientId(1), sequence: Sequence(7) };

@@ -153,7 +153,8 @@ mod tests {
             a in proptest::collection::vec(0_u8..3, 0..30),
             b in proptest::collection::vec(0_u8..3, 0..30),
         ) {
-            let (x, y) = (Key::from(&a[..]), Key::from(&b[..]));
+            let x = Key::from(&a[..]);
+            let y = Key::from(&b[..]);
             prop_assert_eq!(x.cmp(&y), a.cmp(&b));
             prop_assert_eq!(x == y, a == b);
         }

@@ -151,7 +151,8 @@ impl Pacer {
         let mut sorted = Vec::from(self.baseline.clone());
         sorted.sort_unstable();
         // Some groups may be much further away than others.
-        let (median, high) = (sorted[BASELINE_SAMPLES / 2], sorted[BASELINE_SAMPLES * 9 / 10]);
+        let median = sorted[BASELINE_SAMPLES / 2];
+        let high = sorted[BASELINE_SAMPLES * 9 / 10];
         Some(if self.is_shared() {
             median.mul_f64(SLOWDOWN_MAX).max(high + high / 10)
         } else {
@@ -204,7 +205,8 @@ mod tests {
         let alone = job.run(4, 0);
         assert_eq!(job.pacer.window(), 32.0);
         let (rate, latency_ms) = job.run(4, 500);
-        assert!(latency_ms < 8 && rate > alone.0 / 4, "{rate} of {alone:?}, {latency_ms} ms");
+        assert!(latency_ms < 8, "{rate} of {alone:?}, {latency_ms} ms");
+        assert!(rate > alone.0 / 4, "{rate} of {alone:?}, {latency_ms} ms");
         assert_eq!(job.run(4, 20).1, alone.1);
     }
 

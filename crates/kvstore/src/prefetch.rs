@@ -12,7 +12,8 @@ pub(crate) fn prefetch_requests<'a>(
     requests: impl Iterator<Item = Result<&'a [u8], BatchError>>,
 ) {
     let keys = requests.filter_map(|bytes| Request::peek_key(bytes.ok()?));
-    let (is_watched, mut changelogs) = (store.changelog_bytes() > 0, Vec::new());
+    let is_watched = store.changelog_bytes() > 0;
+    let mut changelogs = Vec::new();
     let keys = keys.inspect(|(id, _)| {
         if is_watched {
             changelogs.extend(store.changelog(*id).inspect(|changelog| changelog.prefetch()));

@@ -457,7 +457,8 @@ impl Duty {
     /// Messages that this group sends to the source before the pull, in this order. For the same duty they
     /// needn't be sent again, unless they may have been lost.
     pub fn messages(&self, own: GroupRef) -> Vec<HandoffCommand> {
-        let (shard, epoch) = (self.shard, self.epoch);
+        let shard = self.shard;
+        let epoch = self.epoch;
         let start = self.start.then_some(HandoffCommand::Start { shard, epoch, to: own });
         let freeze = self.freeze.map(|staged| HandoffCommand::Freeze { shard, epoch, staged });
         start.into_iter().chain(freeze).collect()
@@ -534,7 +535,8 @@ pub struct CopyStatus {
 
 /// Takes the items that fit into a page, at least one. Each comes with its size. Also returns whether these are all.
 pub(crate) fn page<T>(items: impl Iterator<Item = (usize, T)>, count_max: usize) -> (Vec<T>, bool) {
-    let (mut page, mut total) = (Vec::new(), 0);
+    let mut page = Vec::new();
+    let mut total = 0;
     for (bytes, item) in items {
         total += bytes;
         if page.len() >= count_max || (total > SCAN_BYTES_MAX && !page.is_empty()) {

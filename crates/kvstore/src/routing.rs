@@ -39,9 +39,11 @@ mod tests {
         for shards in [1_u16, 2, 3, 7, 64, 100, 256, 1000, SHARDS_MAX] {
             for count in (1..=GROUPS_MAX).filter(|count| *count <= shards) {
                 let sizes: Vec<usize> = groups(count).map(|g| shards_of(g, shards, count).count()).collect();
-                let (least, most) = (sizes.iter().min().unwrap(), sizes.iter().max().unwrap());
+                let least = sizes.iter().min().unwrap();
+                let most = sizes.iter().max().unwrap();
                 assert_eq!(sizes.iter().sum::<usize>(), usize::from(shards), "total: {shards}/{count}");
-                assert!(*least >= 1 && most - least <= 1, "even: {shards}/{count}: {sizes:?}");
+                assert!(*least >= 1, "even: {shards}/{count}: {sizes:?}");
+                assert!(most - least <= 1, "even: {shards}/{count}: {sizes:?}");
             }
         }
     }

@@ -190,7 +190,8 @@ impl FoundCopy {
     /// newer than the copy.
     fn take_decision(&mut self, attempt: &Attempt, decision: Decision) {
         let txns = self.shard.txns();
-        let (held, tickets) = (txns.locks().of_attempt(attempt), txns.tickets());
+        let held = txns.locks().of_attempt(attempt);
+        let tickets = txns.tickets();
         let is_missing = decision.lock().is_some_and(|lock| held == Some(lock) || lock > tickets);
         for changes in decision.changes().filter(|_| is_missing) {
             for (key, value, expiry) in changes.writes() {

@@ -112,7 +112,8 @@ impl Head {
     /// The head of the request with these bytes. Also turns a dated transaction into an ordinary one.
     pub(crate) fn of(request: &mut Request<&[u8]>, bytes: &[u8]) -> Head {
         let Op::TxnSince(since, txn) = &mut request.op else { return Head::new(request, xxh3_64(bytes)) };
-        let (since, txn) = (*since, std::mem::take(txn));
+        let since = *since;
+        let txn = std::mem::take(txn);
         request.op = Op::Txn(txn);
         Head { sent_at: since, ..Head::new(request, xxh3_64(&codec::encode(request))) }
     }

@@ -410,7 +410,8 @@ impl Data {
         digest: &mut StateDigest,
     ) -> Reply {
         self.revision += 1;
-        let (version, previous) = (self.revision, self.previous(key));
+        let version = self.revision;
+        let previous = self.previous(key);
         self.change(id, key, digest, |entry| entry.set_until(version, deadline, bytes));
         if let Some(changelog) = &mut self.changelog {
             changelog.record(version, &Recorded::put(key, bytes, previous.as_ref()));
@@ -440,7 +441,8 @@ impl Data {
     /// still be recognized by the version. Returns whether the key exists.
     fn expire(&mut self, id: ShardId, key: &[u8], deadline: Option<u64>, digest: &mut StateDigest) -> bool {
         let Some(value) = self.pairs.get(key) else { return false };
-        let (mut version, bytes) = (value.version(), value.as_bytes().to_vec());
+        let mut version = value.version();
+        let bytes = value.as_bytes().to_vec();
         if mutants::is_on(Mutant::RenewalIsWrite) {
             self.revision += 1;
             version = self.revision;
@@ -451,7 +453,8 @@ impl Data {
 
     fn append(&mut self, id: ShardId, key: &[u8], tail: &[u8], digest: &mut StateDigest) -> Reply {
         self.revision += 1;
-        let (version, previous) = (self.revision, self.previous(key));
+        let version = self.revision;
+        let previous = self.previous(key);
         let mut length = 0;
         self.change(id, key, digest, |entry| {
             entry.append(version, tail);

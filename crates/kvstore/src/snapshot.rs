@@ -433,7 +433,8 @@ pub(crate) fn restore(empty: Store, pages: &mut dyn Iterator<Item = Page>) -> Re
     store.log_time = header.log_time;
     store.unreadable = header.unreadable;
     store.retired = header.retired;
-    let (found, written) = (store.digest(), header.state_hash);
+    let found = store.digest();
+    let written = header.state_hash;
     if found == written {
         Ok(store)
     } else {

@@ -147,7 +147,8 @@ impl Store {
     /// requests, since it hashes the shard state again.
     pub(crate) fn change<T>(&mut self, id: ShardId, change: impl FnOnce(&mut ShardState) -> T) -> Option<T> {
         let state = Arc::make_mut(&mut self.states).get_mut(usize::from(id.0))?;
-        let (before, expires_at) = (state.digest(id), state.expires_at());
+        let before = state.digest(id);
+        let expires_at = state.expires_at();
         let result = change(state);
         self.digest.replace(before, state.digest(id));
         note_expiry(&mut self.expires_at, id, expires_at, state.expires_at());
@@ -171,8 +172,10 @@ impl Store {
         }
         // Only the tables can change, so the rest of the shard state isn't hashed again.
         let shard = open.shard();
-        let (before, expires_at) = (shard.digest_with_changelog(), shard.expires_at());
-        let (was_idle, was_watched) = (shard.txns().is_idle(), shard.data().changelog.is_some());
+        let before = shard.digest_with_changelog();
+        let expires_at = shard.expires_at();
+        let was_idle = shard.txns().is_idle();
+        let was_watched = shard.data().changelog.is_some();
         let result = change(&mut open);
         let shard = open.shard();
         self.digest.replace(before, shard.digest_with_changelog());
@@ -242,7 +245,8 @@ impl Store {
     /// Freezes a shard that was only waiting for its transactions to end, if they have ended.
     pub(crate) fn freeze_if_drained(&mut self, id: ShardId) {
         if self.shard_state(id).is_some_and(ShardState::is_drained) {
-            let (limits, log_time) = (self.limits.clone(), self.log_time);
+            let limits = self.limits.clone();
+            let log_time = self.log_time;
             self.change(id, |state| state.freeze_if_drained(&limits, log_time));
         }
     }
@@ -522,7 +526,8 @@ impl Store {
         let age = |since: LogTime| self.log_time.0.saturating_sub(since.0);
         let mut all = Vec::new();
         for tables in self.busy().filter_map(|shard| self.shard(shard).ok()) {
-            let (txns, shard) = (tables.txns(), tables.id());
+            let txns = tables.txns();
+            let shard = tables.id();
             all.extend(txns.records().map(|(_, record)| TxnStatus {
                 attempt: record.attempt,
                 shard,

@@ -62,7 +62,8 @@ impl Commands {
     pub(super) fn new(demo: &Path, consistency: ReadConsistency, parse: Parser) -> Result<Commands, Failure> {
         let program =
             std::env::current_exe().map_err(|e| Failure::local("cannot find this executable", &e))?;
-        let (running, waiting) = (Semaphore::new(AT_ONCE_MAX), Semaphore::new(WAITING_MAX));
+        let running = Semaphore::new(AT_ONCE_MAX);
+        let waiting = Semaphore::new(WAITING_MAX);
         Ok(Commands { demo: demo.to_owned(), program, parse, consistency, running, waiting })
     }
 

@@ -216,8 +216,11 @@ impl Wanted {
 }
 
 async fn pictures(State(site): State<Arc<Site>>, Query(wanted): Query<Wanted>) -> Result<Response, Refused> {
-    let (live, place) = (&site.live()?.0, site.stream()?);
-    let (watcher, newest, view) = (live.watch(), live.newest(), wanted.view());
+    let live = &site.live()?.0;
+    let place = site.stream()?;
+    let watcher = live.watch();
+    let newest = live.newest();
+    let view = wanted.view();
     Ok(stream(async move |lines| {
         let _place = place;
         send_pictures(&watcher, newest, &view, &lines).await;
@@ -253,7 +256,8 @@ async fn live_events(
     State(site): State<Arc<Site>>,
     Query(After { after }): Query<After>,
 ) -> Result<Response, Refused> {
-    let (live, place) = (Arc::clone(&site.live()?.0), site.stream()?);
+    let live = Arc::clone(&site.live()?.0);
+    let place = site.stream()?;
     let watcher = live.watch();
     if live.events_after(after).is_none() {
         return Err(Refused(StatusCode::GONE, "these events are no longer available"));

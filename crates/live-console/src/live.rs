@@ -83,7 +83,8 @@ impl Live {
     /// Creates one that keeps fewer events.
     pub(super) fn with_room(bytes_max: usize) -> Arc<Live> {
         let state = Mutex::new(State::new(bytes_max));
-        let (watchers, newest) = (watch::Sender::new(0), watch::Sender::new(0));
+        let watchers = watch::Sender::new(0);
+        let newest = watch::Sender::new(0);
         Arc::new(Live { bytes_max, state, watchers, newest })
     }
 
@@ -150,7 +151,8 @@ impl Live {
     /// Adds an event from the trace of a node. `is_local` means that the node runs on this machine.
     pub(super) fn traced(&self, node: u32, line: TraceLine, is_local: bool) {
         let State { clock, merger, samples, delay_us, .. } = &mut *self.state.lock();
-        let (now, unix_us) = (clock.now(), line.unix_us);
+        let now = clock.now();
+        let unix_us = line.unix_us;
         if is_local && unix_us > 0 {
             merger.share_clock();
             let late_us = now.saturating_sub(clock.set_back).saturating_sub(unix_us);
@@ -409,7 +411,8 @@ mod tests {
     async fn a_cluster_is_watched_while_a_page_is_open_and_a_little_longer() {
         let live = Live::new();
         assert!(timeout(LINGER, live.is_watched()).await.is_err(), "there is no page yet");
-        let (first, second) = (live.watch(), live.watch());
+        let first = live.watch();
+        let second = live.watch();
         live.is_watched().await;
         drop(first);
         assert!(timeout(LINGER * 2, live.is_left()).await.is_err(), "there is another page");

@@ -55,7 +55,8 @@ impl Observer<'_> {
     /// takes about a millisecond, and clients hold back later ones until there is a new leader. So the leader's
     /// process is paused, and a client sends it a write. To the cluster, the pause is the moment of the kill.
     async fn interrupt_write(&self, node: u32) -> Option<Paused<'_>> {
-        let (leaders, shown) = (self.live.leaders(), self.live.groups_in_focus());
+        let leaders = self.live.leaders();
+        let shown = self.live.groups_in_focus();
         let led = leaders.iter().filter(|(group, leader)| **group > 0 && **leader == node);
         let group = led.map(|(group, _)| *group).min_by_key(|group| !shown.contains(group))?;
         // The first write connects the client to the leader.

@@ -156,7 +156,8 @@ impl Summary {
     fn of((world, opened): &(String, Arc<Opened>)) -> Summary {
         let t = opened.events.last().map_or(0, |event| event.t);
         let start = opened.events.partition_point(|event| event.t <= START_US);
-        let (name, milestones) = (opened.name.clone(), opened.milestones.clone());
+        let name = opened.name.clone();
+        let milestones = opened.milestones.clone();
         Summary { world: world.clone(), name, events: opened.events.len(), t, start, milestones }
     }
 }

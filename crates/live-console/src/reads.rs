@@ -105,7 +105,8 @@ fn confirmed(traces: &Traces, leader: u32) -> Option<Read> {
     let end = events.iter().rposition(|(_, event)| event.read_confirmed.is_some())?;
     let read = events[end].1.read_confirmed;
     let begin = events[..end].iter().rposition(|(_, event)| event.read_received == read)?;
-    let (began, events) = (events[begin].0, &events[begin..=end]);
+    let began = events[begin].0;
+    let events = &events[begin..=end];
     let first_round = events.iter().find_map(|(_, event)| round(event, "sent", "Heartbeat"));
     let mut confirmations: Vec<Confirmation> = Vec::new();
     for (back, ack) in events {
@@ -115,7 +116,8 @@ fn confirmed(traces: &Traces, leader: u32) -> Option<Read> {
         let mut follower = traces.get(&ack.peer).into_iter().flatten();
         let got = follower.find(|(_, event)| round(event, "got", "Heartbeat") == Some(acked));
         if let Some((got, _)) = got.filter(|_| confirmations.iter().all(|known| known.node != ack.peer)) {
-            let (got_us, back_us) = (got.saturating_sub(began), back.saturating_sub(began));
+            let got_us = got.saturating_sub(began);
+            let back_us = back.saturating_sub(began);
             confirmations.push(Confirmation { node: ack.peer, got_us, back_us });
         }
     }
@@ -133,7 +135,9 @@ mod tests {
     use super::*;
 
     fn event(us: u64, kind: &str, peer: u32, message: &str, text: &str) -> (u64, TraceEvent) {
-        let (kind, message, text) = (kind.to_owned(), message.to_owned(), text.to_owned());
+        let kind = kind.to_owned();
+        let message = message.to_owned();
+        let text = text.to_owned();
         (us, legacy::with_read_fields(TraceEvent { kind, peer, message, text, ..TraceEvent::default() }))
     }
 

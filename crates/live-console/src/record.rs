@@ -107,7 +107,8 @@ impl Recorder<'_> {
         if let Ok(style) = ProgressStyle::with_template("{spinner} {elapsed}, {msg}, until Ctrl-C") {
             progress.set_style(style);
         }
-        let (file, run) = (BufWriter::new(file), live.run());
+        let file = BufWriter::new(file);
+        let run = live.run();
         let mut recorder =
             Recorder { path, file, progress, run, last: 0, events: 0, bytes: 0, bytes_max: BYTES_MAX };
         let begun = recorder.write_all(live).and_then(|()| recorder.flush());
@@ -148,7 +149,8 @@ impl Recorder<'_> {
     /// Replaces the file by one with the newest events only.
     fn drop_oldest(&mut self, live: &Live) -> Result<(), Failure> {
         let (last, lines) = live.recording();
-        let (mut text, mut events) = (Vec::new(), 0);
+        let mut text = Vec::new();
+        let mut events = 0;
         for (index, line) in lines.enumerate() {
             text.extend_from_slice(&line);
             events = index;

@@ -125,7 +125,9 @@ impl Reports {
             // Other replicas may know only earlier members.
             let knows_best = role_of(replica) == Role::Leader || self.shardmaster.nodes.is_empty();
             if replica.group == SHARDMASTER.0 && knows_best {
-                let (id, generation, nodes) = (replica.group, replica.generation, replica.voters.clone());
+                let id = replica.group;
+                let generation = replica.generation;
+                let nodes = replica.voters.clone();
                 self.shardmaster = GroupMembers { id, generation, nodes };
             }
             let now = replica_event(replica, logs.get(&replica.group));
@@ -531,7 +533,8 @@ mod tests {
         let cut =
             |from: &[u32]| Faults { deaf_to: from.to_vec(), mute_to: from.to_vec(), ..Faults::default() };
         let fault = |text: &str| Some(What::Fault { text: text.to_owned() });
-        let (none, slow) = (Faults::default(), vec![SlowLink { node: 2, delay_ms: 60 }]);
+        let none = Faults::default();
+        let slow = vec![SlowLink { node: 2, delay_ms: 60 }];
         assert_eq!(round([&none; 3]), None);
         assert_eq!(round([&cut(&[2]), &cut(&[1]), &none]), None);
         assert_eq!(round([&cut(&[2, 3]), &cut(&[1]), &cut(&[1])]), None);

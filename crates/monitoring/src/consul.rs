@@ -120,7 +120,8 @@ impl Agent {
     }
 
     fn log(&self, service: &Service, result: &Result<(), String>) {
-        let (agent, id) = (&self.address, &service.id);
+        let agent = &self.address;
+        let id = &service.id;
         match result {
             Ok(()) if service.is_removed => tracing::info!(%agent, %id, "deregistered from Consul"),
             Ok(()) => tracing::info!(%agent, %id, "registered with Consul"),

@@ -473,7 +473,8 @@ mod tests {
         let mut with_standby = change(0, &[1, 2]);
         with_standby.members.standbys = set(&[3]);
         let membership = group(&[1, 2]).next(Slot(5), &with_standby).unwrap();
-        assert!(membership.contains(NodeId(3)) && !membership.is_quorum(&set(&[1, 3])));
+        assert!(membership.contains(NodeId(3)));
+        assert!(!membership.is_quorum(&set(&[1, 3])));
         assert_eq!(with_standby.to_string(), "members {n1,n2}+{n3} after s0");
     }
 

@@ -80,8 +80,8 @@ mod tests {
     #[test]
     fn a_head_can_take_another_id() {
         let id = Id::random(Format::Staged);
-        let (old, new) =
-            (Head::parse(HEAD).unwrap(), Head::parse(&Head::parse(HEAD).unwrap().with_id(id)).unwrap());
+        let old = Head::parse(HEAD).unwrap();
+        let new = Head::parse(&Head::parse(HEAD).unwrap().with_id(id)).unwrap();
         assert_eq!((new.id, new.links), (id, old.links));
     }
 }

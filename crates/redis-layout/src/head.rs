@@ -41,7 +41,8 @@ impl Head {
         let mut rest = value.slice(ID_START..);
         let format = Format::of(rest.try_get_u8().ok()?)?;
         let id = Id { number: rest.try_get_u64().ok()?, format };
-        let (_elements, _next_page) = (take_number(&mut rest)?, take_number(&mut rest)?);
+        let _elements = take_number(&mut rest)?;
+        let _next_page = take_number(&mut rest)?;
         if matches!(kind, STREAM | STREAM_WITH_GROUPS) {
             let _last_id = rest.try_get_u128().ok()?;
         }

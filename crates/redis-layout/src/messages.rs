@@ -30,8 +30,7 @@ mod tests {
     #[test]
     fn other_keys_of_that_name_are_no_messages() {
         assert!(would_publish(b"redis/messages", b"\x01\x04news\x02hi"));
-        assert!(
-            !would_publish(b"chat/messages", b"hello") && !would_publish(b"chat/messages", b"\x01\x04news")
-        );
+        assert!(!would_publish(b"chat/messages", b"hello"));
+        assert!(!would_publish(b"chat/messages", b"\x01\x04news"));
     }
 }

@@ -95,7 +95,8 @@ impl<C: Command> GroupChecker<C> {
     pub fn membership(&self, end: Slot) -> Membership {
         let mut present = self.first.clone();
         for (slot, change) in self.changes.range(..end) {
-            let (now, next) = (present.voters().nodes(), change.members.voters.nodes());
+            let now = present.voters().nodes();
+            let next = change.members.voters.nodes();
             let changed = now.without(next).len() + next.without(now).len();
             if change.after == present.since && changed <= 1 && !next.is_empty() {
                 present = Membership { since: *slot, members: change.members.clone() };
@@ -136,7 +137,8 @@ impl<C: Command> GroupChecker<C> {
             Message::Accept { ballot, slot, entry, .. } => {
                 let first = self.proposed.entry((*slot, *ballot)).or_insert_with(|| entry.clone());
                 if first != entry {
-                    let (first, entry) = (name(first), name(entry));
+                    let first = name(first);
+                    let entry = name(entry);
                     let detail = format!(
                         "{} proposes both {first} and {entry} for slot {} at ballot {ballot}",
                         life.0, slot.0
@@ -276,7 +278,8 @@ impl GroupChecker {
         if state.membership != expected.membership {
             return Err(wrong_members(node, &state.membership.members, &expected.membership.members));
         }
-        let (found, expected) = (state.summary(), expected.summary());
+        let found = state.summary();
+        let expected = expected.summary();
         let detail = format!("{node} has executed `{found}`, but the chosen entries are `{expected}`");
         Err(invariants::Violation { property: "P5", detail }.into())
     }
@@ -307,7 +310,8 @@ mod tests {
     #[test]
     fn one_ballot_proposes_one_entry_in_one_life() {
         let accept = |name| {
-            let (ballot, slot) = (ballot(1), Slot(1));
+            let ballot = ballot(1);
+            let slot = Slot(1);
             let message = Message::Accept { ballot, slot, entry: entry(name), chosen_end: Slot(1) };
             Envelope { from: NodeId(1), to: NodeId(2), message }
         };

@@ -137,7 +137,8 @@ impl Group {
         let state = State::new(first.clone());
         let node = |me: NodeId| {
             let config = Arc::new(Config { me, voters: first.voters().clone(), limits: limits.clone() });
-            let (disk, hosts) = (Disk::new(state.clone()), first.contains(me));
+            let disk = Disk::new(state.clone());
+            let hosts = first.contains(me);
             (
                 me,
                 Node {
@@ -239,7 +240,8 @@ impl Group {
         let node = self.node_mut(id);
         assert!(node.life.is_none(), "{id} is up");
         node.lives += 1;
-        let (durable, state) = (recovered.durable.clone(), node.disk.checkpoint().clone());
+        let durable = recovered.durable.clone();
+        let state = node.disk.checkpoint().clone();
         let replica = Replica::recover(node.config.clone(), recovered);
         let monitor = Monitor::new(&replica, durable);
         self.compare_restart(&replica)?;
@@ -287,7 +289,8 @@ impl Group {
         } else {
             life.monitor.violated(&input, &life.replica, &out)
         };
-        let (promised, chosen_end) = (life.replica.promised(), life.replica.chosen_end());
+        let promised = life.replica.promised();
+        let chosen_end = life.replica.chosen_end();
         if self.tracing {
             let lines = trace::output(&out, false);
             self.lines.extend(lines.into_iter().map(|line| format!("  {line}")));
@@ -409,7 +412,8 @@ impl Group {
             life.state.apply(*slot, entry);
             // The leader answers its clients, even if its ballot ends in this step.
             let answers = led || life.replica.leading().is_some();
-            let (known, ballot) = (life.state.membership.clone(), life.replica.promised());
+            let known = life.state.membership.clone();
+            let ballot = life.replica.promised();
             if matches!(entry, Entry::Membership(_)) {
                 self.checker.members(id, slot.next(), &known)?;
             }
@@ -511,7 +515,8 @@ impl Group {
         if snapshot.end < least || snapshot.end == life.state.end {
             return Ok(());
         }
-        let (end, membership) = (snapshot.end, snapshot.stored_membership().cloned());
+        let end = snapshot.end;
+        let membership = snapshot.stored_membership().cloned();
         life.state = snapshot;
         self.step(fetch.node, Input::Installed(end, membership))
     }

@@ -95,7 +95,8 @@ impl Net {
     }
 
     fn carry(&mut self, envelope: Envelope<Text>) -> Result<(), Violation> {
-        let (from, to) = (envelope.from, envelope.to);
+        let from = envelope.from;
+        let to = envelope.to;
         if self.is_cut(from, to) || self.group.replica(to).is_none() {
             if self.group.tracing {
                 let message = trace::message(&envelope.message);

@@ -138,7 +138,8 @@ impl Language for Script {
                 net.group.join(id, membership.ok_or(format!("{id} isn't a member"))?)?;
             }
             ["join", id, other] => {
-                let (id, other) = (known(net, id)?, up(net, other)?);
+                let id = known(net, id)?;
+                let other = up(net, other)?;
                 let membership = net.group.replica(other).map(|replica| replica.membership().clone());
                 let membership = membership.filter(|membership| membership.contains(id));
                 net.group.join(id, membership.ok_or(format!("{other} knows no member {id}"))?)?;
@@ -251,8 +252,11 @@ impl Script {
     }
 
     fn cluster(&mut self, settings: &[&str]) -> Result<(), ScriptError> {
-        let (mut nodes, mut voters) = (3, None);
-        let (mut standbys, mut request, mut loopback) = (0_u32, 0_u32, false);
+        let mut nodes = 3;
+        let mut voters = None;
+        let mut standbys = 0_u32;
+        let mut request = 0_u32;
+        let mut loopback = false;
         let mut is_specified = false;
         let mut limits = Limits { leases: false, ..Limits::default() };
         for setting in settings {
@@ -312,7 +316,8 @@ fn network(net: &mut Net, words: &[&str]) -> Result<(), ScriptError> {
         ["stabilize"] => net.stabilize()?,
         ["heal"] => net.heal(),
         ["cut", a, b] => {
-            let (a, b) = (words::node(a)?, words::node(b)?);
+            let a = words::node(a)?;
+            let b = words::node(b)?;
             net.cut(a, b);
             net.cut(b, a);
         }
@@ -383,8 +388,13 @@ fn propose(net: &mut Net, id: &str, name: &str, bytes: u64) -> Result<(), Script
 
 /// Returns a filter for messages that match all these words.
 fn selector(words: &[&str]) -> Result<impl FnMut(&Envelope<Text>) -> bool, String> {
-    let (mut link, mut kind, mut slot, mut left) = (None, None, None, usize::MAX);
-    let (mut ballot, mut position, mut seen) = (None, None, 0_usize);
+    let mut link = None;
+    let mut kind = None;
+    let mut slot = None;
+    let mut left = usize::MAX;
+    let mut ballot = None;
+    let mut position = None;
+    let mut seen = 0_usize;
     for word in words {
         if let Some(most) = word.strip_prefix("first=") {
             left = number(most)?;

@@ -17,7 +17,8 @@ fn history(mut rng: Rng) -> u64 {
     let mut script = Script::default();
     let mut commands = transactions::script(rng.draw());
     script.run(&commands.remove(0));
-    let (hostile, wrong_clocks) = (rng.below(60), rng.chance(20));
+    let hostile = rng.below(60);
+    let wrong_clocks = rng.chance(20);
     let mut known = vec![Vec::new()];
     script.make_batches(Box::new(move |entry, time| {
         let other = rng.pick(&known).clone();

@@ -38,7 +38,8 @@ impl Audit {
     /// Logs a refusal. `user` is `None` if the client isn't authenticated.
     pub fn refusal(&self, user: Option<&str>, address: &str, operation: &str, reason: &str) {
         self.refusals.fetch_add(1, Ordering::Relaxed);
-        let (operation, reason) = (cut(operation), cut(reason));
+        let operation = cut(operation);
+        let reason = cut(reason);
         let window = if user.is_some() { &self.of_users } else { &self.of_strangers };
         if self.is_new(window, address, &[user.unwrap_or_default(), operation, reason]) {
             tracing::warn!(target: "audit", user, address, operation, reason, "refused");

@@ -56,8 +56,8 @@ pub async fn accept(
         let acceptor = loaded.acceptor(port).map_err(refused)?;
         match hello.into_stream(acceptor.config.clone()).into_fallible().await {
             Ok(tls) => {
-                let (side, chain) =
-                    (Side::Accepted { port, was_asked: acceptor.asks() }, chain_of(tls.get_ref().1));
+                let side = Side::Accepted { port, was_asked: acceptor.asks() };
+                let chain = chain_of(tls.get_ref().1);
                 admit(security, Box::new(tls), side, address, Some(chain))
             }
             Err((error, io)) => {

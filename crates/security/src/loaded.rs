@@ -159,7 +159,8 @@ impl Loaded {
     /// Checks that a running node can go from `old` to these settings. A configuration that was cut off is often
     /// still valid, so no key may switch a protection off by its absence.
     pub(crate) fn check_change(&self, old: &Loaded, now_s: u64) -> Result<(), Invalid> {
-        let (before, after) = (&old.sources, &self.sources);
+        let before = &old.sources;
+        let after = &self.sources;
         if after.cert != before.cert || old.date_problem(now_s).is_none() {
             self.check_dates(now_s)?;
         }

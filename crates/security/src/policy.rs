@@ -271,7 +271,8 @@ mod tests {
             (&format!("[users.a]\n{listed}\n[users.b]\n{listed}"), "already listed for a"),
         ] {
             let error = Policy::parse(text).err().unwrap();
-            assert!(error.contains(expected) && !error.contains("secret"), "{error}");
+            assert!(error.contains(expected), "{error}");
+            assert!(!error.contains("secret"), "{error}");
         }
     }
 

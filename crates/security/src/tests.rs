@@ -96,8 +96,10 @@ impl Node {
 async fn exactly_the_neighbouring_modes_connect_in_both_directions() {
     let authority = authority();
     for (a, b) in MODES.into_iter().flat_map(|a| MODES.map(|b| (a, b))) {
-        let (one, two) = (Node::new(1, &authority, a), Node::new(2, &authority, b));
-        let (there, back) = (one.dial(&two).await, two.dial(&one).await);
+        let one = Node::new(1, &authority, a);
+        let two = Node::new(2, &authority, b);
+        let there = one.dial(&two).await;
+        let back = two.dial(&one).await;
         assert_eq!(there.is_ok() && back.is_ok(), (a as u8).abs_diff(b as u8) <= 1, "{a:?} and {b:?}");
         if let Ok((_, accepted)) = there {
             assert_eq!(accepted.node, (a >= Mode::Dial).then_some(1), "{a:?} and {b:?}");
@@ -108,7 +110,8 @@ async fn exactly_the_neighbouring_modes_connect_in_both_directions() {
 #[tokio::test(start_paused = true)]
 async fn a_dialer_accepts_neither_another_node_nor_a_wildcard() {
     let authority = authority();
-    let (one, mut other) = (Node::new(1, &authority, Mode::Dial), Node::new(2, &authority, Mode::Off));
+    let one = Node::new(1, &authority, Mode::Dial);
+    let mut other = Node::new(2, &authority, Mode::Off);
     assert!(one.dial_as(&other, Port::Client, 2).await.is_ok());
     assert!(one.dial_as(&other, Port::Client, 3).await.is_err());
     other.certify(&authority, "*.prod");
@@ -119,8 +122,10 @@ async fn a_dialer_accepts_neither_another_node_nor_a_wildcard() {
 
 #[tokio::test(start_paused = true)]
 async fn open_connections_end_with_the_trust_in_them() {
-    let (old, new) = (authority(), authority());
-    let (one, mut two) = (Node::new(1, &old, Mode::Require), Node::new(2, &old, Mode::Require));
+    let old = authority();
+    let new = authority();
+    let one = Node::new(1, &old, Mode::Require);
+    let mut two = Node::new(2, &old, Mode::Require);
     let (_dialed, accepted) = one.dial(&two).await.unwrap();
     let reading = tokio::spawn(async { Served(accepted, ()).read_u8().await });
     tokio::task::yield_now().await;
@@ -151,7 +156,8 @@ async fn plain_connections_and_those_of_removed_nodes_end() {
         node.settings.tls.peers = Some(mode);
         node.reload().await.unwrap();
     }
-    assert!(dialed.link.is_closed() && accepted.link.is_closed());
+    assert!(dialed.link.is_closed());
+    assert!(accepted.link.is_closed());
 
     let (_dialed, accepted) = one.dial(&two).await.unwrap();
     two.security.check_connections(two.security.refuse_nodes(&[1].into()), NOW_S).await;
@@ -235,7 +241,8 @@ async fn any_token_of_the_file_is_good_and_nothing_else() {
     node.settings.auth.token_file =
         node.write("tokens", "# of the team\nsixteen-bytes-ok\n\n  another-long-token  \n");
     node.reload().await.unwrap();
-    assert!(before_tokens.check_current().is_err() && node.caller(None).is_err());
+    assert!(before_tokens.check_current().is_err());
+    assert!(node.caller(None).is_err());
     for wrong in ["Bearer sixteen-bytes-no", "Bearer ", "Bearer", "", "Basic sixteen-bytes-ok", "é"] {
         assert!(node.caller(Some(wrong)).is_err(), "{wrong}");
     }
@@ -264,14 +271,16 @@ async fn a_certificate_that_clients_refuse_is_explained_and_not_reloaded() {
         |it| it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained),
         KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
     );
-    assert!(error.contains("(CA:TRUE)") && warnings == error, "{error}\n{warnings}");
+    assert!(error.contains("(CA:TRUE)"), "{error}\n{warnings}");
+    assert_eq!(warnings, error, "{error}\n{warnings}");
     let (error, _) = certify(
         |it| it.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth],
         KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
     );
     assert!(error.ends_with("lacks serverAuth"), "{error}");
     let (error, warnings) = certify(|_| (), KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap());
-    assert!(error.is_empty() && warnings.contains("Python"), "{error}\n{warnings}");
+    assert!(error.is_empty(), "{error}\n{warnings}");
+    assert!(warnings.contains("Python"), "{error}\n{warnings}");
     assert_eq!(
         certify(|_| (), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()),
         (String::new(), String::new())

@@ -56,7 +56,8 @@ pub(crate) struct Dialer {
 impl Tls {
     pub(crate) fn new(sources: &Sources, now_s: u64) -> Result<Option<Tls>, Invalid> {
         let (Some(cert), Some(key)) = (&sources.cert, &sources.key) else { return Ok(None) };
-        let (settings, paths) = (&sources.settings, &sources.settings.tls);
+        let settings = &sources.settings;
+        let paths = &sources.settings.tls;
         let bad_cert = |reason: String| invalid_file("tls.cert", &paths.cert, reason);
         let chain = Certificates::parse(cert).map_err(bad_cert)?;
         let key = PrivateKeyDer::from_pem_slice(key).ok();
@@ -86,7 +87,8 @@ impl Tls {
         // to name a user. Clients show it even before there is such a file, so that they needn't reconnect then.
         let is_mandatory = of_clients.is_some() && sources.access.is_none();
         let of_users = of_clients.or(of_nodes.clone());
-        let (client, http) = (verifier(of_users.clone(), is_mandatory), verifier(of_users, false));
+        let client = verifier(of_users.clone(), is_mandatory);
+        let http = verifier(of_users, false);
         let peers = of_nodes.filter(|_| paths.mode(Port::Peer) != Mode::Off).map(|roots| {
             let acceptor = Acceptor::new(&own, verifier(Some(roots.clone()), true), &["h2"]);
             (acceptor, Dialer::new(&own, roots, &settings.cluster_name))
@@ -175,7 +177,8 @@ impl Dialer {
 
     /// Checks that these are the certificates of `node`. A handshake alone would also accept a wildcard.
     pub(crate) fn verify(&self, chain: &Certificates, node: u32, now_s: u64) -> Result<(), String> {
-        let (name, names) = (self.name_of(node), chain.names());
+        let name = self.name_of(node);
+        let names = chain.names();
         let is_named = identity::node_in(&names, &self.cluster) == Some(node);
         let Some((first, rest)) = chain.0.split_first().filter(|_| is_named) else {
             return Err(format!(

@@ -97,7 +97,8 @@ impl Retrier {
         let borrowed = (kind != Kind::Query && session.is_none()).then(|| self.borrow());
         let given = Session { id: session.unwrap_or_default(), sequence: 1 };
         let Session { id, sequence } = borrowed.as_ref().map_or(given, |borrowed| borrowed.session);
-        let (session_high, session_low) = ((id >> 64) as u64, id as u64);
+        let session_high = (id >> 64) as u64;
+        let session_low = id as u64;
         let mut call = Call { kind: kind.into(), json, session_high, session_low, sequence, sent_at_ms: 0 };
         let deadline = Instant::now() + timeout.min(TIMEOUT_MAX);
         let mut outcome = Outcome::NotExecuted;

@@ -213,18 +213,25 @@ mod tests {
     fn faults_add_up_and_what_is_taken_away_leaves_the_others() {
         let cut = FaultKind::Partition([1].into(), [2, 3].into());
         let mut faults = in_force(&[cut.clone(), FaultKind::Partition([1].into(), [3].into())]);
-        assert!(!is_reachable(&faults, 1, 2) && !is_reachable(&faults, 3, 1) && is_reachable(&faults, 2, 3));
+        assert!(!is_reachable(&faults, 1, 2));
+        assert!(!is_reachable(&faults, 3, 1));
+        assert!(is_reachable(&faults, 2, 3));
         assert_eq!(faults_of(1, &faults).deaf_to, [2, 3], "each once");
         faults.remove(&0);
-        assert!(is_reachable(&faults, 1, 2) && !is_reachable(&faults, 1, 3));
+        assert!(is_reachable(&faults, 1, 2));
+        assert!(!is_reachable(&faults, 1, 3));
     }
 
     #[test]
     fn one_way_loses_one_direction() {
         let faults = in_force(&[FaultKind::OneWay { from: 1, to: 2 }]);
-        assert!(!is_reachable(&faults, 1, 2) && is_reachable(&faults, 2, 1) && is_reachable(&faults, 1, 3));
+        assert!(!is_reachable(&faults, 1, 2));
+        assert!(is_reachable(&faults, 2, 1));
+        assert!(is_reachable(&faults, 1, 3));
         let links = Links::of(&faults);
-        assert!(links.are_cut(1, 2) && links.are_cut(2, 1) && !links.are_cut(1, 3));
+        assert!(links.are_cut(1, 2));
+        assert!(links.are_cut(2, 1));
+        assert!(!links.are_cut(1, 3));
     }
 
     #[test]

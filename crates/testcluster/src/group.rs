@@ -171,13 +171,15 @@ impl<S: StateMachine> TestGroup<S> {
                 (place, Dir::simulated(), ports)
             }
             Mode::Process => {
-                let (what, why) = ("a state machine of your own", "kvserver has its own");
+                let what = "a state machine of your own";
+                let why = "kvserver has its own";
                 return Err(Error::Unsupported { mode, what, why }.into());
             }
         };
         let nodes = (1..).zip(ports).map(|(id, peer)| NodeAddress { id: NodeId(id), peer }).collect();
         let members = std::iter::repeat_with(|| None).take(count).collect();
-        let (machine, timeout) = (Arc::new(machine), Duration::from_secs(30));
+        let machine = Arc::new(machine);
+        let timeout = Duration::from_secs(30);
         replay.print();
         let mut group = TestGroup { members, machine, nodes, place, dir, timeout, replay };
         for node in group.nodes() {
@@ -312,7 +314,8 @@ impl<S: StateMachine> TestGroup<S> {
             let same_end = replicas.iter().filter(|(_, other)| other.applied_end == replica.applied_end);
             let hashes: Vec<(u32, u128)> = same_end.map(|(node, it)| (*node, it.state_hash)).collect();
             if hashes.iter().any(|(_, hash)| *hash != replica.state_hash) {
-                let (end, replay) = (replica.applied_end.0, self.replay.clone());
+                let end = replica.applied_end.0;
+                let replay = self.replay.clone();
                 return Err(GroupError::Diverged { end, hashes, replay });
             }
         }
@@ -426,7 +429,8 @@ impl<S: StateMachine> TestGroup<S> {
             )
         };
         let replicas = statuses.iter().map(line).collect::<Vec<_>>().join("\n");
-        let (last, replay) = (last.to_string(), self.replay.clone());
+        let last = last.to_string();
+        let replay = self.replay.clone();
         Err(GroupError::TimedOut { after, last, replicas, replay })
     }
 }

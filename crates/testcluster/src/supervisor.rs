@@ -117,7 +117,9 @@ impl Supervisor {
             (config.node, Node { config, host, starts, sent, ended, is_to_end, restarts })
         };
         let nodes = configs.into_iter().map(node).collect();
-        let (access, in_force, links) = (place.access(), InForce::new(), Links::default());
+        let access = place.access();
+        let in_force = InForce::new();
+        let links = Links::default();
         let mut supervisor =
             Supervisor { place, access, nodes, in_force, links, client_faults, revives_after };
         supervisor.ids().into_iter().for_each(|id| supervisor.start_node(id));
@@ -141,7 +143,8 @@ impl Supervisor {
     }
 
     fn start_node(&mut self, id: u32) {
-        let (is_paused, is_to_end) = (self.is_in_force(&FaultKind::Pause(id)), self.is_to_end(id));
+        let is_paused = self.is_in_force(&FaultKind::Pause(id));
+        let is_to_end = self.is_to_end(id);
         let Some(node) = self.nodes.get_mut(&id) else { return };
         // Ends the remains of the previous run.
         node.host = None;
@@ -265,7 +268,8 @@ impl Supervisor {
     /// Starts nodes that are due, and sends new faults to all nodes. Returns the nodes that ended by
     /// themselves since the last call, with the reasons.
     pub fn look(&mut self) -> Vec<(u32, String)> {
-        let (now, mut ended) = (Instant::now(), Vec::new());
+        let now = Instant::now();
+        let mut ended = Vec::new();
         for id in self.ids() {
             if self.is_in_force(&FaultKind::Crash(id)) {
                 continue;
@@ -296,7 +300,8 @@ impl Supervisor {
 
     /// Whether to start a node again now.
     fn is_due(&mut self, id: u32) -> bool {
-        let (comes_back, after) = (self.comes_back(id), self.revives_after.unwrap_or_default());
+        let comes_back = self.comes_back(id);
+        let after = self.revives_after.unwrap_or_default();
         let Some(node) = self.nodes.get_mut(&id) else { return false };
         match (&node.ended, node.restarts) {
             (_, Some(latest)) => latest <= Instant::now() || node.has_ended().is_some(),
@@ -316,7 +321,8 @@ impl Supervisor {
 
     fn send_faults(&mut self) {
         for id in self.ids() {
-            let (wanted, is_to_end) = (self.wanted(id), self.is_to_end(id));
+            let wanted = self.wanted(id);
+            let is_to_end = self.is_to_end(id);
             let Some(node) = self.nodes.get_mut(&id) else { continue };
             let is_sending = matches!(*node.sent.lock(), SentFaults::InFlight);
             if is_sending || !node.serves() {
@@ -328,7 +334,9 @@ impl Supervisor {
                 continue;
             }
             *node.sent.lock() = SentFaults::InFlight;
-            let (sent, starts, access) = (node.sent.clone(), node.starts, self.access.clone());
+            let sent = node.sent.clone();
+            let starts = node.starts;
+            let access = self.access.clone();
             let address = node.config.listen.client.clone();
             tokio::spawn(async move {
                 let call = async {
@@ -350,7 +358,8 @@ impl Supervisor {
             if held.iter().any(|kind| self.is_in_force(kind)) {
                 continue;
             }
-            let (wanted, comes_back) = (self.wanted(id), self.comes_back(id));
+            let wanted = self.wanted(id);
+            let comes_back = self.comes_back(id);
             let Some(node) = self.nodes.get_mut(&id) else { continue };
             let serves = node.serves();
             let missing = match &node.ended {

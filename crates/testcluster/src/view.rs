@@ -167,7 +167,8 @@ impl View {
                     .iter()
                     .find(|(_, b)| at_the_same(b) && a.state_hash != b.state_hash);
                 if let Some((other, b)) = other {
-                    let (a_hash, b_hash) = (&a.state_hash, &b.state_hash);
+                    let a_hash = &a.state_hash;
+                    let b_hash = &b.state_hash;
                     let end = a.applied_end;
                     return Some((
                         group,
@@ -283,7 +284,8 @@ mod tests {
     use super::*;
 
     fn replica_of(group: u32, role: &str, leader: u32) -> ReplicaStatus {
-        let (role, voters) = (role.to_string(), vec![1, 2, 3]);
+        let role = role.to_string();
+        let voters = vec![1, 2, 3];
         ReplicaStatus { group, role, leader, voters, ..ReplicaStatus::default() }
     }
 
@@ -301,7 +303,9 @@ mod tests {
             let status = Ok(StatusResponse { replicas, ..StatusResponse::default() });
             (id, NodeView { state: NodeState::Up, status, transactions: Ok(transactions) })
         };
-        let (moves, faults, in_force) = (Ok(Vec::new()), Vec::new(), InForce::new());
+        let moves = Ok(Vec::new());
+        let faults = Vec::new();
+        let in_force = InForce::new();
         View { nodes: (1..).zip(replicas).map(node).collect(), moves, faults, in_force }
     }
 
@@ -347,7 +351,8 @@ mod tests {
 
     #[test]
     fn p5_another_state_at_the_same_end_is_told() {
-        let (a, b) = (replica("leader", 1, 7, "aa"), replica("follower", 1, 6, "bb"));
+        let a = replica("leader", 1, 7, "aa");
+        let b = replica("follower", 1, 6, "bb");
         assert_eq!(view(&[a.clone(), b.clone()]).diverged(), None);
         let (group, message) = view(&[a, b.clone(), replica("follower", 1, 6, "cc")]).diverged().unwrap();
         assert_eq!((group, message.as_str()), (1, "at s6, node 2 has state bb, node 3 cc"));

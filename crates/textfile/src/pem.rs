@@ -155,7 +155,8 @@ mod tests {
 
     #[test]
     fn no_certificate_of_a_bundle_is_lost_however_it_was_joined() {
-        let (one, two) = (block(CERTIFICATE, "AQID"), block(CERTIFICATE, "BAU="));
+        let one = block(CERTIFICATE, "AQID");
+        let two = block(CERTIFICATE, "BAU=");
         let both = format!("{one}{two}");
         let utf16 =
             |text: &str| Vec::from_iter(format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes));
@@ -179,7 +180,8 @@ mod tests {
 
     #[test]
     fn a_certificate_that_is_commented_out_doesnt_count() {
-        let (one, two) = (block(CERTIFICATE, "AQID"), block(CERTIFICATE, "BAU="));
+        let one = block(CERTIFICATE, "AQID");
+        let two = block(CERTIFICATE, "BAU=");
         for disabled in [format!("#{one}"), one.lines().map(|line| format!("# {line}\n")).collect()] {
             assert_eq!(parse(format!("{disabled}{two}").as_bytes(), CERTIFICATE), Ok(two.clone()));
         }

@@ -131,8 +131,10 @@ mod tests {
             ("a = 10.0.0.1:7101", "in quotes"),
         ] {
             let error = parse::<toml::Table>(&format!("b = 1\r\n{line}\r\n")).unwrap_err().to_string();
-            assert!(error.starts_with("line 2: ") && error.contains(advice), "{line}: {error}");
-            assert!(!error.contains("secret") && !error.contains('\n'), "{error}");
+            assert!(error.starts_with("line 2: "), "{line}: {error}");
+            assert!(error.contains(advice), "{line}: {error}");
+            assert!(!error.contains("secret"), "{error}");
+            assert!(!error.contains('\n'), "{error}");
         }
         assert_eq!(
             FileError::at("", 0, "\"\u{1b}[2J\u{202e}é\"").to_string(),

@@ -496,8 +496,8 @@ impl Groups {
         // Slot 0 has no entry.
         let from = end.saturating_sub(SHOWN).max(1);
         let slots = from..from.saturating_add(SHOWN);
-        let (voters, row_of) =
-            (group.nodes(), |node: &u32| row(*node, group.replicas.get(node), &slots, nodes, t));
+        let voters = group.nodes();
+        let row_of = |node: &u32| row(*node, group.replicas.get(node), &slots, nodes, t);
         let standbys = group.standbys.iter().filter(|node| !voters.contains(node));
         let standbys = standbys.map(|node| ReplicaRow { role: Role::Standby, ..row_of(node) });
         let rows = voters.iter().map(row_of).chain(standbys);
@@ -523,7 +523,8 @@ impl Groups {
 }
 
 fn row(node: u32, held: Option<&Held>, slots: &std::ops::Range<u64>, nodes: &Nodes, t: u64) -> ReplicaRow {
-    let (up, silent_ms) = (nodes.runs_now(node), nodes.silent_ms(node, t));
+    let up = nodes.runs_now(node);
+    let silent_ms = nodes.silent_ms(node, t);
     let Some(held) = held.filter(|held| held.role.is_some() || held.end() > 0) else {
         return ReplicaRow { node, role: Role::Unknown, up, silent_ms, ..ReplicaRow::default() };
     };

@@ -325,7 +325,8 @@ impl Nodes {
     fn ordered(&mut self, order: Order, now: Moment) -> Option<Fault> {
         let one = if let [node] = order.nodes[..] { Some(node) } else { None };
         if let Action::Halt(cause) = order.action {
-            let (mut began, mut explained) = (None, None);
+            let mut began = None;
+            let mut explained = None;
             for &node in &order.nodes {
                 // On a busy machine, the command may end after the others have missed the node.
                 let last = self.known.get(&node).and_then(|known| known.last).map(|last| last.t);

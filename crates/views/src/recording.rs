@@ -101,7 +101,8 @@ pub fn read(text: &[u8]) -> Result<(Head, Vec<Event>), ReadError> {
         if let Some(before) = events.last()
             && (event.n <= before.n || event.t < before.t)
         {
-            let (before_n, before_t) = (before.n, before.t);
+            let before_n = before.n;
+            let before_t = before.t;
             return Err(ReadError::Order { line, n: event.n, t: event.t, before_n, before_t });
         }
         if events.len() == EVENTS_MAX {

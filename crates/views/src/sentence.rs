@@ -84,7 +84,8 @@ fn broken(facts: &Facts<'_>) -> Option<Sentence> {
     let light = facts.lights.iter().find(|light| light.state == LightState::Broken)?;
     let next =
         if light.id == "P10" { next("Check the groups", "health") } else { next("Show the nodes", "status") };
-    let (lead, text) = (format!("{} ({}) is broken.", light.name, light.id), light.text.clone());
+    let lead = format!("{} ({}) is broken.", light.name, light.id);
+    let text = light.text.clone();
     Some(Sentence { tone: Tone::Broken, lead, text, next })
 }
 
@@ -97,7 +98,8 @@ fn no_majority(facts: &Facts<'_>) -> Option<Sentence> {
     let (all, down): (usize, Vec<u32>) = (group.members.len(), down.collect());
     let (have, text) = match &stuck[..] {
         [_] => {
-            let (up, majority) = (all - down.len(), all / 2 + 1);
+            let up = all - down.len();
+            let majority = all / 2 + 1;
             let work = if up == 1 { "works" } else { "work" };
             let start = if majority - up == 1 { "one".to_owned() } else { (majority - up).to_string() };
             let text = format!(

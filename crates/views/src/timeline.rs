@@ -364,7 +364,8 @@ impl Lives {
         if self.exchanges.answered(client, sequence, &name, write.begin, now) {
             return;
         }
-        let (outcome, attempts) = (Some(outcome), attempts.max(write.attempts));
+        let outcome = Some(outcome);
+        let attempts = attempts.max(write.attempts);
         self.ended(Write { end: now, outcome, attempts, is_open: false, ..write });
     }
 
@@ -505,7 +506,8 @@ impl Lives {
 
     fn elected(&mut self, won: &Event, group: u32, ballot_text: &str, nodes: &Nodes, members: &[u32]) {
         let Some(begin) = election::beginning(won, &self.history, nodes, members) else { return };
-        let (node, end) = (won.node().unwrap_or_default(), Moment { n: won.n, t: won.t });
+        let node = won.node().unwrap_or_default();
+        let end = Moment { n: won.n, t: won.t };
         let election = Election { group, node, ballot: ballot_text.to_owned(), begin, end };
         self.undrawn = self.undrawn.min(begin.n);
         if ballot(ballot_text).is_some()
@@ -688,7 +690,9 @@ impl Lives {
         for kind in [LifeKind::Move, LifeKind::Transaction] {
             let newest = self.exchanges.newest().filter(|exchange| exchange.kind == kind);
             for exchange in newest.take(LISTED_SPECIAL_MAX) {
-                let (id, title, took_us) = (exchange.id.clone(), exchange.title.clone(), exchange.took_us());
+                let id = exchange.id.clone();
+                let title = exchange.title.clone();
+                let took_us = exchange.took_us();
                 add(exchange.ended().t, LifeName { id, title, took_us });
             }
         }

@@ -67,7 +67,8 @@ impl World {
         if let Some(fault) = self.nodes.apply(event) {
             self.faulted(fault);
         }
-        let (node, group) = (event.node(), event.g);
+        let node = event.node();
+        let group = event.g;
         match &event.what {
             What::Wrote { detail } => {
                 if let (Some(node), Some(group)) = (node, group) {
@@ -212,7 +213,8 @@ impl World {
         let mut focus = self.groups.focus(group, &self.nodes, t);
         let client = life.as_ref().and_then(|life| life.rows.iter().find(|row| row.starts_with('c')));
         focus.client = self.clients.row(client.map(String::as_str), group);
-        let (mut nodes, groups) = (self.nodes.picture(t), self.groups.picture(&self.nodes, t));
+        let mut nodes = self.nodes.picture(t);
+        let groups = self.groups.picture(&self.nodes, t);
         nodes.retain(|node| self.members.as_ref().is_none_or(|members| members.has(node.id)));
         let ring = self.shards.picture(t);
         let minute = Minute { slowest: self.lives.slowest(t), ..self.minute.picture(t, group) };

@@ -30,7 +30,10 @@ impl TraceParent {
             let is_hex = |field: &&str| field.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
             u128::from_str_radix(fields.next().filter(|field| field.len() == digits).filter(is_hex)?, 16).ok()
         };
-        let (version, trace_id, span_id, flags) = (number(2)?, number(32)?, number(16)?, number(2)?);
+        let version = number(2)?;
+        let trace_id = number(32)?;
+        let span_id = number(16)?;
+        let flags = number(2)?;
         // Later versions may add fields.
         let is_valid =
             version != 0xff && (version > 0 || fields.next().is_none()) && trace_id != 0 && span_id != 0;

@@ -103,7 +103,9 @@ impl Machines {
         after_ms: u64,
     ) -> Checked<Arc<Done>> {
         self.batches.take(&(group, entries, after_ms), || {
-            let (mut store, mut batch, mut replies) = (group.store.clone(), batch_of(entries), Vec::new());
+            let mut store = group.store.clone();
+            let mut batch = batch_of(entries);
+            let mut replies = Vec::new();
             batch.need(Formats::NEWEST);
             batch.tick(tick_of(1, Some(0)));
             let batch = batch.finish(LogTime(store.log_time().0 + after_ms));

@@ -132,7 +132,8 @@ impl Bundles {
         let Some(number) = self.requests.iter().position(|request| request.client == id.client) else {
             return Ok(());
         };
-        let (request, call) = (&self.requests[number], &mut state.calls[number]);
+        let request = &self.requests[number];
+        let call = &mut state.calls[number];
         call.waiting = call.waiting.checked_sub(1).ok_or("P9: a log entry gets two replies")?;
         // A further attempt may meet the locks of its first one.
         let is_first_attempt = state.faults.retries == self.bounds.faults.retries;

@@ -85,7 +85,8 @@ fn compare(model: &Bundles, state: &State, property: &str, holds: fn(&State) -> 
 fn unlocked(state: &State) -> impl Iterator<Item = (&Store, ShardId, &'static Vec<u8>)> {
     static KEYS: LazyLock<[Vec<u8>; NAMES.len()]> = LazyLock::new(|| NAMES.map(key));
     NAMES.map(shard).into_iter().zip(KEYS.iter()).filter_map(|(shard, key)| {
-        let (store, get) = (&state.groups[state.owner(shard)?].store, Query::Get { shard, key: key.clone() });
+        let store = &state.groups[state.owner(shard)?].store;
+        let get = Query::Get { shard, key: key.clone() };
         (!store.is_blocked(&get, false) && matches!(store.query(&get), Answer::Value(_)))
             .then_some((store, shard, key))
     })

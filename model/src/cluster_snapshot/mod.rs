@@ -113,7 +113,8 @@ impl ClusterSnapshot {
         let (at, input) = &message.value;
         let done = self.machines.step(&state.groups[*at], message)?;
         let (after, out) = &*done;
-        let (changes, reply) = (*after != state.groups[*at], out.to_coordinator.filter(|_| is_answered));
+        let changes = *after != state.groups[*at];
+        let reply = out.to_coordinator.filter(|_| is_answered);
         let network = self.networks.send(&state.network, out.sent.iter().chain(&after.sends));
         if !changes && network == state.network && out.answers.is_empty() && reply.is_none() {
             return Ok(None);

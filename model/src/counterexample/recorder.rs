@@ -195,6 +195,8 @@ fn state<C: Command>(replica: &Replica<C>) -> String {
         (slot, vote, held.chosen.as_ref().map(|entry| entry.summary()))
     });
     let slots: Vec<_> = slots.collect();
-    let (role, promised, members) = (replica.role_name(), replica.promised(), &replica.membership().members);
+    let role = replica.role_name();
+    let promised = replica.promised();
+    let members = &replica.membership().members;
     format!("{role} {promised} {members} {} {} {slots:?}", replica.chosen_end(), replica.applied_end())
 }

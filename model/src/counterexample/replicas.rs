@@ -52,7 +52,8 @@ struct Translation<'a> {
 
 impl Translation<'_> {
     fn act(&mut self, (state, (at, event)): &Step, later: &[Step]) -> Result<(), Ending> {
-        let (id, node) = (node_id(*at), &state.nodes[*at]);
+        let id = node_id(*at);
+        let node = &state.nodes[*at];
         match event {
             Event::Deliver(sent) => self.deliver(sent, later.iter().any(|(_, (_, other))| other == event)),
             Event::Expired(timer) => self.recorder.expire(id, *timer),
@@ -63,7 +64,8 @@ impl Translation<'_> {
             Event::Checkpoint => self.recorder.run(&format!("checkpoint {id}")),
             Event::Trim => self.recorder.run(&format!("trim-log {id}")),
             Event::Install(applied) => {
-                let (group, end) = (&self.recorder.net().group, end_of(applied));
+                let group = &self.recorder.net().group;
+                let end = end_of(applied);
                 let sender =
                     group.fetches.iter().find(|fetch| fetch.node == id).and_then(|it| group.replica(it.from));
                 let is_newest = sender.is_some_and(|it| it.applied_end() == end && !it.state_lost());

@@ -199,7 +199,8 @@ impl Expiry {
 
     /// Another leader of the owner begins. Batches of the deposed one don't count, whenever they come.
     fn elect(&self, state: &mut State, late: bool) -> Checked<()> {
-        let (at, last) = (state.owner, state.leaders[state.owner]);
+        let at = state.owner;
+        let last = state.leaders[state.owner];
         let next = Leader { round: last.round + 1, unread: 0 };
         let adopted = state.deposed.filter(|_| late);
         let done = self.step(&state.groups, ("elected", at, next.round, adopted), |stores| {
@@ -293,7 +294,8 @@ impl World for Expiry {
     }
 
     fn after(&self, state: &State, action: &Action) -> Checked<Option<State>> {
-        let (mut next, at) = (state.clone(), state.owner);
+        let mut next = state.clone();
+        let at = state.owner;
         match *action {
             Action::Pass => {
                 next.now += 1;

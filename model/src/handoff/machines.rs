@@ -213,7 +213,8 @@ impl Machines {
                 if copy.phase == CopyPhase::Serving && copy.epoch >= *epoch =>
             {
                 *epoch = Epoch(copy.epoch.0 + 1);
-                let (shard, epoch) = (*shard, *epoch);
+                let shard = *shard;
+                let epoch = *epoch;
                 apply(store, HandoffCommand::Start { shard, epoch, to: group(1 - at) });
                 apply(store, HandoffCommand::Freeze { shard, epoch, staged: u64::MAX });
             }
@@ -278,7 +279,8 @@ impl Machines {
 
     /// The chunk that the destination `to` gets if it pulls now.
     pub fn pull(&self, to: usize, groups: &[Shared<Group>]) -> Option<Shared<Message>> {
-        let (destination, source) = (&groups[to], &groups[1 - to]);
+        let destination = &groups[to];
+        let source = &groups[1 - to];
         let duty = destination.duties.first()?;
         self.pulls.get_or(hash_of(&(destination, source)), || {
             self.send(to, duty.take(source.store.query(&duty.pull()))?)

@@ -59,7 +59,8 @@ impl Replays {
             if !bounds.is_issued(request, replies) {
                 continue;
             }
-            let (mut store, mut reference) = (store.clone(), reference.clone());
+            let mut store = store.clone();
+            let mut reference = reference.clone();
             let mut replies = replies.clone();
             let reply = ask(&mut store, request);
             if replies[n].is_none() && is_answer(&reply) {

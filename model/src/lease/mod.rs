@@ -242,7 +242,8 @@ impl fmt::Debug for State {
             let id = node.replica.node();
             let role = node.replica.role_name();
             let promised = node.replica.promised();
-            let (clock, end) = (node.clock, node.replica.applied_end());
+            let clock = node.clock;
+            let end = node.replica.applied_end();
             let lease = node.lease().map_or("no lease".to_string(), |ballot| format!("lease at {ballot}"));
             writeln!(f, "{id} {role} promised={promised} applied_end={end} clock={clock} {lease}")?;
         }

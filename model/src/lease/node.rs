@@ -218,7 +218,8 @@ impl Node {
         let mut effects = Effects::default();
         let mut inputs = VecDeque::from([first]);
         while let Some(mut input) = inputs.pop_front() {
-            let (now, me) = (MonotonicTime(self.clock), self.replica.node());
+            let now = MonotonicTime(self.clock);
+            let me = self.replica.node();
             if let (Some(Bug::CountsFromAck), Input::Receive(envelope)) = (bounds.bug, &mut input)
                 && let Message::HeartbeatAck { sent_at, .. } = &mut envelope.message
             {

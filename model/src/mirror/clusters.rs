@@ -72,7 +72,8 @@ impl Machines {
     ) -> Checked<Replies> {
         let group = &mut clusters.0[side as usize][at];
         let (after, replies) = self.steps.take(&(&*group, entries, step_ms), || {
-            let (mut store, mut batch) = (group.store.clone(), batch_of(entries));
+            let mut store = group.store.clone();
+            let mut batch = batch_of(entries);
             batch.need(Formats::NEWEST);
             batch.tick(tick_of(1, Some(step_ms)));
             let replies = apply_batch(&mut store, batch).into();

@@ -229,7 +229,8 @@ impl Mirror {
         } else {
             report.state.era.timeline
         };
-        let (write, before) = (&mut state.writes[number], state.clusters.clone());
+        let write = &mut state.writes[number];
+        let before = state.clusters.clone();
         write.tries += 1;
         let is_waiting =
             before.of(side)[at].store.txns().iter().any(|txn| txn.attempt.age.client == request.client);
@@ -400,8 +401,9 @@ impl fmt::Debug for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for side in Side::BOTH {
             for mirror::ShardReport { shard, state, staged, contents, .. } in self.clusters.reports(side) {
-                let (role, era, staged) =
-                    (state.role.name(), state.era, staged.map_or("", |_| ", and one staged"));
+                let role = state.role.name();
+                let era = state.era;
+                let staged = staged.map_or("", |_| ", and one staged");
                 writeln!(
                     f,
                     "{side} {shard}: {role} in {}.{} at v{}; {} rounds{staged}",

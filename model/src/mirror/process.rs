@@ -96,7 +96,8 @@ impl Process {
         let mut saved = Vec::new();
         match self.reads.take() {
             Some(Step::Round(from)) => {
-                let (snapshot, to) = (&closed[from as usize].open()?, from.other());
+                let snapshot = &closed[from as usize].open()?;
+                let to = from.other();
                 if snapshot.reports.iter().any(|report| report.state.ballot > self.ballot) {
                     self.stop();
                     return Ok(Vec::new());
@@ -149,7 +150,9 @@ impl Process {
     }
 
     fn send(&mut self, side: Side, actions: Vec<(ShardId, Action)>) {
-        let (peer, ballot, log_time) = (self.view.peer_of(side), self.ballot, self.log_time);
+        let peer = self.view.peer_of(side);
+        let ballot = self.ballot;
+        let log_time = self.log_time;
         let command =
             |action| Hashed::new((side, MirrorCommand { peer, ballot, log_time, actions: vec![action] }));
         self.pending.extend(actions.into_iter().map(command));

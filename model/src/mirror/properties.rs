@@ -93,7 +93,8 @@ pub(super) fn keeps_writes(model: &Mirror, state: &State) -> bool {
             let is_own_store = side == Side::Target && report.state.round.is_none();
             let timeline = if is_own_store { u64::MAX } else { report.state.era.timeline };
             let is_due = |number: &usize| {
-                let (write, op) = (state.writes[*number], model.bounds.ops[*number]);
+                let write = state.writes[*number];
+                let op = model.bounds.ops[*number];
                 let is_here = op == Operation::AppendBoth || op.shard() == usize::from(report.shard.0);
                 is_here && write.after.is_some() && write.timeline == Some(timeline)
             };

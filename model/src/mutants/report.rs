@@ -12,7 +12,8 @@ use super::runs::{Caught, Row};
 pub fn text(row: &Row) -> Vec<String> {
     let seconds = row.time.as_secs_f64();
     let Some(mutant) = row.mutant else { return unmutated(row) };
-    let (number, name) = (number(mutant), mutant.name());
+    let number = number(mutant);
+    let name = mutant.name();
     if row.caught.is_empty() {
         return vec![format!("{number:>3} {name:<24} NOT CAUGHT by {} layers, {seconds:.1} s", LAYERS.len())];
     }

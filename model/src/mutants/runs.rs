@@ -140,7 +140,8 @@ fn layers(mutant: Option<Mutant>, options: Options) -> Result<Vec<&'static Layer
 
 fn row(mutant: Option<Mutant>, options: Options) -> Result<Row> {
     let began = Instant::now();
-    let (mut caught, mut passed) = (Vec::new(), Vec::new());
+    let mut caught = Vec::new();
+    let mut passed = Vec::new();
     for layer in layers(mutant, options)? {
         match run(layer, mutant)? {
             Outcome::Passed(all) => passed.push((layer, all)),
@@ -170,7 +171,9 @@ pub fn all(
     let (sender, receiver) = std::sync::mpsc::channel();
     thread::scope(|scope| {
         for _ in 0..options.processes.max(1) {
-            let (sender, next, wanted) = (sender.clone(), &next, &wanted);
+            let sender = sender.clone();
+            let next = &next;
+            let wanted = &wanted;
             scope.spawn(move || {
                 while let Some(mutant) = wanted.get(next.fetch_add(1, Ordering::Relaxed)) {
                     if sender.send((*mutant, row(*mutant, options))).is_err() {

@@ -167,7 +167,8 @@ impl Once {
     /// The next leader has to fetch a snapshot.
     fn restore(&self, store: &mut Store) {
         if self.bounds.bug == Some(Bug::SessionsLost) {
-            let (time, mut bare) = (StateMachine::log_time(store), self.bounds.store());
+            let time = StateMachine::log_time(store);
+            let mut bare = self.bounds.store();
             tick(&mut bare, time);
             let put = Op::Put { key: KEY.into(), value: value(store) };
             ask(&mut bare, &Request { sent_at: time, ..request(u128::MAX, 1, put) });
@@ -220,7 +221,8 @@ impl Once {
 
     /// Checks that this is the answer to give, and that the state is what it should be.
     fn check_answer(&self, before: &State, n: usize, (after, reply): &(Shared<Group>, Reply)) -> Checked<()> {
-        let (op, group) = (&self.bounds.ops[n], &before.group);
+        let op = &self.bounds.ops[n];
+        let group = &before.group;
         let Some(sent) = &before.sent[n] else { return Ok(()) };
         let changes = group.key_value != after.key_value;
         let broken = |rule: &str| Err(format!("P9: {rule}: operation {n} is answered {reply:?}").into());
@@ -251,7 +253,8 @@ impl Once {
     }
 
     fn may_refuse(&self, group: &Group, sent: &Sent, reply: &Reply) -> bool {
-        let (now, at) = (group.log_time().0, sent.stamp.sent_at.0);
+        let now = group.log_time().0;
+        let at = sent.stamp.sent_at.0;
         let expired = now > at + TTL;
         match reply {
             Reply::Refused(Refusal::AlreadyAcknowledged) => !sent.waits(),

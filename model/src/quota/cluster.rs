@@ -125,7 +125,8 @@ impl Machines {
 
     pub(super) fn submit(&self, cluster: &mut Cluster, command: Command) -> Checked<()> {
         cluster.master = self.master.take(&(&cluster.master, &command), || {
-            let (mut master, mut batch) = (cluster.master.value.clone(), BatchBuilder::default());
+            let mut master = cluster.master.value.clone();
+            let mut batch = BatchBuilder::default();
             batch.push(&command::Request { id: SENDER, command: command.clone() }.encode());
             batch.need(command.formats());
             master.apply(Slot(0), &batch.finish(LogTime(0)), &mut Vec::new());

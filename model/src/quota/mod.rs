@@ -202,7 +202,8 @@ impl Quota {
     }
 
     fn write(&self, state: &mut State, write: Write, number: usize) -> Checked<Option<Reply>> {
-        let (request, stored) = (write.request(number), state.stored_reply(write, number));
+        let request = write.request(number);
+        let stored = state.stored_reply(write, number);
         let Some(at) = state.cluster.owner(request.shard) else { return Ok(None) };
         if matches!((write, &stored), (Write::PutFrom(_), None) | (Write::BundleFrom(_), _)) {
             if state.attempts == ATTEMPTS_MAX {

@@ -205,7 +205,8 @@ impl World for Replicas {
     type Action = (usize, Event);
 
     fn new(bounds: Bounds) -> Replicas {
-        let (networks, facts) = (Networks::default(), Memo::default());
+        let networks = Networks::default();
+        let facts = Memo::default();
         let model = Replicas { bounds, steps: Steps::default(), networks, facts, opening_history: None };
         if !model.bounds.is_specified() {
             return model;
@@ -325,7 +326,8 @@ pub(crate) fn write_network(f: &mut fmt::Formatter<'_>, network: &Network<Envelo
 impl fmt::Debug for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for node in &self.nodes {
-            let (replica, durable) = (&node.replica, &node.durable);
+            let replica = &node.replica;
+            let durable = &node.durable;
             let id = replica.node();
             let role = replica.role_name();
             let promised = replica.promised();
@@ -342,7 +344,8 @@ impl fmt::Debug for State {
             let votes = votes.join(" ");
             let promised = durable.promised;
             let end = durable.chosen.keys().next_back().map_or(Slot::default(), |slot| slot.next());
-            let (checkpoint, trimmed) = (end_of(&node.checkpoint), node.trimmed_end);
+            let checkpoint = end_of(&node.checkpoint);
+            let trimmed = node.trimmed_end;
             if replica.membership().since > Slot::default() {
                 writeln!(f, "{id} knows the members {}", replica.membership().members)?;
             }

@@ -207,7 +207,8 @@ impl Node {
     /// Whether two states of a node differ only in parts of the replica that no property reads, such as the answers that
     /// it has counted. A property that reads more of a replica must add it here.
     pub(crate) fn looks_like(&self, other: &Node) -> bool {
-        let (one, two) = (&self.replica, &other.replica);
+        let one = &self.replica;
+        let two = &other.replica;
         one.promised() == two.promised()
             && one.role_kind() == two.role_kind()
             && one.log() == two.log()
@@ -290,7 +291,8 @@ impl Node {
 
     /// Takes a step. Returns the messages that are sent at once; `None` if the step leaves the bounds.
     fn step(&mut self, bounds: &Bounds, input: Input<u8>) -> Checked<Option<Vec<Envelope<u8>>>> {
-        let (id, before) = (self.replica.node(), self.replica.role_kind());
+        let id = self.replica.node();
+        let before = self.replica.role_kind();
         let written = self.written();
         let compared = bounds.is_specified().then(|| self.replica.clone());
         let (mut out, checked) = step(&mut self.replica, written, MonotonicTime::default(), &input);
@@ -498,7 +500,9 @@ pub(crate) fn started(config: Arc<Config>, membership: Arc<Membership>) -> Repli
     };
     let mut replica = Replica::recover(config, recovered);
     let out = replica.step(MonotonicTime::default(), Input::Start);
-    assert!(out.sends.is_empty() && out.writes.is_empty() && out.after_sync.is_empty());
+    assert!(out.sends.is_empty());
+    assert!(out.writes.is_empty());
+    assert!(out.after_sync.is_empty());
     replica
 }
 
@@ -540,7 +544,8 @@ fn unsent_proposals(out: &Output<u8>) -> Vec<Envelope<u8>> {
 /// Acknowledgements of the leader's heartbeat by all other members, which have applied as much as itself. They
 /// confirm no read and no lease. So the leader may ask anybody, and nothing else depends on them.
 pub(crate) fn acknowledged(leader: &Replica<u8>) -> Vec<Input<u8>> {
-    let (me, chosen_end) = (leader.node(), leader.chosen_end());
+    let me = leader.node();
+    let chosen_end = leader.chosen_end();
     let Some(ballot) = leader.leading() else { return Vec::new() };
     let ack = |from| {
         let message = Message::HeartbeatAck { ballot, round: 0, sent_at: None, chosen_end };

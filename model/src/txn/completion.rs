@@ -143,7 +143,8 @@ impl<'a> Run<'a> {
         if explained {
             Ok(self.received)
         } else {
-            let (values, answers) = (format_values(&values), self.received);
+            let values = format_values(&values);
+            let answers = self.received;
             Err(format!("no order explains {values} with the answers {answers:?}").into())
         }
     }

@@ -204,7 +204,8 @@ impl Machines {
         self.entry(at, group, "locks lost", |store| {
             let locks = group.txns.iter().filter(|txn| txn.state == TxnState::Prepared);
             let abort = |lock: &TxnStatus| {
-                let (attempt, shard) = (lock.attempt, lock.shard);
+                let attempt = lock.attempt;
+                let shard = lock.shard;
                 enter_txn(store, TxnCommand::Decide { attempt, shard, decision: Decision::Abort })
             };
             (locks.flat_map(abort).collect(), None)

@@ -137,7 +137,8 @@ impl Commit {
             let received = &mut next.received[*op];
             if only_reads(&self.bounds.ops[*op]) {
                 // Others that waited may have continued in the same step, before it and after it.
-                let (first, last) = (self.decided(&before)?, self.decided(&next.groups)?);
+                let first = self.decided(&before)?;
+                let last = self.decided(&next.groups)?;
                 let found = |replay: &Replay| replay.next(&self.bounds.ops[*op]) == *reply;
                 if !self.replays.between(&first, &last).any(found) {
                     return Err(format!("P9: operation {op} reads {reply:?}, which isn't there").into());

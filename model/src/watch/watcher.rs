@@ -77,7 +77,8 @@ impl Watcher {
     fn on_page(&mut self, mut pages: Pages, after: Option<usize>, page: &Page, log: &Log) -> Checked<()> {
         let last = page.pairs.last().map(|(key, _)| *key).or(after);
         let covered = (0..KEYS.len()).filter(|key| Some(*key) > after && (page.end || Some(*key) <= last));
-        let (writes, mut existing) = (self.last_writes(log, page.revision), Vec::new());
+        let writes = self.last_writes(log, page.revision);
+        let mut existing = Vec::new();
         for key in covered {
             self.known[key] = writes[key];
             let exists = writes_of(log, key).any(|write| write == (writes[key], Write::Put));
@@ -115,7 +116,8 @@ impl Watcher {
 
     /// An event must be the next write of its key.
     fn on_event(&mut self, change: &Change, log: &Log) -> Checked<()> {
-        let (key, version) = (index(&change.key), change.version);
+        let key = index(&change.key);
+        let version = change.version;
         let write = match &change.kind {
             ChangeKind::Put(value) => (**value == [version as u8]).then_some(Write::Put),
             ChangeKind::Deleted => Some(Write::Delete),

@@ -16,7 +16,8 @@ const RUNS: u64 = 5;
 const ACTIONS_MAX: u64 = 40;
 
 fn random_run<W: World>(bounds: &W::Bounds, seed: u64) -> Run<W> {
-    let (world, mut rng) = (W::new(bounds.clone()), Prng::new(seed));
+    let world = W::new(bounds.clone());
+    let mut rng = Prng::new(seed);
     let mut run = Run { steps: world.opening(), end: world.start() };
     for _ in 0..rng.between(1, ACTIONS_MAX) {
         let mut actions = Vec::new();

@@ -22,7 +22,10 @@ fn a_snapshot_with_a_write_needs_what_was_seen_before_it() {
 
 #[test]
 fn half_a_transaction_and_a_stale_snapshot_are_noticed() {
-    let (ops, calls) = ([Operation::AppendBoth], [call(0, Some(""))]);
-    assert!(explains(&ops, &calls, 0, ["", ""]) && explains(&ops, &calls, 1, ["0", "0"]));
-    assert!(!explains(&ops, &calls, 0, ["0", ""]) && !explains(&ops, &calls, 1, ["", ""]));
+    let ops = [Operation::AppendBoth];
+    let calls = [call(0, Some(""))];
+    assert!(explains(&ops, &calls, 0, ["", ""]));
+    assert!(explains(&ops, &calls, 1, ["0", "0"]));
+    assert!(!explains(&ops, &calls, 0, ["0", ""]));
+    assert!(!explains(&ops, &calls, 1, ["", ""]));
 }

@@ -35,7 +35,8 @@ fn found(bounds: Bounds, bug: Bug, property: &'static str) -> String {
     let trace = crate::found::found(Kind::Commit, &Bounds { bug: Some(bug), ..bounds.clone() }, property);
     let options = Options::new(2);
     let without = Kind::Commit(bounds).check(options);
-    assert!(without.exhausted && without.verdicts.iter().all(|(_, verdict)| *verdict != Verdict::Violated));
+    assert!(without.exhausted);
+    assert!(without.verdicts.iter().all(|(_, verdict)| *verdict != Verdict::Violated));
     trace
 }
 

@@ -47,7 +47,8 @@ impl Admin for Tables {
             voters: vec![1, 2, 3],
             ..ReplicaStatus::default()
         };
-        let (node, condition) = (self.node, "ok".to_owned());
+        let node = self.node;
+        let condition = "ok".to_owned();
         let replicas = leaders.iter().map(replica).collect();
         Ok(Response::new(StatusResponse { node, condition, replicas, ..StatusResponse::default() }))
     }

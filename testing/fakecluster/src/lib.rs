@@ -416,7 +416,8 @@ impl World {
     }
 
     fn send_after(self: &Arc<Self>, delay: Duration, node: u32, to: &Answers, answer: v1::Answer) {
-        let (world, later) = (self.clone(), to.clone());
+        let world = self.clone();
+        let later = to.clone();
         self.node(node).tasks.lock().spawn(async move {
             tokio::time::sleep(delay).await;
             world.send(&later, vec![answer]);

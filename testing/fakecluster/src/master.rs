@@ -89,7 +89,8 @@ impl World {
     }
 
     fn migrating(&self) -> Vec<ShardChange> {
-        let (desired, owners) = (self.newest().desired, self.owners.lock().clone());
+        let desired = self.newest().desired;
+        let owners = self.owners.lock().clone();
         let all = (0..).zip(owners.into_iter().zip(desired));
         all.filter(|(_, (from, to))| from != to)
             .map(|(shard, (from, to))| ShardChange { shard, from, to, source: from })
@@ -182,7 +183,8 @@ impl Shardmaster for Service {
     }
 
     async fn query(&self, request: Request<QueryRequest>) -> Result<Response<ShardMap>, Status> {
-        let (newest, config) = (self.world.newest(), request.into_inner().config);
+        let newest = self.world.newest();
+        let config = request.into_inner().config;
         let master = self.world.master.lock();
         let found = master.maps.iter().find(|map| map.config == config || (config == 0 && **map == newest));
         let mut map =
@@ -221,7 +223,8 @@ impl Shardmaster for Service {
         }
         let left = if slow { changes } else { Vec::new() };
         let migrations = left.into_iter().map(migration).collect();
-        let (config, paused) = (self.world.newest().config, self.world.master.lock().paused);
+        let config = self.world.newest().config;
+        let paused = self.world.master.lock().paused;
         Ok(Response::new(MigrationsResponse { config, migrations, paused, copy_rates: Vec::new() }))
     }
 

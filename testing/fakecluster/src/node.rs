@@ -108,7 +108,9 @@ impl Client for Streams {
     ) -> Result<Response<Frames>, Status> {
         let (answers, stream) = unbounded_channel();
         let (arrived, mut frames) = unbounded_channel();
-        let (id, world, mut incoming) = (self.id, self.world.clone(), request.into_inner());
+        let id = self.id;
+        let world = self.world.clone();
+        let mut incoming = request.into_inner();
         let node = self.world.node(id);
         let mut paused = node.paused.subscribe();
         let mut tasks = node.tasks.lock();
@@ -121,7 +123,8 @@ impl Client for Streams {
         });
         tasks.spawn(async move {
             drop(paused.wait_for(|paused| !paused).await);
-            let (hello, log_time) = (Some(world.hello(id)), world.log_time.load(Ordering::Relaxed));
+            let hello = Some(world.hello(id));
+            let log_time = world.log_time.load(Ordering::Relaxed);
             let _sent = answers.send(Ok(v1::ServerFrame {
                 hello,
                 log_time,

@@ -193,7 +193,8 @@ impl Target {
             Some(Ok(_)) => format!("took {} bytes of memory, {most} are allowed", memory.bytes_max),
             Some(Err(_)) | None => "panicked".to_string(),
         };
-        let (name, hex) = (self.name, hex_of(input));
+        let name = self.name;
+        let hex = hex_of(input);
         panic!("fuzz {name}, {case}: {trouble}\ninput {hex}\nreplay: cargo x replay fuzz {name}:{hex}");
     }
 }

@@ -21,7 +21,8 @@ pub fn run(target: &'static str, few: u64, history: impl Fn(Rng) -> u64) {
         }
         return;
     }
-    let (mut steps, mut case) = (0, 0);
+    let mut steps = 0;
+    let mut case = 0;
     while steps < cases(few) {
         let outcome = catch_unwind(AssertUnwindSafe(|| history(Rng::of_case(target, seed(), case))));
         let Ok(taken) = outcome else {

@@ -25,7 +25,8 @@ fn main() -> Result<ExitCode, Error> {
 #[tokio::main(flavor = "current_thread")]
 async fn load() -> Result<(), Error> {
     let client = Client::<Counter>::connect(std::env::args().skip(1)).await?;
-    let (before, began) = (client.query(1).await?, Instant::now());
+    let before = client.query(1).await?;
+    let began = Instant::now();
     let call = |client: Client<Counter>| async move {
         while began.elapsed() < LOAD_TIME {
             client.execute(Command::Add(1)).await?;

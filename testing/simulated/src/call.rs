@@ -72,7 +72,8 @@ async fn connect(
             tokio::time::sleep(2 * net.links.delay(place.machine, place.machine)).await;
             return Err(format!("connection to {address} refused").into());
         };
-        let (me, there) = (place.machine, found.place.machine);
+        let me = place.machine;
+        let there = found.place.machine;
         if net.links.is_cut(me, there) || net.links.is_cut(there, me) {
             std::future::pending::<()>().await;
         }

@@ -215,7 +215,8 @@ mod tests {
         assert_eq!(passes(10).await, 0);
         life.resume();
         assert!(passes(10).await > 5);
-        assert!(life.end(None) && !life.end(Some("again")));
+        assert!(life.end(None));
+        assert!(!life.end(Some("again")));
         life.mark_dead();
         assert_eq!((passes(10).await, Arc::strong_count(&count), life.why()), (0, 1, None));
         life.spawn(Box::pin(async { panic!("a life that is over begins nothing") }));
@@ -224,9 +225,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn tasks_are_dropped_in_the_order_in_which_they_began_also_by_one_of_them() {
-        let (life, order) = (Lifetime::new(), Arc::new(Mutex::new(Vec::new())));
+        let life = Lifetime::new();
+        let order = Arc::new(Mutex::new(Vec::new()));
         for number in 0..5 {
-            let (dropped, ending) = (Dropped(number, order.clone()), life.clone());
+            let dropped = Dropped(number, order.clone());
+            let ending = life.clone();
             life.spawn(Box::pin(async move {
                 let _dropped = dropped;
                 if number == 2 {

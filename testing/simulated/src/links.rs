@@ -135,7 +135,8 @@ impl Links {
 
     /// Reserves the next turn on a link for up to `bytes`. Returns how many of them pass, and by when.
     pub(crate) fn reserve_turn(&self, from: u32, to: u32, bytes: usize) -> (usize, Instant) {
-        let (mut state, now) = (self.state.lock(), Instant::now());
+        let mut state = self.state.lock();
+        let now = Instant::now();
         let link = state.links.entry((from, to)).or_default();
         let Some(bytes_per_s) = link.bytes_per_s else { return (bytes, now) };
         let bytes = bytes.min(bytes_per_s.div_ceil(TURNS_PER_S) as usize);

@@ -245,7 +245,8 @@ impl Host {
         let mut state = self.state.lock();
         let works = std::mem::take(&mut state.works);
         let crash_at = state.rng.random_range(1..=CRASH_OPERATIONS_MAX);
-        let (is_under_way, reboots) = (state.rng.random_bool(0.5), state.rng.random_bool(0.5));
+        let is_under_way = state.rng.random_bool(0.5);
+        let reboots = state.rng.random_bool(0.5);
         let fs = state.fs.clone();
         drop(state);
         if is_under_way {
@@ -403,7 +404,8 @@ mod tests {
 
     #[tokio::test]
     async fn what_a_life_synced_is_there_in_the_next_and_its_own_handles_are_dead() {
-        let (machine, path) = (machine(1).await, Path::new("/data/file"));
+        let machine = machine(1).await;
+        let path = Path::new("/data/file");
         let first = alive(&machine);
         let file = first.fs().create(path).unwrap();
         file.write_at(b"synced", 0).unwrap();
@@ -412,7 +414,8 @@ mod tests {
         file.write_at(b"SYNCED", 0).unwrap();
         first.end("told to");
         assert_eq!((machine.is_up(), machine.ended().as_deref()), (false, Some("told to")));
-        assert!(file.write_at(b"zombie", 0).is_err() && first.fs().open(path).is_err());
+        assert!(file.write_at(b"zombie", 0).is_err());
+        assert!(first.fs().open(path).is_err());
         assert!(first.listen("10.0.0.1:1", Routes::default()).is_err());
         let second = alive(&machine);
         let mut found = [0; 6];
@@ -426,7 +429,8 @@ mod tests {
         let machine = machine(1).await;
         let done = Arc::new(AtomicU32::new(0));
         let work = |alive: &Arc<dyn InPlaceOf>| {
-            let (done, fs) = (done.clone(), alive.fs());
+            let done = done.clone();
+            let fs = alive.fs();
             alive.work(Box::new(move || {
                 let whole =
                     (0..2 * CRASH_OPERATIONS_MAX).all(|n| fs.create(Path::new(&format!("/{n}"))).is_ok());
@@ -445,7 +449,8 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(WORK_MS + 1)).await;
         }
         let begun = done.load(Ordering::Relaxed);
-        assert!(0 < begun && begun < 20, "{begun} of 20 were under way, none came to its end");
+        assert!(0 < begun, "{begun} of 20 were under way, none came to its end");
+        assert!(begun < 20, "{begun} of 20 were under way, none came to its end");
     }
 
     #[tokio::test]

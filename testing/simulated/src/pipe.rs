@@ -166,7 +166,8 @@ impl Pipe {
         let before = state.on_the_way.len();
         state.on_the_way.truncate(arriving(before));
         let lost = (before - state.on_the_way.len()) as u64;
-        let (reader, writer) = (state.reader.take(), state.writer.take());
+        let reader = state.reader.take();
+        let writer = state.writer.take();
         drop(state);
         self.all.links.count(|traffic| traffic.lost += lost);
         wake(reader);
@@ -207,7 +208,8 @@ impl Reader {
     /// The next item, or `None` at the end.
     pub(crate) fn poll_item(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Item, StdError>>> {
         let links = &self.pipe.all.links;
-        let (from, to) = (self.pipe.from.machine, self.pipe.to.machine);
+        let from = self.pipe.from.machine;
+        let to = self.pipe.to.machine;
         let is_clogged = links.is_clogged(from, to);
         let mut state = self.pipe.state.lock();
         state.reader = Some(context.waker().clone());
@@ -328,7 +330,8 @@ mod tests {
             assert_eq!(next(&mut reader).await, Ok(Some(byte)));
         }
         assert_eq!(next(&mut reader).await, Ok(None));
-        assert!(began.elapsed() > 15 * MS && began.elapsed() <= 21 * MS, "{:?}", began.elapsed());
+        assert!(began.elapsed() > 15 * MS, "{:?}", began.elapsed());
+        assert!(began.elapsed() <= 21 * MS, "{:?}", began.elapsed());
     }
 
     #[tokio::test(start_paused = true)]
@@ -339,7 +342,8 @@ mod tests {
         pipe.send(frame(1, WINDOW_BYTES));
         assert!(tokio::time::timeout(1_000 * MS, room(&pipe)).await.is_err());
         let (has_room, read) = tokio::join!(room(&pipe), next(&mut reader));
-        assert!(has_room && read == Ok(Some(1)));
+        assert!(has_room);
+        assert_eq!(read, Ok(Some(1)));
         pipe.send(frame(2, WINDOW_BYTES));
         let (has_room, ()) = tokio::join!(room(&pipe), async { drop(reader) });
         assert!(!has_room);

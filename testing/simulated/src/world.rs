@@ -87,7 +87,8 @@ impl World {
         pause_time().await;
         let mut rng = SmallRng::seed_from_u64(options.seed);
         let net = Net::new(rng.next_u64(), options.delay);
-        let (began, machines) = (Instant::now(), Mutex::default());
+        let began = Instant::now();
+        let machines = Mutex::default();
         Ok(World { shared: Arc::new(Shared { options, net, began, machines }) })
     }
 

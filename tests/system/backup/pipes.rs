@@ -19,8 +19,10 @@ fn a_backup_goes_through_pipes_and_a_broken_one_writes_nothing() {
     demo.ok(&["mput", "a=1", "b=2"]);
     let created = backup(&["create", "-", "-o", "json"]).output().unwrap();
     let summary: serde_json::Value = serde_json::from_slice(&created.stderr).unwrap();
-    assert!(created.status.success() && summary["backup"]["bytes"] == created.stdout.len(), "{summary}");
-    let (whole, cut) = (&created.stdout[..], &created.stdout[..created.stdout.len() - 1]);
+    assert!(created.status.success(), "{summary}");
+    assert_eq!(summary["backup"]["bytes"], created.stdout.len(), "{summary}");
+    let whole = &created.stdout[..];
+    let cut = &created.stdout[..created.stdout.len() - 1];
     assert!(with_stdin(backup(&["verify", "-"]), whole).status.success());
 
     demo.ok(&["del", "a", "b"]);

@@ -70,7 +70,8 @@ impl Cluster {
     fn assert_cursor_continues(&self) {
         assert!(self.json(&["ttl", "expires2"])["ttl_ms"].as_u64().unwrap() > 10_000_000);
         let members = String::from_utf8(stdout(self.command(&["member", "list"]))).unwrap();
-        assert!(members.contains("n1 n2 n4") && !members.contains("n3 "), "{members}");
+        assert!(members.contains("n1 n2 n4"), "{members}");
+        assert!(!members.contains("n3 "), "{members}");
 
         stdout(self.command(&["put", "w/3", "three"]));
         let mut watch = self.command(&["-o", "json", "watch", "w/", "--from", "@w.cursor"]);

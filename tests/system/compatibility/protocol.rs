@@ -23,7 +23,8 @@ impl Names {
             file.enum_type.iter().for_each(|values| names.add_enum(&package, values));
             for service in &file.service {
                 for method in &service.method {
-                    let (input, output) = (method.input_type(), method.output_type());
+                    let input = method.input_type();
+                    let output = method.output_type();
                     let streams = (method.client_streaming(), method.server_streaming());
                     let name = format!("{package}.{}/{}", service.name(), method.name());
                     names.0.insert(name, format!("{input} -> {output}, streams {streams:?}"));
@@ -61,7 +62,8 @@ fn kind(kind: Type) -> String {
 }
 
 fn assert_unchanged(release: Release, file: &str, descriptors: &[u8]) {
-    let (before, now) = (Names::of(&std::fs::read(release.file(file)).unwrap()), Names::of(descriptors));
+    let before = Names::of(&std::fs::read(release.file(file)).unwrap());
+    let now = Names::of(descriptors);
     assert!(before.0.len() > 10);
     let lost = before.0.iter().filter(|&(name, was)| now.0.get(name) != Some(was));
     let lost: Vec<String> =
@@ -98,7 +100,8 @@ fn exported_protocol() -> FileDescriptorSet {
 /// Names the definitions that differ in any way from those that `client::v1` exports.
 fn differences(files: &FileDescriptorSet) -> Vec<String> {
     let exported = exported_protocol();
-    let (before, now) = (definitions(&exported), definitions(files));
+    let before = definitions(&exported);
+    let now = definitions(files);
     let names: BTreeSet<&str> = before.keys().chain(now.keys()).copied().collect();
     names.into_iter().filter(|name| before.get(name) != now.get(name)).map(String::from).collect()
 }

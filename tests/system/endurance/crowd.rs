@@ -66,7 +66,8 @@ impl Crowd {
     /// Runs the puts of all clients for a while, and `one` at the same time.
     fn meanwhile(&self, one: impl FnOnce(Instant) + Send) -> Seen {
         let before = self.ballots();
-        let (over, most) = (AtomicBool::new(false), AtomicU64::new(0));
+        let over = AtomicBool::new(false);
+        let most = AtomicU64::new(0);
         let until = Instant::now() + PHASE;
         let mut puts = std::thread::scope(|threads| {
             threads.spawn(|| one(until));
@@ -84,7 +85,8 @@ impl Crowd {
         });
         puts.sort_unstable();
         let p99 = puts[puts.len() * 99 / 100];
-        let (ballots, mib) = (self.ballots() - before, most.load(Ordering::Relaxed));
+        let ballots = self.ballots() - before;
+        let mib = most.load(Ordering::Relaxed);
         Seen { puts: puts.len(), p99, ballots, mib }
     }
 

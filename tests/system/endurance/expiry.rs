@@ -74,7 +74,8 @@ fn change_leader(nodes: &mut Nodes, group: u32, round: u32) {
 #[test]
 #[ignore = "endurance: takes about four minutes"]
 fn no_key_expires_early_while_leaders_change_and_shards_move() {
-    let (mut nodes, runtime) = (Nodes::start(Plan::new(3)), runtime());
+    let mut nodes = Nodes::start(Plan::new(3));
+    let runtime = runtime();
     let lasting = env_or("EXPIRY_KEYS", 0);
     if lasting > 0 {
         let fill = format!(
@@ -87,7 +88,8 @@ fn no_key_expires_early_while_leaders_change_and_shards_move() {
         [1, 2].map(|group| nodes.replica(1, group).unwrap().keys).iter().sum()
     };
     let keys_before = keys(&nodes);
-    let (client, lives) = (runtime.block_on(connect(nodes.endpoints())), Arc::<Mutex<Lives>>::default());
+    let client = runtime.block_on(connect(nodes.endpoints()));
+    let lives = Arc::<Mutex<Lives>>::default();
     let watch = runtime.block_on(client.watch(WatchedKeys::Prefix(PREFIX.into()), WatchOptions::default()));
     let observer = runtime.spawn(observe(watch.unwrap(), lives.clone()));
     let writer = runtime.spawn(write(client.clone(), lives.clone()));

@@ -127,7 +127,8 @@ fn signal(pid: u32, signal: Signal) {
 /// Kills or partitions nodes for a short time, while the locks of the failed holders run out.
 fn disturb(nodes: &mut Nodes, round: u32) {
     sleep(Duration::from_millis(u64::from(round) * 1_700 % 8_000));
-    let (all, group) = (nodes.ids(), 1 + round % 2);
+    let all = nodes.ids();
+    let group = 1 + round % 2;
     match round % 3 {
         0 => kill_leader(nodes, group),
         1 => {
@@ -156,7 +157,9 @@ fn holders_never_overlap_through_kills_and_partitions() {
     // A connection that the proxy can't attribute to its process mustn't get around a partition.
     nodes.ids().into_iter().for_each(|node| nodes.links().cut(CLIENT, node));
     let mut locks = Lock::all(&nodes);
-    let (mut kills, mut partitions, mut rounds) = (0, 0, 0);
+    let mut kills = 0;
+    let mut partitions = 0;
+    let mut rounds = 0;
     while kills + partitions < env_or("LOCK_FAULTS", 200) {
         let holders = locks.each_mut().map(|lock| lock.await_holder(&nodes, 0));
         for (turn, holder) in (rounds..).zip(holders) {

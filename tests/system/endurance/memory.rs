@@ -18,7 +18,8 @@ const DATA_BYTES: usize = 4_000_000;
 
 /// Overwrites random keys until `is_over`. Returns the number of writes.
 async fn overwrite(client: Client, value_bytes: usize, is_over: Arc<AtomicBool>) -> usize {
-    let (value, mut writes) = (vec![b'v'; value_bytes], 0);
+    let value = vec![b'v'; value_bytes];
+    let mut writes = 0;
     while !is_over.load(Ordering::Relaxed) {
         let key = format!("data/{}", rand::random_range(0..DATA_BYTES / value_bytes));
         client.put(key.as_bytes(), &value).await.unwrap();
@@ -54,7 +55,8 @@ fn overwrites_go_on(value_bytes: usize, writers: usize) {
         .collect();
 
     let end = Instant::now() + Duration::from_secs(env_or("MEMORY_SECONDS", 600));
-    let (mut rounds, mut peak) = (0, 0);
+    let mut rounds = 0;
+    let mut peak = 0;
     while Instant::now() < end && !writers.iter().any(|writer| writer.is_finished()) {
         run(
             &nodes,

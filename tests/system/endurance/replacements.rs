@@ -29,7 +29,8 @@ fn await_caught_up(nodes: &Nodes) {
 
 /// Makes a change, and kills one leader after the other until it is complete. Returns the number of kills.
 fn change_among_kills(nodes: &mut Nodes, line: &str, random: &mut SmallRng) -> u32 {
-    let (began, mut kills) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut kills = 0;
     assert!(Background::start(nodes, line).succeeds(), "{line}");
     let mut command = Background::start(nodes, &format!("{line} --wait --wait-timeout 10m"));
     while command.is_running() {
@@ -48,8 +49,10 @@ fn change_among_kills(nodes: &mut Nodes, line: &str, random: &mut SmallRng) -> u
 #[test]
 #[ignore = "endurance: takes minutes, and needs optimized programs on an idle machine"]
 fn clients_get_no_error_while_all_nodes_are_replaced() {
-    let (mut nodes, mut random) = (cluster(), random());
-    let (keys, clients) = (env_or("SYNOD_KEYS", 1_000_000), env_or("SYNOD_CLIENTS", 64));
+    let mut nodes = cluster();
+    let mut random = random();
+    let keys = env_or("SYNOD_KEYS", 1_000_000);
+    let clients = env_or("SYNOD_CLIENTS", 64);
     let line =
         format!("-o json bench --workload mixed --keys {keys} --clients {clients} --seconds 7200 --keep");
     let mut bench = Background::start(&nodes, &line);
@@ -62,7 +65,8 @@ fn clients_get_no_error_while_all_nodes_are_replaced() {
     // No leader is killed in this step: a group of three that has lost a disk can't spare a second node.
     await_caught_up(&nodes);
     nodes.destroy(1);
-    let (new, began) = (nodes.add_registered_node(), Instant::now());
+    let new = nodes.add_registered_node();
+    let began = Instant::now();
     assert!(Background::start(&nodes, &format!("node replace 1 --with {new} --wait")).succeeds());
     println!("a lost disk is replaced in {:.1?}", began.elapsed());
     assert_full_strength(&nodes);

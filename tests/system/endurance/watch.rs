@@ -89,7 +89,8 @@ impl Consumer {
 async fn write(client: Client, writer: u32, end: Instant) -> Vec<Event> {
     let prefix = if writer.is_multiple_of(10) { "other/" } else { PREFIX };
     tokio::time::sleep(WRITE_EVERY * writer / WRITERS).await;
-    let (mut pace, mut written) = (tokio::time::interval(WRITE_EVERY), Vec::new());
+    let mut pace = tokio::time::interval(WRITE_EVERY);
+    let mut written = Vec::new();
     while Instant::now() < end {
         pace.tick().await;
         let key = format!("{prefix}{writer}/{}", written.len() % 10);
@@ -143,8 +144,10 @@ fn compare_resync(events: &[Event], watched: &[Event]) {
 #[test]
 #[ignore = "endurance: takes about eleven minutes"]
 fn a_watcher_that_is_killed_and_moved_gets_each_change_once() {
-    let (mut nodes, runtime) = (Nodes::start(Plan::new(3)), runtime());
-    let (client, kvctl) = (runtime.block_on(connect(nodes.endpoints())), kvctl(&nodes));
+    let mut nodes = Nodes::start(Plan::new(3));
+    let runtime = runtime();
+    let client = runtime.block_on(connect(nodes.endpoints()));
+    let kvctl = kvctl(&nodes);
     let mut consumer = Consumer { cursor: "now".into(), events: Vec::new(), kills: 0 };
     consumer.watch_until(&kvctl, "the first cursor", |it| it.cursor != "now");
 
@@ -165,7 +168,8 @@ fn a_watcher_that_is_killed_and_moved_gets_each_change_once() {
             }
         });
         while Instant::now() < end {
-            let (master, extra_group) = (client.shardmaster(), 3 + rounds / 4);
+            let master = client.shardmaster();
+            let extra_group = 3 + rounds / 4;
             match rounds % 4 {
                 0 => drop(runtime.block_on(master.join(extra_group, &nodes.ids(), false)).unwrap()),
                 2 => drop(runtime.block_on(master.leave(extra_group, false)).unwrap()),
@@ -183,7 +187,8 @@ fn a_watcher_that_is_killed_and_moved_gets_each_change_once() {
     assert_eq!(resync, None, "P11: a resync among {} changes", watched.len());
     consumer.watch_until(&kvctl, "all changes", |it| it.events.len() >= watched.len());
     compare(&std::mem::take(&mut consumer.events), &watched, &others);
-    let (events, rate) = (watched.len(), (watched.len() + others.len()) as u64 / seconds);
+    let events = watched.len();
+    let rate = (watched.len() + others.len()) as u64 / seconds;
     println!("{events} events at {rate} writes a second; the watcher was killed {} times", consumer.kills);
     println!("{rounds} leaders were killed, each during a join, a leave or a move");
 

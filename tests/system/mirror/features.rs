@@ -21,7 +21,8 @@ fn role(nodes: &Nodes) -> Value {
 #[test]
 #[ignore = "slow: switches over"]
 fn commands_name_the_role_and_the_tenants_that_one_cluster_lacks() {
-    let (source, target) = (single(), single());
+    let source = single();
+    let target = single();
     let mirror = between(&source, &target);
     let set_tenant =
         |nodes: &Nodes| kvctl(&nodes.endpoints(), &["tenant", "set", "shop", "--prefix", "shop/"]);
@@ -44,8 +45,11 @@ fn commands_name_the_role_and_the_tenants_that_one_cluster_lacks() {
 #[test]
 #[ignore = "slow: fails over, and waits for a time to live"]
 fn a_lost_persist_is_saved_and_remove_does_not_strand_it() {
-    let (source, target) = (single(), single());
-    let (mirror, old, new) = (between(&source, &target), source.endpoints(), target.endpoints());
+    let source = single();
+    let target = single();
+    let mirror = between(&source, &target);
+    let old = source.endpoints();
+    let new = target.endpoints();
     let in_other_shard = |key: &String| shard_of(key.as_bytes(), 16) != shard_of(b"a", 16);
     let deleted = (0..).map(|number| format!("deleted{number}")).find(in_other_shard).unwrap();
     kvctl(
@@ -80,8 +84,11 @@ fn a_lost_persist_is_saved_and_remove_does_not_strand_it() {
 #[test]
 #[ignore = "slow: fails over twice, and restores a backup"]
 fn tokens_grow_through_failovers_and_a_restore() {
-    let (source, target, dir) = (single(), single(), tempfile::tempdir().unwrap());
-    let (mirror, file) = (between(&source, &target), dir.path().join("backup").display().to_string());
+    let source = single();
+    let target = single();
+    let dir = tempfile::tempdir().unwrap();
+    let mirror = between(&source, &target);
+    let file = dir.path().join("backup").display().to_string();
     let token = |endpoints: &[String]| -> u64 {
         kvctl(endpoints, &["lock", "job", "--", "printenv", "SYNOD_TOKEN"]).trim().parse().unwrap()
     };
@@ -103,8 +110,11 @@ fn tokens_grow_through_failovers_and_a_restore() {
 #[test]
 #[ignore = "slow: switches over, restores a backup, and waits for timeouts"]
 fn watches_and_snapshots_notice_that_a_restore_has_replaced_a_mirrored_cluster() {
-    let (source, mut target, dir) = (single(), single(), tempfile::tempdir().unwrap());
-    let (mirror, file) = (between(&source, &target), dir.path().join("backup").display().to_string());
+    let source = single();
+    let mut target = single();
+    let dir = tempfile::tempdir().unwrap();
+    let mirror = between(&source, &target);
+    let file = dir.path().join("backup").display().to_string();
     kvctl(&source.endpoints(), &["backup", "create", &file]);
     let mut restored = Nodes::plan(Plan::new(1).with("--awaits_backup=true"));
     restored.start_all();
@@ -113,7 +123,8 @@ fn watches_and_snapshots_notice_that_a_restore_has_replaced_a_mirrored_cluster()
     drop(mirror.start());
     mirror.switch_to("target");
 
-    let (runtime, key) = (runtime(), || WatchedKeys::Key(b"a".to_vec()));
+    let runtime = runtime();
+    let key = || WatchedKeys::Key(b"a".to_vec());
     let endpoints = [target.endpoints(), restored.endpoints()].concat();
     let cursor = dir.path().join("cursor");
     let mut command = Command::new(binaries().join("kvctl"));
@@ -141,5 +152,6 @@ fn watches_and_snapshots_notice_that_a_restore_has_replaced_a_mirrored_cluster()
     });
     let status = until("kvctl notices", TIMEOUT, || kvctl_watch.0.try_wait().unwrap());
     let stderr = read_to_string(kvctl_watch.0.stderr.take().unwrap()).unwrap();
-    assert!(status.code() == Some(5) && stderr.contains("error[ANOTHER_CLUSTER]"), "{status}: {stderr}");
+    assert_eq!(status.code(), Some(5), "{status}: {stderr}");
+    assert!(stderr.contains("error[ANOTHER_CLUSTER]"), "{status}: {stderr}");
 }

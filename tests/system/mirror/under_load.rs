@@ -38,7 +38,8 @@ fn list(number: u64) -> String {
 async fn work(mut worker: Worker) {
     let mut number = 0;
     while !worker.is_stopped() {
-        let (from, list) = (worker.rng.below(ACCOUNTS), list(worker.rng.below(LISTS)));
+        let from = worker.rng.below(ACCOUNTS);
+        let list = list(worker.rng.below(LISTS));
         let to = from + worker.rng.between(1, ACCOUNTS - 1);
         let client = &worker.client;
         let _recorded = match worker.rng.below(5) {
@@ -62,14 +63,16 @@ async fn start_work(endpoints: &[String]) -> Running {
 
 /// Reads all keys, and checks that the accounts add up to 0.
 async fn read_balanced(client: &Client) -> Pairs {
-    let (mut scan, mut pairs) = (client.scan(b"k/", ScanOptions::default()), Pairs::new());
+    let mut scan = client.scan(b"k/", ScanOptions::default());
+    let mut pairs = Pairs::new();
     while let Some(page) = scan.next_page().await.unwrap() {
         pairs.extend(page.into_iter().map(|pair| (pair.key, (pair.value, pair.version))));
     }
     let accounts = pairs.iter().filter(|(key, _)| key.starts_with(b"k/account"));
     let balances: Vec<i64> =
         accounts.map(|(_, (value, _))| str::from_utf8(value).unwrap().parse().unwrap()).collect();
-    assert!(!balances.is_empty() && balances.iter().sum::<i64>() == 0, "P15: {balances:?}");
+    assert!(!balances.is_empty(), "P15: {balances:?}");
+    assert_eq!(balances.iter().sum::<i64>(), 0, "P15: {balances:?}");
     pairs
 }
 
@@ -84,7 +87,8 @@ async fn follow(mut watch: Watch, seen: Arc<Mutex<Pairs>>) {
 
 /// Runs a round again and again, and checks that workers, a watcher and the holder of a lock notice nothing.
 fn unnoticed(mirror: &Mirror, rounds: u64, mut round: impl FnMut(usize)) {
-    let (runtime, watched) = (runtime(), Arc::<Mutex<Pairs>>::default());
+    let runtime = runtime();
+    let watched = Arc::<Mutex<Pairs>>::default();
     let client = runtime.block_on(connect(mirror.endpoints.clone()));
     let options = WatchOptions { previous: true, ..WatchOptions::default() };
     let watch = runtime.block_on(client.watch(WatchedKeys::Prefix(b"k/".to_vec()), options)).unwrap();
@@ -113,7 +117,8 @@ fn unnoticed(mirror: &Mirror, rounds: u64, mut round: impl FnMut(usize)) {
 #[ignore = "slow: eight nodes under load"]
 fn clients_do_not_notice_switchovers() {
     let (source, target) = clusters();
-    let (mirror, mut pauses) = (between(&source, &target), Vec::new());
+    let mirror = between(&source, &target);
+    let mut pauses = Vec::new();
     let _run = mirror.start();
     unnoticed(&mirror, 6, |round| {
         pauses.extend(mirror.switch_to(SIDES[round % 2]));
@@ -177,7 +182,8 @@ fn a_failover_keeps_the_sum_and_a_rejoin_saves_exactly_the_lost_writes() {
     runtime.block_on(async { running.finish_with(connect(source.endpoints()).await).await }).assert_ordered();
     let read =
         |nodes: &Nodes| runtime.block_on(async { read_balanced(&connect(nodes.endpoints()).await).await });
-    let (old, new) = (read(&source), read(&target));
+    let old = read(&source);
+    let new = read(&target);
     mirror.ok("rejoin --lost lost.jsonl");
     let mut restored = new.clone();
     for line in mirror.read("lost.jsonl").lines() {

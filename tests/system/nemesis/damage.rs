@@ -131,7 +131,8 @@ fn the_last_frame_cut_at_any_byte_is_dropped_and_no_more() {
     nodes.await_agreement(&nodes.ids());
     nodes.kill(&nodes.ids());
 
-    let (data, base) = (nodes.node(mute).data(), nodes.dir().join("base"));
+    let data = nodes.node(mute).data();
+    let base = nodes.dir().join("base");
     copy(&data, &base);
     let whole = alone(&mut nodes, mute).unwrap();
     let (segment, at, length) = last_frame(&base.join("log"));
@@ -236,8 +237,10 @@ fn kind_of(file: &Path) -> Option<&'static str> {
 #[ignore = "slow: restarts a node for each file"]
 fn flipped_bits_in_any_file_of_a_minority_are_noticed() {
     let (mut nodes, base) = at_rest(&[]);
-    let (hurt, data) = (3, nodes.node(3).data());
-    let (whole, base) = (alone(&mut nodes, hurt).unwrap(), base.join("3"));
+    let hurt = 3;
+    let data = nodes.node(3).data();
+    let whole = alone(&mut nodes, hurt).unwrap();
+    let base = base.join("3");
     // Removes unfinished checkpoints, which the next start deletes. The number of the current checkpoint
     // follows the magic number and the version. Here it is below 251 and takes one byte.
     let current = format!("checkpoint-{}", fs::read(base.join("CURRENT")).unwrap()[10]);
@@ -274,11 +277,8 @@ fn flipped_bits_in_any_file_of_a_minority_are_noticed() {
                     Err(why) => {
                         let is_named =
                             ["log", "checkpoint", "identity"].iter().any(|word| why.contains(word));
-                        assert!(
-                            why.starts_with("error: ") && is_named,
-                            "{how:?} in {}: {why}",
-                            file.display()
-                        );
+                        assert!(why.starts_with("error: "), "{how:?} in {}: {why}", file.display());
+                        assert!(is_named, "{how:?} in {}: {why}", file.display());
                         counts.0 += 1;
                     }
                 }
@@ -321,7 +321,8 @@ fn stale_swapped_and_foreign_directories_are_refused_by_name() {
         .output()
         .unwrap();
     let log = String::from_utf8_lossy(&twice.stderr);
-    assert!(!twice.status.success() && log.contains("is in use"), "{log}");
+    assert!(!twice.status.success(), "{log}");
+    assert!(log.contains("is in use"), "{log}");
     // An outdated copy: other nodes know of later starts and votes of this node.
     nodes.kill(&[3]);
     nodes.start_node(3);

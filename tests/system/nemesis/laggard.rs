@@ -28,7 +28,8 @@ fn a_laggard_that_dies_between_the_steps_of_a_snapshot_catches_up() {
             written += 1;
         }
     };
-    let (kills, mut ends) = (env_or("LAGGARD_KILLS", 6), [0, 0, 0]);
+    let kills = env_or("LAGGARD_KILLS", 6);
+    let mut ends = [0, 0, 0];
     let took = {
         nodes.kill(&[3]);
         write_past_the_log();

@@ -31,7 +31,8 @@ pub(crate) async fn make_room(client: &Client, written: u32) {
     // The leader learns of the free memory with the next messages from the other nodes.
     let began = Instant::now();
     while let Err(error) = client.put(b"after", &vec![1; VALUE_BYTES]).await {
-        assert!(error.kind == ErrorKind::TooLarge && began.elapsed() < TIMEOUT, "{error}");
+        assert_eq!(error.kind, ErrorKind::TooLarge, "{error}");
+        assert!(began.elapsed() < TIMEOUT, "{error}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

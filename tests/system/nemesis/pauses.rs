@@ -128,7 +128,8 @@ fn one_pause(
     // These reads begin after all writes that another leader has acknowledged so far.
     let queued: Vec<_> = (0..QUEUED)
         .map(|n| {
-            let (round, mut node) = (round.clone(), node.clone());
+            let round = round.clone();
+            let mut node = node.clone();
             runtime.spawn(async move { round.read(20 + n, &mut node).await })
         })
         .collect();
@@ -170,7 +171,9 @@ fn pauses(leases: bool, seed: u64) {
     let mut random = SmallRng::seed_from_u64(seed);
     let long = env_or("SIGSTOPS", 6).div_ceil(2);
     let rounds = long + long.div_ceil(3);
-    let (mut reads, mut longest, mut moved) = (Reads::default(), Duration::ZERO, 0);
+    let mut reads = Reads::default();
+    let mut longest = Duration::ZERO;
+    let mut moved = 0;
     for round in 0..rounds {
         let before = nodes.await_leader(1);
         let pause = pause_of(&mut random, round, long > 3);

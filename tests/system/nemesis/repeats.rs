@@ -248,7 +248,9 @@ fn increments_sent_many_times_happen_once() {
     let callers: Vec<_> = (0..CALLERS)
         .map(|who| runtime.spawn(increment(streams.clone(), who, increments / CALLERS)))
         .collect();
-    let (mut kills, mut moves, mut turn) = (0, 0, 0_u32);
+    let mut kills = 0;
+    let mut moves = 0;
+    let mut turn = 0_u32;
     while callers.iter().any(|caller| !caller.is_finished()) {
         // Over time, this moves all shards to the other group and back.
         let to = 1 + (turn / 4 + turn) % 2;
@@ -271,10 +273,10 @@ fn increments_sent_many_times_happen_once() {
         "{total} increments, {sent} requests, {kills} kills, {moves} moves; copies with the same answer: {same}, \
          refused as acknowledged: {acknowledged}"
     );
-    assert!(
-        kills > 0 && moves > 0 && same > 0 && acknowledged > 0,
-        "a fault that never fired proves nothing"
-    );
+    assert!(kills > 0, "a fault that never fired proves nothing");
+    assert!(moves > 0, "a fault that never fired proves nothing");
+    assert!(same > 0, "a fault that never fired proves nothing");
+    assert!(acknowledged > 0, "a fault that never fired proves nothing");
     assert!(sent >= 4 * total as u64, "too few copies");
     for (key, count) in exact {
         let found = runtime.block_on(client.incr(format!("counter-{key}").as_bytes(), 0)).unwrap();

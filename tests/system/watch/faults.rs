@@ -69,7 +69,8 @@ async fn a_watch_begins_after_all_acknowledged_writes_on_any_node() {
     let _recording = watch(&writer, "", WatchFrom::Now).await.unwrap();
     let _slow = cluster.slow(1, 3, Duration::from_millis(40)).await.unwrap();
     for round in 0..24 {
-        let (client, prefix) = (cluster.client().await.unwrap(), format!("{round}/"));
+        let client = cluster.client().await.unwrap();
+        let prefix = format!("{round}/");
         let keys = ["a", "b", "c"].map(|key| format!("{prefix}{key}").into_bytes());
         if round % 2 == 0 {
             let txn = keys.iter().fold(Transaction::new(), |txn, key| txn.put(key, b"before"));

@@ -57,7 +57,8 @@ impl Cluster {
     /// Reads all shards that answer before the deadline.
     pub(crate) async fn survey(&self, deadline: Instant) -> Survey {
         let mut survey = Survey { id: Some(self.id), ..Survey::default() };
-        let (mut found, began) = (BTreeMap::new(), Instant::now());
+        let mut found = BTreeMap::new();
+        let began = Instant::now();
         while survey.error.is_none() {
             let routing = self.client.routing().await;
             let missing: Vec<_> =
@@ -91,7 +92,8 @@ impl Cluster {
         log_time: &AtomicU64,
         mut actions: Vec<(ShardId, Action)>,
     ) -> Result<Vec<ShardReport>, Error> {
-        let (mut reports, began) = (BTreeMap::new(), Instant::now());
+        let mut reports = BTreeMap::new();
+        let began = Instant::now();
         while !actions.is_empty() {
             let groups = by_group(&self.client.routing().await, std::mem::take(&mut actions));
             let send = |(group, actions)| async move {

@@ -93,10 +93,13 @@ mod tests {
     fn the_differences_do_not_depend_on_the_sizes_of_pages() {
         let key = |name: u8| RecordKey::Pair(vec![name]);
         let copies = [&[(1, 0), (2, 0), (3, 0), (5, 0), (6, 0)][..], &[(0, 0), (2, 0), (3, 9), (4, 0)]];
-        let (missing, changed, extra) = (Difference::Missing, Difference::Changed, Difference::Extra);
+        let missing = Difference::Missing;
+        let changed = Difference::Changed;
+        let extra = Difference::Extra;
         let expected = [(0, extra), (1, missing), (3, changed), (4, extra), (5, missing), (6, missing)];
         for sizes in (0..25).map(|n| [n / 5 + 1, n % 5 + 1]) {
-            let (mut comparison, mut found) = (Comparison::new(ShardId(0)), Vec::new());
+            let mut comparison = Comparison::new(ShardId(0));
+            let mut found = Vec::new();
             while let Some((holder, MirrorQuery::Hashes { after, .. })) = comparison.request() {
                 let all = copies[holder as usize].iter().map(|(name, hash)| (key(*name), *hash));
                 let mut rest = all.filter(|(key, _)| Some(key) > after.as_ref());

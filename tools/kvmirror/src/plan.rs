@@ -159,7 +159,8 @@ impl View {
 
     /// Deposes the shards that belong to an older timeline than the peer. This needs no claim, and not all shards.
     pub fn depose(&self, side: Side) -> Option<Step> {
-        let (own, peer) = (self.ids[side as usize]?, self.ids[side.other() as usize]?);
+        let own = self.ids[side as usize]?;
+        let peer = self.ids[side.other() as usize]?;
         let era =
             self.states(side.other()).filter(|state| state.pair.peer == own).map(|state| state.era).max()?;
         // A deposed peer only repeats the era of a failover to this side, whose promoted shards may be missing here.
@@ -181,7 +182,8 @@ impl View {
             return Err(Refusal::SameCluster);
         }
         for side in Side::BOTH {
-            let (other, other_id) = (side.other(), self.ids[side.other() as usize]);
+            let other = side.other();
+            let other_id = self.ids[side.other() as usize];
             // A lost cluster may have been replaced with a new one.
             let may_differ =
                 [Goal::Failover(side), Goal::Remove].contains(&goal) && self.paired(other).is_none();

@@ -135,7 +135,8 @@ impl<C: SnapshotSource, S: Secondary> Transfer<'_, C, S> {
         };
         let base: BTreeMap<ShardId, u128> =
             base.iter().map(|report| (report.shard, report.contents.hash)).collect();
-        let (mut based, mut empty) = (Vec::new(), Vec::new());
+        let mut based = Vec::new();
+        let mut empty = Vec::new();
         for (_, copy) in differing {
             if base.get(&copy.shard) == Some(&copy.contents.hash) {
                 based.push(copy.shard);
@@ -156,7 +157,8 @@ impl<C: SnapshotSource, S: Secondary> Transfer<'_, C, S> {
         shards: Vec<ShardId>,
         outbox: &mut Outbox,
     ) -> Result<(), Error> {
-        let (mut after, mut is_done) = (None, shards.is_empty());
+        let mut after = None;
+        let mut is_done = shards.is_empty();
         while !is_done {
             let (page, is_last) =
                 self.read(group, MirrorQuery::Delta { base, shards: shards.clone(), after }).await?;

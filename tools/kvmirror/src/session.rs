@@ -98,7 +98,8 @@ impl Session {
 
     /// Stages and installs a round. Returns its snapshot.
     pub(crate) async fn round(&self) -> Result<ClusterSnapshot<'_, Cluster>, Error> {
-        let (from, began) = (self.reach(Goal::Settle).await?, Instant::now());
+        let from = self.reach(Goal::Settle).await?;
+        let began = Instant::now();
         let (snapshot, totals) = self.stage(from).await?;
         self.reach(Goal::Settle).await?;
         self.snapshots.lock()[from as usize][0] = None;
@@ -114,7 +115,8 @@ impl Session {
             return Ok(None);
         }
         self.warm_up(pause_max / 2).await?;
-        let (goal, paused) = (Goal::Switchover(to, pause_max.as_millis() as u64), Instant::now());
+        let goal = Goal::Switchover(to, pause_max.as_millis() as u64);
+        let paused = Instant::now();
         while self.view.lock().primary() == Some(to.other()) {
             // Near the end of the pause, some shards might be demoted while others already serve again.
             if paused.elapsed() > pause_max * 3 / 4 {
@@ -201,7 +203,8 @@ impl Session {
 
     async fn stage(&self, from: Side) -> Result<(ClusterSnapshot<'_, Cluster>, Totals), Error> {
         let base = self.view.lock().base(from).filter(|base| Some(*base) != self.bad_base);
-        let (copies, taken_ms) = (self.view.lock().of(from.other()).to_vec(), self.env.now_ms());
+        let copies = self.view.lock().of(from.other()).to_vec();
+        let taken_ms = self.env.now_ms();
         let snapshot = self.take_snapshot(from, base).await?;
         self.env.notify(Event::Reading(snapshot.manifest.keys()));
         let secondary = &Receiver(self, from.other());

@@ -71,7 +71,8 @@ impl Settings {
 pub(crate) fn compare(both: &[Settings; 2]) -> Vec<SettingDifference> {
     let mut differences = Vec::new();
     for side in Side::BOTH {
-        let (own, other) = (&both[side as usize], &both[side.other() as usize]);
+        let own = &both[side as usize];
+        let other = &both[side.other() as usize];
         for tenant in &other.tenants {
             match own.tenant(&tenant.name) {
                 None => differences.push(SettingDifference::MissingTenant(side, tenant.name.clone())),

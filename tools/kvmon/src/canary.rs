@@ -76,7 +76,8 @@ impl Canary {
 
     /// Runs a round. Its write and its read share the client's timeout. Rounds may overlap.
     pub(crate) async fn round(self: Arc<Self>) -> Result<Round, Failure> {
-        let (began, limit) = (Instant::now(), self.client.timeout());
+        let began = Instant::now();
+        let limit = self.client.timeout();
         let before = self.acknowledged.load(Ordering::Relaxed);
         let written = self.write().await?;
         let acknowledged = Instant::now();
@@ -183,7 +184,8 @@ mod tests {
 
     #[test]
     fn a_stale_read_and_a_lost_write_are_wrong_but_other_writers_arent() {
-        assert!(is_outdated(4, 5, Some(4)) && is_outdated(5, 5, Some(5)));
+        assert!(is_outdated(4, 5, Some(4)));
+        assert!(is_outdated(5, 5, Some(5)));
         assert!([Some(5), Some(6), None].into_iter().all(|found| !is_outdated(4, 5, found)));
     }
 }

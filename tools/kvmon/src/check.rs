@@ -116,7 +116,8 @@ async fn try_group(client: Client, group: u32, key: String) -> Result<GroupRepor
         sleep(INTERVAL).await;
         running.spawn(Arc::clone(&canary).round());
     }
-    let (mut rounds, mut problem) = (Vec::<Round>::new(), None);
+    let mut rounds = Vec::<Round>::new();
+    let mut problem = None;
     for result in running.join_all().await {
         match result {
             Ok(round) => rounds.push(round),

@@ -61,7 +61,8 @@ impl Cluster {
         }
         let (sender, receiver) = watch::channel(cluster.clone());
         tokio::spawn(async move {
-            let (mut search_log, mut settings_log) = (FailureLog::default(), FailureLog::default());
+            let mut search_log = FailureLog::default();
+            let mut settings_log = FailureLog::default();
             while sender.send(cluster.clone()).is_ok() {
                 search_log.note("the search for nodes", failure.as_ref().map(Failure::message));
                 sleep(REFRESH).await;

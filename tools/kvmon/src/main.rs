@@ -84,7 +84,8 @@ fn main() -> ExitCode {
 
 async fn execute(cli: &Cli) -> Result<(), Failure> {
     let listen = |kind| signal(kind).map_err(|error| Failure::local("cannot handle signals", &error));
-    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
     // SIGHUP reloads a node, so hooks may send it here too. The credentials are reloaded anyway.
     let _ignored = listen(SignalKind::hangup())?;
     let stop = async {

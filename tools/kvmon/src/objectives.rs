@@ -64,7 +64,8 @@ async fn run_rounds(
     let mut canaries: BTreeMap<GroupId, Arc<Canary>> = BTreeMap::new();
     let mut logs: BTreeMap<GroupId, FailureLog> = BTreeMap::new();
     let mut rounds: JoinSet<(GroupId, Result<Round, Failure>)> = JoinSet::new();
-    let (mut timer, mut replica_timer) = (every(INTERVAL), every(REPLICA_INTERVAL));
+    let mut timer = every(INTERVAL);
+    let mut replica_timer = every(REPLICA_INTERVAL);
     while cluster.borrow().keeps_clients_of(known) {
         tokio::select! {
             biased;
@@ -141,7 +142,8 @@ mod tests {
         let metrics = Metrics::register(&mut Registry::default());
         record(&metrics, 1, None);
         for (write_ms, watch_ms) in [(99, Some(250)), (100, Some(0)), (1, Some(251)), (1, None)] {
-            let (write, watch) = (Duration::from_millis(write_ms), watch_ms.map(Duration::from_millis));
+            let write = Duration::from_millis(write_ms);
+            let watch = watch_ms.map(Duration::from_millis);
             record(&metrics, 1, Some(&Round { write, read: write, watch, is_wrong: write_ms == 99 }));
         }
         let events = |objective| {

@@ -63,7 +63,8 @@ async fn read_node(
     cluster: watch::Receiver<Cluster>,
     queue: mpsc::Sender<CallSpans>,
 ) {
-    let (mut log, work) = (FailureLog::default(), format!("reading the spans of n{node}"));
+    let mut log = FailureLog::default();
+    let work = format!("reading the spans of n{node}");
     loop {
         let access = cluster.borrow().access.clone();
         let opened = within(TIMEOUT, async {

@@ -64,7 +64,8 @@ mod tests {
     #[test]
     fn a_full_budget_admits_only_small_reservations() {
         let budget = Budget::new(100);
-        let (mut large, mut small) = (budget.reserve(), budget.reserve());
+        let mut large = budget.reserve();
+        let mut small = budget.reserve();
         large.resize(FREE_BYTES + 100).unwrap();
         small.resize(FREE_BYTES).unwrap();
         assert!(small.resize(FREE_BYTES + 1).is_err());

@@ -32,7 +32,7 @@ impl ExtraTime {
     }
 }
 
-/// The extra_time for data of this size.
+/// The extra time for data of this size.
 pub(crate) fn for_bytes(bytes: usize) -> Duration {
     Duration::from_secs_f64(bytes.saturating_sub(FREE_BYTES) as f64 / BYTES_PER_SECOND)
 }

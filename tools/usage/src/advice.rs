@@ -152,7 +152,8 @@ fn underused_nodes(totals: &Totals) -> Vec<Advice> {
     let mut advice = Vec::new();
     let mut has_removable = false;
     for answer in answers {
-        let (name, node) = (format!("n{}", answer.node), &totals.nodes[&answer.node]);
+        let name = format!("n{}", answer.node);
+        let node = &totals.nodes[&answer.node];
         let low = peaks(node).filter(|peaks| peaks.iter().all(|peak| *peak < UNDERUSED));
         let Some(([memory, busy], evidence)) = low.zip(evidence(node.present_ms(), node.coverage())) else {
             continue;

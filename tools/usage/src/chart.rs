@@ -101,7 +101,9 @@ impl Unit {
 
 /// Draws a bar of parts, each with its name, colour and share.
 pub(crate) fn bar(title: &str, parts: &[(&str, usize, f64)]) -> String {
-    let (mut shapes, mut legend, mut x) = (String::new(), String::new(), 0.0);
+    let mut shapes = String::new();
+    let mut legend = String::new();
+    let mut x = 0.0;
     for (name, colour, share) in parts {
         shapes += &format!(r#"<rect class="area c{colour}" x="{x:.4}" width="{share:.4}" height="1"/>"#);
         legend += &key(*colour, &format!("{name} {:.1} %", share * 100.0));

@@ -33,7 +33,8 @@ impl Costs {
         let units: Vec<(&str, f64)> =
             totals.tenant_names().into_iter().map(|name| (name, units_of(name))).collect();
         let all_units = units.iter().map(|(_, units)| units).sum::<f64>().max(1.0);
-        let (mut nodes, mut tenants) = (BTreeMap::new(), BTreeMap::new());
+        let mut nodes = BTreeMap::new();
+        let mut tenants = BTreeMap::new();
         for (id, node) in &totals.nodes {
             let per_ms = prices.hourly(*id).ok_or(Error::NoPrice(*id))? / HOUR_MS;
             let mut charge =

@@ -76,7 +76,8 @@ impl NodeTotals {
             let share = state_bytes(now) as f64 / now.state_bytes_max as f64;
             self.memory_peak = Some(share.max(self.memory_peak.unwrap_or(0.0)));
         }
-        let (started_ms, last_ms) = (ms - now.uptime_ms as i64, std::mem::replace(&mut self.last_ms, ms));
+        let started_ms = ms - now.uptime_ms as i64;
+        let last_ms = std::mem::replace(&mut self.last_ms, ms);
         // All counters are 0 when a node starts.
         let (from_ms, before) = match self.last.replace(now.clone()) {
             Some(last) if last.boot == now.boot => (last_ms, last),
@@ -136,7 +137,8 @@ impl NodeTotals {
         }
         self.covered_ms += length_ms;
         for (point, ms) in period.overlaps(time) {
-            let (point, part) = (&mut self.points[point], ms / length_ms as f64);
+            let point = &mut self.points[point];
+            let part = ms / length_ms as f64;
             point.ms += ms;
             point.busy_ms += busy_ms * part;
             point.state_bytes = point.state_bytes.max(state_bytes(now));

@@ -32,8 +32,10 @@ pub fn render(report: &Report) -> String {
     let sections: String =
         sections.map(|(title, body)| format!("<section><h2>{title}</h2>\n{body}</section>\n")).collect();
     let [since, until] = [totals.period.start_ms, totals.period.end_ms].map(dates::readable);
-    let (style, cluster, samples, figures) =
-        (include_str!("page.css"), report.cluster(), grouped(totals.samples), figures(report));
+    let style = include_str!("page.css");
+    let cluster = report.cluster();
+    let samples = grouped(totals.samples);
+    let figures = figures(report);
     format!(
         r#"<!doctype html>
 <html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width, initial-scale=1">
@@ -177,7 +179,8 @@ fn nodes(report: &Report, time: &Axis) -> String {
 }
 
 fn shards(report: &Report) -> String {
-    let (totals, shards) = (&report.totals, &report.shards);
+    let totals = &report.totals;
+    let shards = &report.shards;
     let Some((first, last)) = shards.rows.first().zip(shards.rows.last()) else { return String::new() };
     let rates: Vec<_> =
         totals.owners.keys().map(|id| totals.load(|node| node.shards.get(id)).rates).collect();
@@ -190,8 +193,8 @@ fn shards(report: &Report) -> String {
     let axis = Axis { ends: [first[0].readable(), last[0].readable()], gaps: vec![false; rates.len()] };
     let mut rows: Vec<_> = rates.iter().map(|it| it.reads + it.writes).zip(&shards.rows).collect();
     rows.sort_by(|a, b| b.0.total_cmp(&a.0));
-    let (busiest, all) =
-        (table(shards, rows.iter().take(BUSIEST).map(|(_, row)| *row)), table(shards, &shards.rows));
+    let busiest = table(shards, rows.iter().take(BUSIEST).map(|(_, row)| *row));
+    let all = table(shards, &shards.rows);
     let chart = axis.stacked("Calls per second", Unit::Rate, &series);
     format!(
         "{chart}<h3>The busiest shards</h3>{busiest}<details><summary>All shards</summary>{all}</details>"

@@ -66,7 +66,8 @@ impl Report {
             .as_ref()
             .map(|it| format!("; the nodes cost {} {}", it.total, it.currency))
             .unwrap_or_default();
-        let (length, end) = (dates::length(period.length_ms()), dates::readable(period.end_ms));
+        let length = dates::length(period.length_ms());
+        let end = dates::readable(period.end_ms);
         format!("{length} until {end} UTC, {} covered{cost}", percent(self.totals.coverage()))
     }
 

@@ -20,7 +20,8 @@ pub(crate) fn order(samples: &[Identity]) -> Chain {
     chains.sort();
     // Only the numbers of boots order the samples around a restart of all nodes.
     let precedes = |a: &Chain, b: &Chain| {
-        let (a, b) = (&samples[a[0].1].nodes, &samples[b[0].1].nodes);
+        let a = &samples[a[0].1].nodes;
+        let b = &samples[b[0].1].nodes;
         a.iter().any(|a| b.iter().any(|b| a.node == b.node && a.boot < b.boot))
     };
     for mut at in 1..chains.len() {
@@ -104,7 +105,8 @@ pub(crate) struct Period {
 impl Period {
     /// Returns `None` if no time passes between the samples.
     pub(crate) fn of(ordered: &[(i64, usize)]) -> Option<Period> {
-        let (start_ms, end_ms) = (ordered.first()?.0, ordered.last()?.0);
+        let start_ms = ordered.first()?.0;
+        let end_ms = ordered.last()?.0;
         // With a second collector, half of the steps may be very short.
         let usual_ms = quantile(ordered.array_windows().map(|[a, b]| b.0 - a.0), 75)?;
         let step_ms_max = usual_ms.clamp(MINUTE_MS, 15 * MINUTE_MS) * 3 / 2;

@@ -145,8 +145,8 @@ impl Totals {
     }
 
     fn events_of(&self, node: &NodeTotals) -> impl Iterator<Item = String> {
-        let (gaps_ms, unknown_ms) =
-            (node.measured_ms - node.covered_ms, node.present_ms() - node.measured_ms);
+        let gaps_ms = node.measured_ms - node.covered_ms;
+        let unknown_ms = node.present_ms() - node.measured_ms;
         let events = [
             (
                 node.present.start > self.period.start_ms,

@@ -76,7 +76,8 @@ pub(super) enum Evidence {
 
 /// Examines the beginning of a JSON array. Without flags, Consul's pairs look like Synod's records.
 pub(super) fn evidence(mut head: &[u8]) -> Evidence {
-    let (mut document, mut evidence) = (Document::default(), Evidence::None);
+    let mut document = Document::default();
+    let mut evidence = Evidence::None;
     loop {
         let mut json = Vec::new();
         let taken = document.push(head, &mut json);

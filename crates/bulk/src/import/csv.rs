@@ -50,7 +50,9 @@ pub(super) struct Rows {
 
 impl Rows {
     pub(super) fn new(delimiter: u8) -> Rows {
-        let (state, row, field) = (State::Unquoted, Vec::new(), Field::default());
+        let state = State::Unquoted;
+        let row = Vec::new();
+        let field = Field::default();
         Rows { delimiter, state, row, field, row_bytes: 0, ends_with_return: None, lines: 0 }
     }
 
@@ -156,7 +158,8 @@ mod tests {
             let quote = |field: &String| format!("\"{}\"", field.replace('"', "\"\""));
             let line = |row: &Vec<String>| row.iter().map(quote).collect::<Vec<_>>().join(",") + &line_end;
             let text: String = table.iter().map(line).collect();
-            let (mut rows, mut read) = (Rows::new(b','), Vec::new());
+            let mut rows = Rows::new(b',');
+            let mut read = Vec::new();
             for mut piece in text.as_bytes().chunks(size) {
                 while let Some(row) = rows.push(&mut piece).unwrap() {
                     read.push(row);

@@ -186,7 +186,9 @@ mod tests {
     #[track_caller]
     fn check(text: &str, expected: &[&str]) {
         for size in [1, 2, 5, 4096] {
-            let (mut document, mut values, mut value) = (Document::default(), Vec::new(), Vec::new());
+            let mut document = Document::default();
+            let mut values = Vec::new();
+            let mut value = Vec::new();
             for mut piece in text.as_bytes().chunks(size) {
                 while !piece.is_empty() {
                     let taken = document.push(piece, &mut value);
@@ -197,7 +199,8 @@ mod tests {
                 }
             }
             assert_eq!(values, expected, "in pieces of {size} bytes");
-            assert!(!document.is_open() && value.is_empty());
+            assert!(!document.is_open());
+            assert!(value.is_empty());
         }
     }
 

@@ -97,7 +97,8 @@ impl Dump {
     }
 
     pub(super) fn on_end(&mut self, response: &Response) -> Result<(), Failure> {
-        let (pairs, count) = (std::mem::take(&mut self.pairs), number(&response.count).unwrap_or(0));
+        let pairs = std::mem::take(&mut self.pairs);
+        let count = number(&response.count).unwrap_or(0);
         if pairs == 0 && count > 0 {
             let why = format!("the dump counts {} but contains none", plural(count, "key"));
             return Err(malformed(why).hint(format!("dump them without --count-only: {COMPLETE_DUMP}")));

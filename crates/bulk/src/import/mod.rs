@@ -130,7 +130,8 @@ pub async fn run(args: &ImportArgs, context: &Context) -> Result<(), Failure> {
 /// Reads all records, and prints their number and their size.
 async fn count(args: &ImportArgs, input: &Input, context: &Context) -> Result<(), Failure> {
     let mut all = Records::begin(input.text(), args.reading.clone(), &args.file).await?;
-    let (mut records, mut bytes) = (0, 0);
+    let mut records = 0;
+    let mut bytes = 0;
     while let Some(entry) = all.next().await.map_err(|stop| stop.failure)? {
         records += 1;
         bytes += entry.bytes() as u64;
@@ -140,7 +141,8 @@ async fn count(args: &ImportArgs, input: &Input, context: &Context) -> Result<()
     if context.is_json() {
         return output::object(json!({ "records": records, "bytes": bytes, "dry_run": true }));
     }
-    let (records, bytes) = (plural(records, "record"), human_bytes(bytes));
+    let records = plural(records, "record");
+    let bytes = human_bytes(bytes);
     output::line(format!("would import {records} with {bytes} of keys and values; nothing was written"))
 }
 
@@ -153,7 +155,8 @@ async fn prepare(
     let begin = || Records::begin(input.text(), args.reading.clone(), &args.file);
     let mut records = begin().await?;
     let (client, timeline) = connect(context).await?;
-    let (format, selection) = (records.parser.format(), args.reading.selection());
+    let format = records.parser.format();
+    let selection = args.reading.selection();
     let job = Job { timeline, mark: input.mark(), format, selection };
     let (mut progress, mut mismatch) = Progress::open(args.progress_path(input)?, job)?;
     if progress.restart_recheck() {

@@ -61,7 +61,8 @@ impl Parser {
     pub(super) async fn begin(text: Text, options: ReadOptions, path: &Path) -> Result<Parser, Failure> {
         let is_stdin = path.as_os_str() == "-";
         let name = if is_stdin { "FILE".to_owned() } else { files::shell_word(path) };
-        let (mut pieces, mut notes) = (Pieces::new(text), Notes::default());
+        let mut pieces = Pieces::new(text);
+        let mut notes = Notes::default();
         let detected = detect(&mut pieces, &options, path, &name, &mut notes).await;
         let place = if is_stdin { "stdin".to_owned() } else { files::shown(path) };
         let Beginning { format, layout, skipped } = detected.map_err(|failure| failure.at(place))?;

@@ -190,7 +190,8 @@ impl Pieces {
                 self.may_be_cut = rows.is_in_unquoted_field();
                 return rows.finish().map_err(wrong);
             }
-            let (bytes, lines) = (buffer.len(), rows.lines());
+            let bytes = buffer.len();
+            let lines = rows.lines();
             let row = rows.push(&mut buffer).map_err(wrong)?;
             let taken = bytes - buffer.len();
             self.consume(taken, rows.lines() - lines);

@@ -165,7 +165,8 @@ struct WrittenSession {
 impl Progress {
     /// Starts without progress. Without a path, nothing is saved.
     fn new(path: Option<PathBuf>, job: Job) -> Progress {
-        let (place, also_done) = (FilePosition::default(), BTreeSet::new());
+        let place = FilePosition::default();
+        let also_done = BTreeSet::new();
         Progress { path, is_written: false, job, place, unsure: 0, also_done, block: None, session: None }
     }
 
@@ -206,7 +207,8 @@ impl Progress {
             }
         }
         let written: Written = serde_json::from_value(found).map_err(|_| damaged())?;
-        let (checksum, written) = (written.checksum, written.with_checksum());
+        let checksum = written.checksum;
+        let written = written.with_checksum();
         if checksum != written.checksum && (written.v, checksum) != (2, 0) {
             return Err(damaged());
         }

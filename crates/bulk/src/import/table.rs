@@ -134,7 +134,8 @@ impl Columns {
             let mut found = (0..header.len()).filter(|index| is_named(&header[*index].bytes, name));
             found.next().filter(|_| found.next().is_none()).ok_or(format!("two columns are named `{name}`"))
         };
-        let (key, value) = (find("key")?, find("value")?);
+        let key = find("key")?;
+        let value = find("value")?;
         let has_spaces = header.iter().skip(1).all(|field| field.bytes.starts_with(b" "));
         Ok(Columns { key, value, count: header.len(), used: used(header), has_header: true, has_spaces })
     }
@@ -209,7 +210,8 @@ impl Dialect {
     }
 
     fn with(delimiter: u8, mut head: &[u8], may_have_header: bool) -> (Fit, Dialect) {
-        let (mut parser, mut rows) = (Rows::new(delimiter), Vec::new());
+        let mut parser = Rows::new(delimiter);
+        let mut rows = Vec::new();
         while rows.len() < SAMPLE_ROWS {
             match parser.push(&mut head) {
                 Ok(Some(row)) => rows.push(row),

@@ -54,7 +54,8 @@ fn accepts(arguments: &str, text: &str, expected: &[(&str, &str)], note: &str) {
     let Outcome { records, notes, error } = read(arguments, text);
     let expected: Vec<Record> = expected.iter().map(|(key, value)| Record::new(*key, *value)).collect();
     assert_eq!((records, &error[..]), (expected, ""), "{text:?}");
-    assert!(notes.contains(note) && notes.is_empty() == note.is_empty(), "{text:?}: {notes}");
+    assert!(notes.contains(note), "{text:?}: {notes}");
+    assert_eq!(notes.is_empty(), note.is_empty(), "{text:?}: {notes}");
 }
 
 /// Checks that the text is refused after this number of records.
@@ -401,7 +402,8 @@ fn etcd(pairs: &[&str], rest: &str) -> String {
 
 #[test]
 fn nothing_of_an_incomplete_etcd_dump_is_written() {
-    let (both, note) = ([("a", "1"), ("b", "")], "etcd dump");
+    let both = [("a", "1"), ("b", "")];
+    let note = "etcd dump";
     accepts("-", &etcd(&[A, B], r#""count":2"#), &both, note);
     accepts("-", r#"{"header":{"revision":9}}"#, &[], note);
     let first_page = etcd(&[A], r#""more":true,"count":"2""#);

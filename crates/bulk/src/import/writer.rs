@@ -260,7 +260,9 @@ impl<'a> Writer<'a> {
         (id, first): (ClientId, Sequence),
         next_size: Size,
     ) -> Result<(), Failure> {
-        let (mut next, mut in_flight, mut failure) = (0, BTreeSet::<usize>::new(), None::<Failure>);
+        let mut next = 0;
+        let mut in_flight = BTreeSet::<usize>::new();
+        let mut failure = None::<Failure>;
         let mut ahead = Size { keys: 0, ..next_size };
         loop {
             while self.done().contains_key(&next) {
@@ -284,8 +286,9 @@ impl<'a> Writer<'a> {
             match event {
                 Ok(Event::Room) => {
                     self.client.set_session(id, Sequence(first.0 + next as u64))?;
-                    let (size, block, client) =
-                        (block.batches[next].size(), block.clone(), self.client.clone());
+                    let size = block.batches[next].size();
+                    let block = block.clone();
+                    let client = self.client.clone();
                     self.pipeline.send(size, async move { (next, block.write(next, &client).await) });
                     ahead.keys = (ahead.keys + size.keys).min(next_size.keys);
                     in_flight.insert(next);

@@ -65,7 +65,8 @@ impl Renewal {
 
 impl Dial for Renewal {
     fn dial(&self, address: &str, timeouts: Timeouts) -> BoxFuture<Channel, StdError> {
-        let (access, address) = (self.current(), address.to_owned());
+        let access = self.current();
+        let address = address.to_owned();
         let timeout = timeouts.call.unwrap_or(std::time::Duration::MAX);
         Box::pin(async move { Ok(access.channel(&address, timeout).await?) })
     }

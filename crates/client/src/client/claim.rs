@@ -249,7 +249,9 @@ async fn mismatch_if_taken(client: &Client, name: &[u8]) -> Option<Error> {
 
 /// Tries once. If the caller drops the future, an attempt that still succeeds is undone.
 async fn attempt(client: &Client, name: &[u8], value: &[u8], ttl: Duration) -> Result<Claim, Error> {
-    let (own, name, value) = (client.clone(), name.to_vec(), value.to_vec());
+    let own = client.clone();
+    let name = name.to_vec();
+    let value = value.to_vec();
     let (sender, answer) = oneshot::channel();
     client.spawn(async move {
         let taken = take(own, name, &value, ttl).await;

@@ -69,7 +69,8 @@ impl Calls {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let (hold, call) = (&AtomicU64::new(HOLD_MS), &call);
+        let hold = &AtomicU64::new(HOLD_MS);
+        let call = &call;
         self.call(0, |node| async move {
             let hold_ms = hold.load(Ordering::Relaxed);
             let answer = call(node, hold_ms).await;
@@ -104,7 +105,8 @@ impl Calls {
     }
 
     async fn submit(&self, to: GroupRef, kind: Kind) -> Result<Bytes, Error> {
-        let (group, generation) = (to.group.0, to.generation.0);
+        let group = to.group.0;
+        let generation = to.generation.0;
         let (Kind::Command(body) | Kind::Query(body)) = &kind;
         let bytes = body.len();
         let request =
@@ -124,7 +126,8 @@ impl Calls {
     {
         let (time_limit, access) =
             self.shared.with(|engine| (engine.options.timeout, engine.options.access.clone()));
-        let (end, mut within) = (Instant::now() + time_limit, TRY_TIMEOUT + wire::transfer_time(bytes));
+        let end = Instant::now() + time_limit;
+        let mut within = TRY_TIMEOUT + wire::transfer_time(bytes);
         // The reason that a node gives says more than that another one can't be reached.
         let mut reason = None;
         let mut untried = Vec::new().into_iter();

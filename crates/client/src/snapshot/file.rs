@@ -205,7 +205,8 @@ fn read_frame(from: &mut impl Read, progress: &Progress) -> Result<(Vec<u8>, u64
     let head: [u8; HEAD_BYTES] =
         read_up_to(from, HEAD_BYTES)?.try_into().map_err(|_| BackupFileError::Incomplete(progress.bytes))?;
     let [a, b, c, d, checksum @ ..] = head;
-    let (length, checksum) = (u32::from_le_bytes([a, b, c, d]) as usize, u64::from_le_bytes(checksum));
+    let length = u32::from_le_bytes([a, b, c, d]) as usize;
+    let checksum = u64::from_le_bytes(checksum);
     if length > BODY_BYTES_MAX {
         return Err(BackupFileError::Damaged(progress.bytes));
     }

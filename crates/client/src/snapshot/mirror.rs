@@ -77,7 +77,8 @@ impl MirrorCalls {
     }
 
     async fn send(&self, to: GroupRef, kind: Kind) -> Result<v1::SnapshotCallResponse, Error> {
-        let (group, generation) = (to.group.0, to.generation.0);
+        let group = to.group.0;
+        let generation = to.generation.0;
         let bytes = if let Kind::Command(command) = &kind { command.len() } else { 0 };
         let request = &v1::MirrorRequest { cluster: self.0.cluster(), group, generation, kind: Some(kind) };
         self.0.call(bytes, |mut node| async move { node.mirror(request.clone()).await }).await

@@ -180,7 +180,8 @@ impl Hold {
         let mut manifest = Manifest::new(shards, summaries)
             .map_err(|missing| Error::not_executed(ErrorKind::Precondition, missing.to_string()))?;
         for at in &self.groups {
-            let (mut after, mut is_done) = (None, false);
+            let mut after = None;
+            let mut is_done = false;
             while !is_done {
                 let ClusterSnapshotAnswer::Commits(commits, end) =
                     self.read(*at, ClusterSnapshotQuery::Commits { after }).await?
@@ -198,7 +199,9 @@ impl Hold {
     /// Releases the snapshot in the background. The future waits briefly for that, and needn't be polled.
     fn release(&mut self) -> impl Future<Output = ()> + use<> {
         self.keepers.abort_all();
-        let (calls, id, groups) = (self.calls.clone(), self.id, std::mem::take(&mut self.groups));
+        let calls = self.calls.clone();
+        let id = self.id;
+        let groups = std::mem::take(&mut self.groups);
         let (done, released) = tokio::sync::oneshot::channel::<()>();
         self.connection.spawn(async move {
             let release =

@@ -32,7 +32,8 @@ impl Restore {
             return Err(Error::not_executed(ErrorKind::Precondition, message));
         }
         let mut restore = Restore { calls: Calls::new(shared), backup: header.id, waiting: BTreeMap::new() };
-        let (revision, log_time) = (header.restored_revision(now_s), header.log_time);
+        let revision = header.restored_revision(now_s);
+        let log_time = header.log_time;
         // A shard can't move while it waits, so it is with one of the cluster's first groups. They are bound in
         // ascending order, so that only one of two different restores gets past the first.
         let first = routing.groups.iter().filter(|group| group.generation == Generation(1));
@@ -64,7 +65,8 @@ impl Restore {
     /// The same as for a write, except that the part may have been loaded whatever the error's outcome says. The
     /// call can be repeated.
     pub async fn load(&mut self, part: Part) -> Result<bool, Error> {
-        let (shard, is_last) = (part.shard, part.last);
+        let shard = part.shard;
+        let is_last = part.last;
         let lacking = self.waiting.get(&shard).filter(|(_, loaded)| is_last || *loaded < part.end());
         let Some((at, _)) = lacking else { return Ok(false) };
         match self.send(*at, RestoreCommand::Load { backup: self.backup, part: Box::new(part) }).await? {

@@ -40,7 +40,8 @@ async fn each_attempt_is_reported_with_its_node_and_number() {
 async fn a_slow_receiver_loses_attempts_and_holds_up_no_write() {
     let fake = Fake::in_memory(1);
     let client = fake.client().await;
-    let (mut slow, gone) = (client.attempts(), client.attempts());
+    let mut slow = client.attempts();
+    let gone = client.attempts();
     drop(gone);
     for _ in 0..5000 {
         client.put(b"k", b"v").await.unwrap();

@@ -27,27 +27,32 @@ async fn is_free(client: &Client) -> bool {
 #[tokio::test(start_paused = true)]
 async fn one_client_has_a_lock_until_it_releases_it() {
     let fake = Fake::in_memory(2);
-    let (one, other) = (fake.client().await, fake.client().await);
+    let one = fake.client().await;
+    let other = fake.client().await;
     let held = lock(&one).await;
     let refused = other.lock(NAME, ONCE).await.unwrap_err();
     assert_eq!(refused.kind, ErrorKind::Mismatch { version: held.token() });
     assert_eq!(refused.outcome, Outcome::Executed);
     // Renewals don't change the token, and outlive the time to live.
     sleep(seconds(60)).await;
-    assert!(held.is_held() && other.lock(NAME, ONCE).await.is_err());
+    assert!(held.is_held());
+    assert!(other.lock(NAME, ONCE).await.is_err());
     let waiting = tokio::spawn(async move { (lock(&other).await, Instant::now()) });
     sleep(seconds(10)).await;
     assert!(!waiting.is_finished());
-    let (token, released) = (held.token(), Instant::now());
+    let token = held.token();
+    let released = Instant::now();
     assert_eq!(held.release().await, Ok(true));
     let (next, got) = waiting.await.unwrap();
-    assert!(next.token() > token && got - released < seconds(2), "{:?}", got - released);
+    assert!(next.token() > token, "{:?}", got - released);
+    assert!(got - released < seconds(2), "{:?}", got - released);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_holder_that_vanishes_is_waited_out() {
     let fake = Fake::in_memory(1);
-    let (one, other) = (fake.client().await, fake.client().await);
+    let one = fake.client().await;
+    let other = fake.client().await;
     drop(lock(&one).await);
     let began = Instant::now();
     let short = ClaimOptions { wait: seconds(5), ..ONCE };
@@ -60,7 +65,8 @@ async fn a_holder_that_vanishes_is_waited_out() {
 #[tokio::test(start_paused = true)]
 async fn a_late_holder_renews_releases_and_writes_in_vain() {
     let fake = Fake::in_memory(2);
-    let (one, other) = (fake.client().await, fake.client().await);
+    let one = fake.client().await;
+    let other = fake.client().await;
     let late = lock(&one).await;
     // Somebody removes the key, and another client takes the lock.
     other.delete(NAME).await.unwrap();
@@ -72,7 +78,8 @@ async fn a_late_holder_renews_releases_and_writes_in_vain() {
     timeout(seconds(1), late.at_risk()).await.unwrap();
     assert!(!late.is_held());
     assert_eq!(late.release().await, Ok(false));
-    assert!(next.is_held() && !is_free(&one).await);
+    assert!(next.is_held());
+    assert!(!is_free(&one).await);
 }
 
 /// The holder stops before the cluster gives the lock to another client.
@@ -153,7 +160,8 @@ async fn who_gives_up_waiting_leaves_no_lock_behind() {
 #[tokio::test(start_paused = true)]
 async fn the_value_tells_who_leads() {
     let fake = Fake::in_memory(1);
-    let (one, other) = (fake.client().await, fake.client().await);
+    let one = fake.client().await;
+    let other = fake.client().await;
     let leads = one.campaign(b"scheduler", b"one", ClaimOptions::default()).await.unwrap();
     assert!(other.campaign(b"scheduler", b"other", ONCE).await.is_err());
     let found = other.get(b"scheduler", Consistency::Lease).await.unwrap().unwrap();
@@ -163,7 +171,8 @@ async fn the_value_tells_who_leads() {
 #[tokio::test(start_paused = true)]
 async fn waiting_goes_on_during_an_outage_and_ends_at_once_if_it_is_useless() {
     let fake = Fake::in_memory(1);
-    let (one, other) = (fake.client().await, fake.client().await);
+    let one = fake.client().await;
+    let other = fake.client().await;
     let held = lock(&one).await;
     let waiting = tokio::spawn(async move { lock(&other).await });
     sleep(seconds(2)).await;
@@ -181,7 +190,8 @@ async fn waiting_goes_on_during_an_outage_and_ends_at_once_if_it_is_useless() {
 #[tokio::test(start_paused = true)]
 async fn a_holder_notices_a_removed_key_long_before_its_next_renewal() {
     let fake = Fake::in_memory(1);
-    let (one, other) = (fake.client().await, fake.client().await);
+    let one = fake.client().await;
+    let other = fake.client().await;
     let held = one.lock(NAME, ClaimOptions { ttl: seconds(600), ..ONCE }).await.unwrap();
     assert_eq!(held.confirm().await, Ok(true));
     assert!(held.time_left() > seconds(449));

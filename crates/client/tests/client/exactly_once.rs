@@ -30,7 +30,8 @@ async fn an_answer_that_never_comes_is_asked_for_again() {
     fake.script(1, &[Act::ExecuteOnly]);
     assert_eq!(client.incr(b"n", 1).await.unwrap().value, 1);
     let seen = fake.writes();
-    assert!(seen.len() >= 2 && all_equal(&seen));
+    assert!(seen.len() >= 2);
+    assert!(all_equal(&seen));
 }
 
 #[tokio::test(start_paused = true)]
@@ -148,7 +149,8 @@ async fn closing_acknowledges_and_cancels() {
     let seen = fake.world.seen.lock().clone();
     let acked: std::collections::BTreeSet<_> =
         seen.iter().filter(|s| s.request.op == Op::Ack).map(|s| s.request.shard).collect();
-    assert!(acked.is_subset(&homes) && !acked.is_empty());
+    assert!(acked.is_subset(&homes));
+    assert!(!acked.is_empty());
     for ack in seen.iter().filter(|s| s.request.op == Op::Ack) {
         let before = seen.iter().filter(|s| s.request.shard == ack.request.shard);
         let newest = before.filter(|s| s.request.op != Op::Ack).map(|s| s.request.sequence).max();
@@ -199,7 +201,8 @@ async fn no_acknowledgement_takes_a_number_that_the_program_has_planned() {
     assert_eq!(fakecluster::sequences(&cluster.writes()), [5, 6, 9].map(Sequence));
     let (put, back) =
         tokio::join!(biased; client.put(b"a", b"2"), async { client.set_session(ClientId(7), Sequence(7)) });
-    assert!(put.is_ok() && back.is_err());
+    assert!(put.is_ok());
+    assert!(back.is_err());
 }
 
 #[tokio::test(start_paused = true)]

@@ -13,7 +13,8 @@ use wire::v1::Code;
 /// increments and its longest wait.
 fn adders(client: &Client, callers: usize, until: Instant) -> Vec<JoinHandle<(u64, Duration)>> {
     let adder = |client: Client| async move {
-        let (mut done, mut longest) = (0, Duration::ZERO);
+        let mut done = 0;
+        let mut longest = Duration::ZERO;
         while done == 0 || Instant::now() < until {
             let began = Instant::now();
             client.incr(b"count", 1).await.unwrap();
@@ -26,7 +27,8 @@ fn adders(client: &Client, callers: usize, until: Instant) -> Vec<JoinHandle<(u6
 }
 
 async fn assert_counted(client: &Client, adders: Vec<JoinHandle<(u64, Duration)>>) -> Duration {
-    let (mut total, mut longest) = (0, Duration::ZERO);
+    let mut total = 0;
+    let mut longest = Duration::ZERO;
     for adder in adders {
         let (done, waited) = adder.await.unwrap();
         total += done;
@@ -71,7 +73,8 @@ async fn a_silent_leader_is_left_after_half_a_second_and_its_late_answers_do_no_
     sleep(Duration::from_millis(500)).await;
     fake.resume(1);
     let gap = assert_counted(&client, adders).await;
-    assert!(gap > Duration::from_millis(490) && gap < Duration::from_millis(550), "{gap:?}");
+    assert!(gap > Duration::from_millis(490), "{gap:?}");
+    assert!(gap < Duration::from_millis(550), "{gap:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -80,7 +83,8 @@ async fn leaders_come_and_go() {
     let client = fake.client().await;
     let adders = adders(&client, 8, Instant::now() + Duration::from_millis(2500));
     for round in 0..5_u32 {
-        let (old, new) = (round % 3 + 1, (round + 1) % 3 + 1);
+        let old = round % 3 + 1;
+        let new = (round + 1) % 3 + 1;
         sleep(Duration::from_millis(200)).await;
         fake.kill(old);
         fake.elect(new);
@@ -168,7 +172,8 @@ async fn refusals_until_the_deadline_are_not_executed_and_named() {
 async fn p9_a_throttled_write_outlasts_its_timeout_only_while_its_outcome_is_unknown() {
     let increment = async |first: Act, last: &[Act]| {
         let fake = Fake::in_memory(1);
-        let (timeout, attempt_timeout) = (Duration::from_secs(1), Duration::from_millis(200));
+        let timeout = Duration::from_secs(1);
+        let attempt_timeout = Duration::from_millis(200);
         let client =
             Client::connect(ClientOptions { timeout, attempt_timeout, ..short(&fake) }).await.unwrap();
         fake.script(1, &[&[first][..], &[Act::ThrottleAfter(Duration::from_millis(170)); 30], last].concat());

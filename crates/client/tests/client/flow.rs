@@ -58,7 +58,8 @@ async fn threads_share_a_client() {
 async fn a_shard_is_not_run_ahead_of_by_more_than_its_window() {
     let fake = Fake::in_memory(1);
     let client = fake.client().await;
-    let (hot, cold) = (key_of(0), key_of(1));
+    let hot = key_of(0);
+    let cold = key_of(1);
     fake.pause(1);
     let caller = |client: Client, key: Vec<u8>| async move { client.incr(&key, 1).await.unwrap().value };
     let hot_callers: Vec<_> = (0..3000).map(|_| tokio::spawn(caller(client.clone(), hot.clone()))).collect();

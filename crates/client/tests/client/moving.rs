@@ -79,7 +79,8 @@ async fn a_move_costs_its_pause_and_a_few_milliseconds() {
 async fn a_call_that_waits_for_a_leader_follows_its_shard() {
     let fake = Fake::in_memory(2);
     let client = fake.client().await;
-    let (key, owner) = (key_of(0), fake.world.owners.lock()[0]);
+    let key = key_of(0);
+    let owner = fake.world.owners.lock()[0];
     fake.world.leaders.lock().insert(owner, 0);
     let waiting = tokio::spawn(async move { client.incr(&key, 1).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
@@ -95,7 +96,8 @@ async fn each_addition_counts_once_while_all_shards_move() {
     let adder = |shard: u16| {
         let client = client.clone();
         tokio::spawn(async move {
-            let (key, mut done) = (key_of(shard), 0);
+            let key = key_of(shard);
+            let mut done = 0;
             while Instant::now() < until {
                 client.incr(&key, 1).await.unwrap();
                 done += 1;
@@ -125,7 +127,8 @@ async fn a_scan_sees_every_key_once_while_shards_are_awaited_and_move() {
         client.put(key, b"v").await.unwrap();
     }
     let mut scan = client.scan(b"", ScanOptions { page: 5, ..ScanOptions::default() });
-    let (mut got, mut round) = (Vec::new(), 0_u32);
+    let mut got = Vec::new();
+    let mut round = 0_u32;
     while let Some(pairs) = scan.next_page().await.unwrap() {
         got.extend(pairs.into_iter().map(|pair| pair.key));
         round += 1;
@@ -194,7 +197,9 @@ async fn a_group_that_joins_is_found() {
     let fake = Fake::in_memory(1);
     let client = fake.client().await;
     let change = client.shardmaster().join(2, &[1, 2, 3], false).await.unwrap();
-    assert!(!change.already && change.config == 2 && !change.changes.is_empty());
+    assert!(!change.already);
+    assert_eq!(change.config, 2);
+    assert!(!change.changes.is_empty());
     assert!(client.shardmaster().join(2, &[1, 2, 3], false).await.unwrap().already);
     let error = client.shardmaster().join(2, &[1], false).await.unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::Precondition, Outcome::NotExecuted));

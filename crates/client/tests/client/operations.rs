@@ -15,7 +15,8 @@ async fn each_operation_does_what_it_says() {
     let put = client.put(b"k", b"one").await.unwrap();
     assert_eq!(put.length, 3);
     let appended = client.append(b"k", b"+two").await.unwrap();
-    assert!(appended.length == 7 && appended.version > put.version);
+    assert_eq!(appended.length, 7);
+    assert!(appended.version > put.version);
     for consistency in [Consistency::Linearizable, Consistency::Lease, Consistency::Stale] {
         let found = client.get(b"k", consistency).await.unwrap();
         assert_eq!(found, Some(Versioned { value: b"one+two".to_vec(), version: appended.version }));

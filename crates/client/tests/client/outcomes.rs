@@ -75,7 +75,8 @@ async fn run(steps: Vec<Step>, timeout: Duration, in_flight_max: usize) -> Resul
             Step::Write(shard) => {
                 let tag = String::from_utf8(key_of(shard)).unwrap();
                 let key = format!("{{{tag}}}{}", writes.len()).into_bytes();
-                let (client, of) = (client.clone(), key.clone());
+                let client = client.clone();
+                let of = key.clone();
                 let call = tokio::spawn(async move { (client.incr(&of, 1).await, Instant::now()) });
                 writes.push(Write { key, call });
             }

@@ -18,7 +18,8 @@ async fn filled(fake: &Fake) -> Client {
 /// Reads a key of each shard on another task, and checks the values.
 async fn is_atomic(client: &Client, shards: &[u16]) -> bool {
     let keys: Vec<_> = shards.iter().copied().map(key_of).collect();
-    let (client, asked) = (client.clone(), keys.clone());
+    let client = client.clone();
+    let asked = keys.clone();
     let read =
         tokio::spawn(async move { client.read_keys(&asked, Linearizable).await }).await.unwrap().unwrap();
     assert_eq!(Vec::from_iter(read.states.into_iter().map(|state| state.unwrap().value)), keys);
@@ -31,7 +32,8 @@ async fn a_read_is_atomic_while_one_group_has_all_keys() {
         let fake = Fake::in_memory(2);
         fake.world.is_terse.store(is_terse, Relaxed);
         let client = filled(&fake).await;
-        assert!(is_atomic(&client, &[]).await && is_atomic(&client, &[1, 0, 1]).await);
+        assert!(is_atomic(&client, &[]).await);
+        assert!(is_atomic(&client, &[1, 0, 1]).await);
         assert!(!is_atomic(&client, &[0, 7, 1]).await);
         fake.give_slowly(1, 2, Duration::from_millis(50));
         assert!(!is_atomic(&client, &[0, 1]).await);

@@ -20,7 +20,8 @@ async fn value(client: &Client, key: &[u8]) -> Option<Vec<u8>> {
 async fn keys_of_several_shards_change_in_one_step() {
     let fake = Fake::in_memory(2);
     let client = fake.client().await;
-    let (a, b) = (key_of(0), key_of(7));
+    let a = key_of(0);
+    let b = key_of(7);
     client.put(&a, b"10").await.unwrap();
     let transfer = Transaction::new().when_present(&a).incr(&a, -3).incr(&b, 3).get(&a).otherwise().get(&a);
     let reply = client.transact(transfer.clone()).await.unwrap();
@@ -58,7 +59,8 @@ async fn an_operation_that_cannot_be_done_is_named() {
     let error = client.transact(txn).await.unwrap_err();
     let kind = ErrorKind::TxnFailed { op: 1, error: TxnError::NotANumber };
     assert_eq!((error.kind, error.outcome, error.code()), (kind, Outcome::Executed, "NOT_A_NUMBER"));
-    assert!(error.message.contains("operation 2") && error.message.contains("\"word\""), "{error}");
+    assert!(error.message.contains("operation 2"), "{error}");
+    assert!(error.message.contains("\"word\""), "{error}");
     assert_eq!(value(&client, b"other").await, None, "it had no effect at all");
     let txn = Transaction::new().cas(b"word", None, b"x");
     assert_eq!(client.transact(txn).await.unwrap_err().code(), "MISMATCH");
@@ -106,14 +108,16 @@ async fn a_lost_reply_is_asked_for_again_and_not_run_again() {
     assert_eq!(reply.results[0], TxnResult::Number { value: 1 });
     assert_eq!(value(&client, b"log").await.unwrap(), b"x");
     let seen = fake.writes();
-    assert!(seen.len() == 3 && seen.iter().all(|s| s.bytes == seen[0].bytes));
+    assert_eq!(seen.len(), 3);
+    assert!(seen.iter().all(|s| s.bytes == seen[0].bytes));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_transaction_follows_its_home_shard() {
     let fake = Fake::in_memory(2);
     let client = fake.client().await;
-    let (home, other) = (key_of(0), key_of(1));
+    let home = key_of(0);
+    let other = key_of(1);
     client.put(&home, b"1").await.unwrap();
     fake.give(0, 2);
     client.transact(Transaction::new().copy(&home, &other).put(&other, b"2")).await.unwrap();

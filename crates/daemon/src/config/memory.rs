@@ -32,7 +32,8 @@ pub(super) fn fitted(config: &Config, program: Program, is_real: bool) -> (Bound
 
 /// Like [`fitted`], for a node with this many bytes of memory; 0 if that is unknown.
 fn fitted_to(config: &Config, program: Program, memory: u64) -> (Bounds, Limits) {
-    let (mut bounds, mut limits) = (config.bounds.clone(), config.limits.clone());
+    let mut bounds = config.bounds.clone();
+    let mut limits = config.limits.clone();
     if bounds.state_bytes == 0 {
         bounds.state_bytes = memory / SHARE;
     }
@@ -69,7 +70,8 @@ fn neighbours(config: &Config) -> u64 {
 
 /// Reduces bounds that have their default values to at most `most` bytes.
 fn shrink(bounds: &mut Bounds, limits: &mut Limits, most: u64) {
-    let (defaults, limit_defaults) = (Bounds::default(), Limits::default());
+    let defaults = Bounds::default();
+    let limit_defaults = Limits::default();
     let count = usize::try_from(most).unwrap_or(usize::MAX);
     for (bound, default) in
         [(&mut bounds.queue_bytes, defaults.queue_bytes), (&mut bounds.outbox_bytes, defaults.outbox_bytes)]
@@ -113,11 +115,13 @@ fn total_by_sysctl() -> Option<u64> {
 
 /// Returns the lowest memory limit of this process's cgroup and its ancestors, for cgroups of version 1 or 2.
 fn cgroup_limit(read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
-    let (groups, mounts) = (read(Path::new("/proc/self/cgroup"))?, read(Path::new("/proc/self/mountinfo"))?);
+    let groups = read(Path::new("/proc/self/cgroup"))?;
+    let mounts = read(Path::new("/proc/self/mountinfo"))?;
     // Lines like `4:memory:/a/b` (version 1) and `0::/a/b` (version 2).
     let hierarchies = groups.lines().filter_map(|line| {
         let mut fields = line.splitn(3, ':').skip(1);
-        let (controllers, path) = (fields.next()?, fields.next()?);
+        let controllers = fields.next()?;
+        let path = fields.next()?;
         match controllers {
             "" => Some(("cgroup2", path, &["memory.max", "memory.high"][..])),
             _ if controllers.split(',').any(|name| name == "memory") => {
@@ -141,7 +145,8 @@ fn directories(mounts: &str, kind: &str, cgroup: &str) -> Vec<PathBuf> {
     let found = mounts.lines().find_map(|line| {
         let (mount, file_system) = line.split_once(" - ")?;
         let mut fields = mount.split(' ').skip(3);
-        let (root, point) = (fields.next()?, fields.next()?);
+        let root = fields.next()?;
+        let point = fields.next()?;
         let mut words = file_system.split(' ');
         let is_kind = words.next() == Some(kind);
         let has_memory = kind == "cgroup2" || words.next_back()?.split(',').any(|option| option == "memory");

@@ -316,7 +316,8 @@ impl Config {
                 self.nodes.len()
             ));
         }
-        let (client, http) = (&self.listen.client, &self.listen.http);
+        let client = &self.listen.client;
+        let http = &self.listen.http;
         let has_tokens = is_set(&self.auth.token_file) || is_set(&self.auth.file);
         let has_tls = self.tls.mode(Port::Client) == Mode::Require;
         let asks_clients = has_tokens || has_tls && is_set(&self.tls.client_ca);

@@ -108,7 +108,8 @@ fn units_reach_the_limits() {
     let config = read(&text).unwrap();
     assert_eq!(config.bounds.batch_bytes, 2 << 20);
     assert_eq!(config.limits.heartbeat_us, 20_000);
-    assert!(!config.limits.leases && config.faults);
+    assert!(!config.limits.leases);
+    assert!(config.faults);
 }
 
 #[test]
@@ -161,7 +162,8 @@ fn addresses_that_nobody_can_connect_to_are_found() {
     }
     for (wrong, why) in [("0.0.0.0:1", "[listen]"), ("[::]:1", "[listen]"), ("::1:1", "brackets: [::1]:1")] {
         let (key, reason) = reachable(wrong).unwrap_err();
-        assert!(key == "nodes.0.client" && reason.contains(why), "{key}: {reason}");
+        assert_eq!(key, "nodes.0.client", "{key}: {reason}");
+        assert!(reason.contains(why), "{key}: {reason}");
     }
 }
 

@@ -62,7 +62,8 @@ mod tests {
     #[test]
     fn what_lacks_a_number_or_a_unit_is_refused() {
         for text in ["", "5", "ms", "5 parsecs", "-1s", "5mib"] {
-            assert!(parse_time(text).is_err() && parse_size(text).is_err(), "{text:?}");
+            assert!(parse_time(text).is_err(), "{text:?}");
+            assert!(parse_size(text).is_err(), "{text:?}");
         }
         assert!(parse_size("99999999999GiB").unwrap_err().contains("too large"));
     }

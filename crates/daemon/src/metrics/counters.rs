@@ -29,7 +29,8 @@ fn counters<'a>(
     node: &'a Counters,
     ports: &'a PortContext,
 ) -> [(&'static str, &'static str, &'a AtomicU64); 21] {
-    let (closed, audit) = (&ports.closed, &ports.security.audit);
+    let closed = &ports.closed;
+    let audit = &ports.security.audit;
     [
         ("access_refusals", "Connections and calls refused by TLS or access control", &audit.refusals),
         ("audit_suppressed", "Repeated or excess lines left out of the audit log", &audit.suppressed),

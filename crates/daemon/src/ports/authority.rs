@@ -136,7 +136,8 @@ impl AuthorityFilter {
 
     fn begin_frame(&mut self, frame: [u8; FRAME_HEAD_BYTES]) {
         self.payload = usize::from(frame[0]) << 16 | usize::from(frame[1]) << 8 | usize::from(frame[2]);
-        let (kind, flags) = (frame[3], frame[4]);
+        let kind = frame[3];
+        let flags = frame[4];
         let prefix = usize::from(flags & PADDED != 0) + if flags & PRIORITY == 0 { 0 } else { 5 };
         self.at = match kind {
             _ if self.payload == 0 => head(),
@@ -267,7 +268,8 @@ mod tests {
     /// pieces of any size.
     fn passed(bytes: &[u8]) -> (Vec<u8>, bool) {
         let mut results = [1, 2, 7, 4096].map(|size| {
-            let (mut filter, mut bytes) = (AuthorityFilter::new(), bytes.to_vec());
+            let mut filter = AuthorityFilter::new();
+            let mut bytes = bytes.to_vec();
             for piece in bytes.chunks_mut(size) {
                 filter.pass(piece);
             }

@@ -232,7 +232,9 @@ mod tests {
         let connections = Arc::new(Connections::new(9, 4 * MIB));
         let backlog = Backlog::new(4 * MIB, connections.clone());
         let open = || Some(connections.enter().unwrap().connection);
-        let (one, other, third) = (open(), open(), open());
+        let one = open();
+        let other = open();
+        let third = open();
         let first = backlog.hold(3 * MIB, one.clone()).await;
         let mut second = Box::pin(backlog.hold(3 * MIB, one));
         assert!(is_pending(second.as_mut()));
@@ -278,7 +280,8 @@ mod tests {
             lengths.push(data.len());
             received.extend_from_slice(&data);
         }
-        assert!(received == bytes && slices.is_end_stream());
+        assert_eq!(received, bytes);
+        assert!(slices.is_end_stream());
         assert_eq!(lengths, [SLICE_BYTES, SLICE_BYTES, SLICE_BYTES, 5]);
     }
 

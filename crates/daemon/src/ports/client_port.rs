@@ -287,6 +287,7 @@ mod tests {
         assert!(response.headers().values().map(|value| value.len()).sum::<usize>() < 7_500);
         let short = Status::from_header_map(response.headers()).unwrap();
         assert_eq!(short.code(), Code::InvalidArgument);
-        assert!(short.message().starts_with('🦀') && short.metadata().contains_key("synod-code"));
+        assert!(short.message().starts_with('🦀'));
+        assert!(short.metadata().contains_key("synod-code"));
     }
 }

@@ -308,13 +308,16 @@ mod tests {
     #[tokio::test]
     async fn the_connection_that_was_idle_the_longest_makes_room() {
         let connections = Connections::new(3, 1 << 20);
-        let (busy, first, second) = (enter(&connections), enter(&connections), enter(&connections));
+        let busy = enter(&connections);
+        let first = enter(&connections);
+        let second = enter(&connections);
         let call = UnderWay::new(busy.clone());
         busy.pass(Duration::from_secs(20));
         second.pass(Duration::from_secs(20));
         first.pass(Duration::from_secs(2));
         let third = connections.enter().unwrap();
-        assert!(third.made_room && third.connection.over().is_none());
+        assert!(third.made_room);
+        assert!(third.connection.over().is_none());
         second.closed().await;
         drop(call);
         let fourth = enter(&connections);
@@ -342,7 +345,9 @@ mod tests {
     #[tokio::test]
     async fn who_takes_nothing_while_answers_wait_is_closed() {
         let connections = Connections::new(3, 1 << 20);
-        let (idle, slow, still) = (enter(&connections), enter(&connections), enter(&connections));
+        let idle = enter(&connections);
+        let slow = enter(&connections);
+        let still = enter(&connections);
         slow.waits(true);
         still.waits(true);
         still.pass(STALLED);

@@ -119,7 +119,8 @@ impl LimitedConnection {
         protocol: Protocol,
         context: Arc<PortContext>,
     ) -> LimitedConnection {
-        let (watched, connection) = (context.clone(), place.connection.clone());
+        let watched = context.clone();
+        let connection = place.connection.clone();
         let closing = Box::pin(async move {
             tokio::select! {
                 biased;
@@ -141,7 +142,8 @@ impl LimitedConnection {
 
     /// Performs the TLS handshake, if there is one. The time limit for the greeting covers it.
     pub(crate) async fn open(mut self) -> io::Result<Served<Arc<Connection>>> {
-        let (security, connection) = (self.context.security.clone(), self.place.connection.clone());
+        let security = self.context.security.clone();
+        let connection = self.place.connection.clone();
         let port = match self.protocol {
             Protocol::Grpc => Port::Client,
             Protocol::Http => Port::Http,

@@ -124,7 +124,8 @@ impl Bound {
             // The limit of connections also limits the handshakes.
             let mut handshakes = JoinSet::new();
             loop {
-                let (connection, connections) = (client.next().await, connections.clone());
+                let connection = client.next().await;
+                let connections = connections.clone();
                 while handshakes.try_join_next().is_some() {}
                 handshakes.spawn(async move {
                     if let Ok(opened) = connection.open().await {

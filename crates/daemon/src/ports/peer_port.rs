@@ -79,7 +79,8 @@ impl PeerTransport {
         connector.set_connect_timeout(endpoint.get_connect_timeout());
         let security = self.security.clone();
         let dial = move |uri: Uri| -> Dialing {
-            let (security, connector) = (security.clone(), connector.clone());
+            let security = security.clone();
+            let connector = connector.clone();
             Box::pin(async move {
                 let address = uri.authority().map(ToString::to_string).unwrap_or_default();
                 let tcp = connector.oneshot(uri).await.map_err(io::Error::other)?;
@@ -110,7 +111,8 @@ async fn accept_all(
         {
             oldest.abort();
         }
-        let (security, opened) = (security.clone(), opened.clone());
+        let security = security.clone();
+        let opened = opened.clone();
         by_age.push_back(handshakes.spawn(async move {
             if let Ok(connection) = accept(&security, tcp).await {
                 let _stopping = opened.send(Ok(connection)).await;

@@ -85,7 +85,8 @@ mod tests {
         // This thread doesn't serve the port.
         assert!(fetch(&port, "/livez").starts_with("HTTP/1.1 200"));
         let ready = fetch(&port, "/readyz");
-        assert!(ready.starts_with("HTTP/1.1 503") && ready.ends_with(REASON), "{ready}");
+        assert!(ready.starts_with("HTTP/1.1 503"), "{ready}");
+        assert!(ready.ends_with(REASON), "{ready}");
         assert!(fetch(&port, "/metrics").starts_with("HTTP/1.1 503"));
 
         // A silent client doesn't hold up the node.

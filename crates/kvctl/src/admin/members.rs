@@ -117,7 +117,8 @@ pub(crate) async fn change(change: &Change, args: &MembersArgs, context: &Contex
 /// Describes what a change does to each group, one per line.
 fn announcement(groups: &[GroupMembers]) -> String {
     let lines = groups.iter().filter(|group| !group.settled).map(|group| {
-        let (before, after) = (names(&group.voters), names(&group.desired));
+        let before = names(&group.voters);
+        let after = names(&group.desired);
         let new: Vec<u32> =
             group.desired.iter().copied().filter(|node| !group.voters.contains(node)).collect();
         let copy = match new.as_slice() {
@@ -186,7 +187,8 @@ pub(crate) async fn list(context: &Context) -> Result<(), Failure> {
         let leader = if group.leader == 0 { "unknown".to_owned() } else { format!("n{}", group.leader) };
         let state = if group.settled { "as desired" } else { &group.progress };
         let state = format!("{state}{}", if group.pinned { ", pinned" } else { "" });
-        let (voters, standbys) = (names(&group.voters), names(&group.standbys));
+        let voters = names(&group.voters);
+        let standbys = names(&group.standbys);
         table.add_row([group_name(group.group), leader, voters, standbys, names(&group.desired), state]);
     }
     output::line(table.to_string())?;

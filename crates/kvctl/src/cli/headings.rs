@@ -62,7 +62,8 @@ pub(crate) trait Headings {
 
 impl Headings for Command {
     fn with_headings(self) -> Command {
-        let (header, literal) = (self.get_styles().get_header(), self.get_styles().get_literal());
+        let header = self.get_styles().get_header();
+        let literal = self.get_styles().get_literal();
         let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
         let _ = writeln!(template, "\n{header}Examples:{header:#}");
         for (name, line, effect) in EXAMPLES {
@@ -144,9 +145,12 @@ mod tests {
     fn the_help_begins_with_the_demo_and_names_the_other_programs() {
         let help = Cli::command().render_long_help().to_string();
         let lines: Vec<&str> = help.lines().collect();
-        assert!(lines[4] == "Examples:" && lines[5].starts_with("  kvctl demo "), "{help}");
+        assert_eq!(lines[4], "Examples:", "{help}");
+        assert!(lines[5].starts_with("  kvctl demo "), "{help}");
         assert_eq!(lines[12..14], ["Key commands:", "  get         Read a key"], "{help}");
-        assert!(help.contains("kvmirror") && help.contains("kvmon"), "{help}");
-        assert!(help.contains("--endpoints") && help.contains("Exit codes:"), "{help}");
+        assert!(help.contains("kvmirror"), "{help}");
+        assert!(help.contains("kvmon"), "{help}");
+        assert!(help.contains("--endpoints"), "{help}");
+        assert!(help.contains("Exit codes:"), "{help}");
     }
 }

@@ -229,7 +229,8 @@ mod tests {
         for line in ["replicaof a", "catalog", "node save", "member update", "del a --force", "get a --order"]
         {
             let report = report(line);
-            assert!(!report.contains("tip:") && !report.contains("hint:"), "{line}: {report}");
+            assert!(!report.contains("tip:"), "{line}: {report}");
+            assert!(!report.contains("hint:"), "{line}: {report}");
         }
     }
 
@@ -238,7 +239,8 @@ mod tests {
         let key = "-----BEGIN PRIVATE KEY-----\nMIIEvQIBADANBg\n-----END PRIVATE KEY-----";
         let error = refused(&["put", "tls/key", key]);
         let text = without_values(error.render().to_string(), &error);
-        assert!(!text.contains("MIIE") && text.contains("-----BEGIN P…"), "{text}");
+        assert!(!text.contains("MIIE"), "{text}");
+        assert!(text.contains("-----BEGIN P…"), "{text}");
         let error = refused(&["bench", "--value-bytes", "9999999999"]);
         assert!(without_values(error.render().to_string(), &error).contains("--value-bytes <N>"));
         let error = refused(&["get", "a", "--colour"]);

@@ -103,7 +103,8 @@ mod tests {
     #[track_caller]
     fn refused(line: &str, why: &str) {
         let refused = check(line).map(drop).unwrap_err();
-        assert!(refused.exit != 0 && refused.output.contains(why), "{line}: {refused:?}");
+        assert!(refused.exit != 0, "{line}: {refused:?}");
+        assert!(refused.output.contains(why), "{line}: {refused:?}");
     }
 
     #[test]

@@ -60,7 +60,8 @@ async fn print(mut scan: Listing<'_>, args: &ExportArgs) -> Result<(), Failure> 
     }
     durable::sync_stdout()?;
     progress.finish_and_clear();
-    let (records, seconds) = (progress.position(), began.elapsed().as_secs_f64());
+    let records = progress.position();
+    let seconds = began.elapsed().as_secs_f64();
     let rate = if seconds > 0.0 { records as f64 / seconds } else { 0.0 };
     let records = plural(records, "record");
     if lost > 0 {

@@ -90,7 +90,8 @@ pub(crate) async fn log(command: &LogCommand, context: &Context) -> Result<(), F
     let node = replica_to_ask(args.group, wanted, context).await?;
     let ask = |range: Range<u64>| {
         let limit = u32::try_from(range.end - range.start).unwrap_or(u32::MAX);
-        let (from, to) = (range.start, range.end);
+        let from = range.start;
+        let to = range.end;
         let request = LogRequest { group: args.group, from, to, limit, ..LogRequest::default() };
         call_node(node.clone(), reach.clone(), move |mut admin| async move {
             admin.log(request).await.map(with_retries)

@@ -127,7 +127,8 @@ pub(crate) async fn swap(args: &SwapArgs, context: &Context) -> Result<(), Failu
         let json = |key, existed| json!({ "key": json_bytes(key), "existed": existed });
         output::object(json!({ "swapped": [json(a, a_existed), json(b, b_existed)] }))?;
     }
-    let (a, b) = (quoted(a), quoted(b));
+    let a = quoted(a);
+    let b = quoted(b);
     let text = match (a_existed, b_existed) {
         (false, false) => {
             return Err(Failure::new(Exit::NotFound, "NOT_FOUND", format!("{a} and {b} are absent")));

@@ -73,7 +73,9 @@ async fn remove_pages(client: &Client, prefix: &[u8], progress: &Progress) -> Re
     }));
     let mut batches = Batches::new(client.routing().await.shards);
     let mut pipeline = Pipeline::new(IN_FLIGHT_KEYS);
-    let (mut is_scanned, mut sent, mut result) = (false, 0_u64, Ok(()));
+    let mut is_scanned = false;
+    let mut sent = 0_u64;
+    let mut result = Ok(());
     // After a failure, the batches in flight still end, so that their keys are counted.
     while !pipeline.is_empty() || result.is_ok() && !(is_scanned && batches.ready.is_empty()) {
         let wanted = batches.ready.front().filter(|_| result.is_ok()).map(Batch::size);

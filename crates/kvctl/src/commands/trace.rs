@@ -130,7 +130,9 @@ fn show(line: &Line, is_json: bool) -> Result<(), Failure> {
 /// Formats a time as hours, minutes, seconds and milliseconds in UTC, like the logs of the nodes.
 pub(crate) fn time_of_day(unix_us: u64) -> String {
     let ms = unix_us / 1000 % 86_400_000;
-    let (s, m, h) = (ms / 1000, ms / 60_000, ms / 3_600_000);
+    let s = ms / 1000;
+    let m = ms / 60_000;
+    let h = ms / 3_600_000;
     format!("{h:02}:{:02}:{:02}.{:03}", m % 60, s % 60, ms % 1000)
 }
 

@@ -216,7 +216,8 @@ async fn follow(
     reader_tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // A command may have other effects than its output.
     let needs_reader = args.command.is_empty() && supervisor::is_pipe(io::stdout().as_fd());
-    let (mut outage, mut left) = (Outage::default(), args.count.unwrap_or(u64::MAX));
+    let mut outage = Outage::default();
+    let mut left = args.count.unwrap_or(u64::MAX);
     while left > 0 {
         let event = tokio::select! {
             biased;

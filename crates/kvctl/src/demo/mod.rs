@@ -108,7 +108,9 @@ pub(crate) async fn run(args: &DemoArgs, flags: &Flags) -> Result<(), Failure> {
             let took = began.elapsed();
             let intro = async {
                 let console = if args.wants_console() { demo.console_address().await } else { None };
-                let (demo, first, place) = (&demo, &configs[0], &place);
+                let demo = &demo;
+                let first = &configs[0];
+                let place = &place;
                 Intro { demo, first, place, took, moved, console }.show(&then, settings.output).await
             };
             let shown = tokio::select! {

@@ -30,7 +30,8 @@ pub(super) fn secure(
     nodes: &[Peer],
     configs: &mut [NodeConfig],
 ) -> Result<(), Failure> {
-    let (directory, access) = (home.path().join(CERTS), home.path().join(ACCESS_FILE));
+    let directory = home.path().join(CERTS);
+    let access = home.path().join(ACCESS_FILE);
     let terms = Terms { days: AUTHORITY_DAYS, renew: false };
     certs::create(&directory, CLUSTER, nodes, &[], terms)?;
     Authority::open(&directory)?.user(USER, terms)?;

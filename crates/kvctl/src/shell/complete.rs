@@ -17,7 +17,8 @@ impl Verbs {
     fn candidates(&self, before: &str) -> (usize, Vec<String>) {
         let start = before.rfind([' ', ';']).map_or(0, |at| at + 1);
         let command_start = before.rfind(';').map_or(0, |at| at + 1);
-        let (earlier, word) = (&before[command_start..start], &before[start..]);
+        let earlier = &before[command_start..start];
+        let word = &before[start..];
         let mut command = &self.0;
         for verb in earlier.split([' ', ';']).filter(|word| !word.is_empty() && !word.starts_with('-')) {
             // An argument isn't a subcommand, so the command stays the same.

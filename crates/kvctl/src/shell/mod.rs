@@ -59,7 +59,8 @@ impl Shell {
     /// Creates a shell for the demo cluster in `demo`, or for the cluster in the settings.
     pub(crate) fn new(flags: &Flags, demo: Option<&Path>, parent_pipe: Option<Rc<ParentDeathPipe>>) -> Shell {
         let demo = demo.map(Path::to_owned);
-        let (flags, connected) = (flags.clone(), Connected::default());
+        let flags = flags.clone();
+        let connected = Connected::default();
         let leaders = attempts::Leaders::default();
         Shell { flags, demo, parent_pipe, stdin_is_free: false, console: None, connected, leaders }
     }

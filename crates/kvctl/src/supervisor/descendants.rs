@@ -109,7 +109,8 @@ pub(super) fn topmost_with(argument: &str) -> Vec<Pid> {
         let line = fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).unwrap_or_default();
         line.split(|byte| *byte == 0).nth(1) == Some(argument.as_bytes())
     };
-    let (mut found, mut covered) = (Vec::new(), BTreeSet::new());
+    let mut found = Vec::new();
+    let mut covered = BTreeSet::new();
     for process in list(&[]).unwrap_or_default() {
         if !covered.contains(&process.parent) {
             if !has_argument(&process.pid) {
@@ -138,7 +139,8 @@ fn below(root: Pid, table: impl Iterator<Item = Process>) -> Vec<Process> {
     for process in table {
         children.entry(process.parent).or_default().push(process);
     }
-    let (mut found, mut parents) = (Vec::new(), vec![root]);
+    let mut found = Vec::new();
+    let mut parents = vec![root];
     while let Some(parent) = parents.pop() {
         for child in children.remove(&parent.as_raw_nonzero().get()).unwrap_or_default() {
             parents.push(child.pid);
@@ -154,7 +156,8 @@ fn parse(stat: &str) -> Option<Process> {
     let pid = Pid::from_raw(stat.split_once(' ')?.0.parse().ok()?)?;
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
     let is_stopped = fields.next()? == "T";
-    let (parent, group) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+    let parent = fields.next()?.parse().ok()?;
+    let group = fields.next()?.parse().ok()?;
     let signal = fields.nth(52 - 6).and_then(|field| field.parse().ok());
     Some(Process {
         pid,

@@ -52,7 +52,8 @@ struct Guard {
 pub(crate) fn run_if_guard() -> Option<ExitCode> {
     let mut arguments = env::args_os().skip(1);
     arguments.next().filter(|first| first == ARGUMENT)?;
-    let (program, arguments) = (arguments.next()?, arguments.collect::<Vec<_>>());
+    let program = arguments.next()?;
+    let arguments = arguments.collect::<Vec<_>>();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     Some(match runtime.and_then(|runtime| runtime.block_on(run(&program, &arguments))) {
         Ok(()) => ExitCode::SUCCESS,

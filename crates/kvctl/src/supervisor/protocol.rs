@@ -66,7 +66,8 @@ impl Link {
     /// Sends the stdin of the command to the guard.
     pub(super) fn to_guard(socket: net::UnixStream, stdin: BorrowedFd<'_>) -> io::Result<Link> {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let (mut control, descriptors) = (SendAncillaryBuffer::new(&mut space), [stdin]);
+        let mut control = SendAncillaryBuffer::new(&mut space);
+        let descriptors = [stdin];
         control.push(SendAncillaryMessage::ScmRights(&descriptors));
         sendmsg(&socket, &[IoSlice::new(b"\n")], &mut control, SendFlags::empty())?;
         Link::new(socket)
@@ -125,7 +126,8 @@ mod tests {
     #[tokio::test]
     async fn a_drained_link_takes_more_than_its_buffer() {
         let (one, other) = net::UnixStream::pair().unwrap();
-        let (mut sender, mut receiver) = (Link::new(one).unwrap(), Link::new(other).unwrap());
+        let mut sender = Link::new(one).unwrap();
+        let mut receiver = Link::new(other).unwrap();
         let sent = async {
             for _ in 0..1000 {
                 sender.send("x".repeat(1000)).await;

@@ -36,7 +36,8 @@ fn keys_are_read_and_removed_by_prefix() {
     );
     assert_eq!(run(&cluster, &["scan"]).1, "other\tstays\n");
     let (code, _, stderr) = run(&cluster, &["del", "--prefix", ""]);
-    assert!(code == 2 && stderr.contains("`kvctl del --all`"), "{code}: {stderr}");
+    assert_eq!(code, 2, "{code}: {stderr}");
+    assert!(stderr.contains("`kvctl del --all`"), "{code}: {stderr}");
     assert_eq!(run(&cluster, &["del", "--all", "other"]).0, 2);
     run(&cluster, &["put", "", "the empty key"]);
     assert_eq!(run(&cluster, &["del", "--all"]).1, "2 keys removed\n");
@@ -76,7 +77,8 @@ fn get_with_a_prefix_takes_the_flags_of_scan() {
     assert_eq!(run(&cluster, &["get", "", "--prefix", "--limit", "1"]).1, "user/a\t1\n");
     assert_eq!(run(&cluster, &["scan", "--prefix", "z"]).1, "zone\t3\n");
     let (code, _, stderr) = run(&cluster, &["get", "zone", "--keys-only"]);
-    assert!(code == 2 && stderr.contains("need --prefix"), "{code}: {stderr}");
+    assert_eq!(code, 2, "{code}: {stderr}");
+    assert!(stderr.contains("need --prefix"), "{code}: {stderr}");
 }
 
 /// Returns the time to live of a key in hours, rounded up.
@@ -139,11 +141,13 @@ fn other_stores_commands_work_or_are_explained() {
         (&["put", "a"], "hint: - as the value reads stdin"),
     ] {
         let (code, _, stderr) = run(&cluster, words);
-        assert!(code == 2 && stderr.contains(part), "{words:?}: {stderr}");
+        assert_eq!(code, 2, "{words:?}: {stderr}");
+        assert!(stderr.contains(part), "{words:?}: {stderr}");
     }
     let key = "-----BEGIN PRIVATE KEY-----\nMIIEvQIBADANBg\n-----END PRIVATE KEY-----";
     let (code, _, stderr) = run(&cluster, &["put", "tls/key", key]);
-    assert!(code == 2 && !stderr.contains("MIIE"), "{stderr}");
+    assert_eq!(code, 2, "{stderr}");
+    assert!(!stderr.contains("MIIE"), "{stderr}");
     let (code, stdout, _) = run_with(&cluster, &["shell"], b"kvctl get a\n");
     assert_eq!((code, stdout.as_str()), (0, "1\n"));
 }
@@ -157,10 +161,8 @@ fn exit_codes_tell_what_happened() {
     run(&cluster, &["put", "a", "b"]);
     let (code, _, stderr) = run(&cluster, &["cas", "a", "x", "y"]);
     assert_eq!(code, 4);
-    assert!(
-        stderr.starts_with("error[MISMATCH]: ") && stderr.contains("outcome: nothing was written\n"),
-        "{stderr}"
-    );
+    assert!(stderr.starts_with("error[MISMATCH]: "), "{stderr}");
+    assert!(stderr.contains("outcome: nothing was written\n"), "{stderr}");
     assert_eq!(run(&cluster, &["incr", "a"]).0, 4);
 
     let (code, _, stderr) = run_with(&cluster, &["put", "a", "-"], &vec![0; (8 << 20) + 1]);
@@ -196,7 +198,8 @@ fn what_is_exported_is_imported_byte_for_byte() {
 #[test]
 fn an_empty_backup_is_called_empty() {
     let (code, _, stderr) = run_with(&Fake::start(1), &["backup", "restore", "-"], b"");
-    assert!(code == 9 && stderr.starts_with("error[BAD_BACKUP]: the input is empty\n"), "{code} {stderr}");
+    assert_eq!(code, 9, "{code} {stderr}");
+    assert!(stderr.starts_with("error[BAD_BACKUP]: the input is empty\n"), "{code} {stderr}");
 }
 
 #[test]

@@ -117,13 +117,15 @@ fn a_table_for_spreadsheets_comes_back_as_it_was() {
     let before = run(&cluster, &["scan"]).1;
     let (code, table, stderr) = run(&cluster, &["export", "--format", "csv"]);
     assert_eq!(code, 0, "{stderr}");
-    assert!(table.starts_with("\u{feff}key,value\r\n") && table.contains("\"=\"\"007\"\"\""), "{table}");
+    assert!(table.starts_with("\u{feff}key,value\r\n"), "{table}");
+    assert!(table.contains("\"=\"\"007\"\"\""), "{table}");
     let other = Fake::start(1);
     let (code, _, stderr) = run_with(&other, &["import", "-"], table.as_bytes());
     assert_eq!((code, run(&other, &["scan"]).1), (0, before), "{stderr}");
     assert_eq!(run_with(&cluster, &["put", "z", "-"], b"\xff").0, 0);
     let (code, _, stderr) = run(&cluster, &["export", "--format", "csv"]);
-    assert!(code == 1 && stderr.contains("record of z isn't UTF-8"), "{code} {stderr}");
+    assert_eq!(code, 1, "{code} {stderr}");
+    assert!(stderr.contains("record of z isn't UTF-8"), "{code} {stderr}");
 }
 
 #[test]
@@ -148,7 +150,8 @@ fn what_is_no_record_is_named_before_anything_is_written() {
         ("pairs.json", br#"[["a","b"]]"#, "hint: --format pairs "),
     ] {
         let (code, stderr) = import(&cluster, directory.path(), name, saved);
-        assert!(code == 2 && stderr.contains(reason), "{name}: {code} {stderr}");
+        assert_eq!(code, 2, "{name}: {code} {stderr}");
+        assert!(stderr.contains(reason), "{name}: {code} {stderr}");
         assert!(!directory.path().join(format!("{name}.kvctl-import")).exists(), "{name}: nothing was done");
     }
     assert_eq!(run(&cluster, &["scan"]).1, "");
@@ -215,7 +218,8 @@ fn an_exported_record_that_looks_like_a_header_is_imported_again() {
         [("key\tvalue\n", ""), ("key\tvalue\nz\t1\n", "\n"), ("Title\t\nkey\tvalue\n", "\n")]
     {
         let export = |cluster: &Fake| run(cluster, &["export", "--format", "tsv"]).1;
-        let (first, second) = (Fake::start(1), Fake::start(1));
+        let first = Fake::start(1);
+        let second = Fake::start(1);
         let file = directory.path().join("records.tsv");
         fs::write(&file, records).unwrap();
         assert_eq!(run(&first, &["import".as_ref(), "--no-header".as_ref(), file.as_os_str()]).0, 0);

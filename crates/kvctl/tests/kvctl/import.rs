@@ -166,17 +166,16 @@ fn assert_ends_in_order(signal: Signal, records: usize) {
     // The pipe stays open, so the import can't end before the signal.
     let mut command = kvctl(&cluster, &["import", "-", "--progress"]);
     let mut child = command.arg(job.note()).stdin(Stdio::piped()).spawn().unwrap();
-    let (mut pipe, text) = (child.stdin.take().unwrap(), fs::read(job.file()).unwrap());
+    let mut pipe = child.stdin.take().unwrap();
+    let text = fs::read(job.file()).unwrap();
     let _feeder = std::thread::spawn(move || (pipe.write_all(&text), pipe));
     assert!(job.wait_for_more(0, &mut child));
     let pid = rustix::process::Pid::from_child(&child);
     rustix::process::kill_process(pid, signal).unwrap();
     let (code, _, stderr) = result_of(&child.wait_with_output().unwrap());
     assert_eq!(code, 128 + signal.as_raw(), "{stderr}");
-    assert!(
-        stderr.contains("imported ") && stderr.contains("the same command continues from here"),
-        "{stderr}"
-    );
+    assert!(stderr.contains("imported "), "{stderr}");
+    assert!(stderr.contains("the same command continues from here"), "{stderr}");
 
     let note: Value = serde_json::from_str(&fs::read_to_string(job.note()).unwrap()).unwrap();
     assert_eq!(note["session"], Value::Null);
@@ -201,12 +200,14 @@ fn a_record_without_an_answer_stops_it_and_is_applied_once() {
         stderr.contains("imported 49 records in ").then_some((cluster, job, code, stderr))
     });
     let (cluster, job, code, stderr) = stopped.expect("all other records are imported");
-    assert!(code == 6 && stderr.contains(": line 2: "), "{code} {stderr}");
+    assert_eq!(code, 6, "{code} {stderr}");
+    assert!(stderr.contains(": line 2: "), "{code} {stderr}");
     cluster.forget();
 
     let (code, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
     assert_eq!(code, 0, "{stderr}");
-    assert!(stderr.contains("after 49 records") && stderr.contains("imported 1 record in "), "{stderr}");
+    assert!(stderr.contains("after 49 records"), "{stderr}");
+    assert!(stderr.contains("imported 1 record in "), "{stderr}");
     assert_each_once(&cluster, 50);
 }
 
@@ -228,7 +229,8 @@ fn a_malformed_line_is_named_and_what_is_done_is_kept() {
     fs::write(job.file(), "a\t1\nb\t2\nc 3\nd\t4\n").unwrap();
     let (code, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
     assert_eq!(code, 2, "{stderr}");
-    assert!(stderr.starts_with("the same command") && stderr.contains("imported 2 records in "), "{stderr}");
+    assert!(stderr.starts_with("the same command"), "{stderr}");
+    assert!(stderr.contains("imported 2 records in "), "{stderr}");
     assert!(stderr.contains("error[MALFORMED]: line 3: no TAB"), "{stderr}");
     assert_eq!((job.done(), run(&cluster, &["scan"]).1.as_str()), (2, "a\t1\nb\t2\n"));
 }
@@ -239,10 +241,12 @@ fn after_a_line_is_fixed_it_goes_on() {
     let job = Job::new(0);
     fs::write(job.file(), "a\t1\nb 2\nc\t3\n").unwrap();
     let (code, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
-    assert!(code == 2 && stderr.contains("continues from here, once line 2 is fixed"), "{stderr}");
+    assert_eq!(code, 2, "{stderr}");
+    assert!(stderr.contains("continues from here, once line 2 is fixed"), "{stderr}");
     fs::write(job.file(), "a\t1\nb\t2\nc\t3\n").unwrap();
     let (code, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
-    assert!(code == 0 && stderr.contains("continuing after 1 record"), "{stderr}");
+    assert_eq!(code, 0, "{stderr}");
+    assert!(stderr.contains("continuing after 1 record"), "{stderr}");
     assert!(stderr.contains("imported 2 records"), "{stderr}");
     assert_each_once(&cluster, 3);
     assert_noted(&job.note(), false);
@@ -259,7 +263,8 @@ fn a_record_over_a_limit_is_named_wherever_it_stands() {
         fs::write(job.file(), text).unwrap();
         for _again in 0..2 {
             let (code, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
-            assert!(code == 8 && stderr.contains(&format!("error[TOO_LARGE]: {reason}")), "{code} {stderr}");
+            assert_eq!(code, 8, "{code} {stderr}");
+            assert!(stderr.contains(&format!("error[TOO_LARGE]: {reason}")), "{code} {stderr}");
         }
     }
     assert_eq!(run(&cluster, &["scan"]).1, "a\t1\n");
@@ -278,7 +283,8 @@ fn a_note_of_something_else_leaves_nothing_out() {
     // Another file took its place.
     fs::write(job.file(), "a\t1\nd\t4\ne\t5\n").unwrap();
     let (code, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
-    assert!(code == 0 && stderr.contains("belongs to other records"), "{stderr}");
+    assert_eq!(code, 0, "{stderr}");
+    assert!(stderr.contains("belongs to other records"), "{stderr}");
     assert_eq!(run(&cluster, &["scan"]).1, "a\t1\nb\t2\nd\t4\ne\t5\n");
 
     // The note was made in another cluster, or by a version that didn't note which.
@@ -294,7 +300,9 @@ fn a_note_of_something_else_leaves_nothing_out() {
         assert_eq!(run(&cluster, &["del", "a", "b", "c"]).0, 0);
         fs::write(job.note(), note).unwrap();
         let (code, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
-        assert!(code == 0 && stderr.contains(why) && stderr.contains("all records"), "{stderr}");
+        assert_eq!(code, 0, "{stderr}");
+        assert!(stderr.contains(why), "{stderr}");
+        assert!(stderr.contains("all records"), "{stderr}");
         assert_eq!(run(&cluster, &["scan"]).1, "a\t1\nb\t2\nc\t3\nd\t4\ne\t5\n");
     }
 }
@@ -303,18 +311,22 @@ fn a_note_of_something_else_leaves_nothing_out() {
 #[test]
 fn after_a_restore_it_writes_the_lost_records_and_asks_about_other_values() {
     for (action, value) in [("keep", "new"), ("overwrite", "2")] {
-        let (old, restored, job) = (Fake::start(1), Fake::start(1), Job::new(0));
+        let old = Fake::start(1);
+        let restored = Fake::start(1);
+        let job = Job::new(0);
         fs::write(job.file(), "a\t1\nb\t2\nc\t3\nd 4\n").unwrap();
         assert_eq!(result_of(&job.command(&old).output().unwrap()).0, 2);
         fs::write(job.file(), "a\t1\nb\t2\nc\t3\nd\t4\n").unwrap();
         assert_eq!(run(&restored, &["mput", "a=1", "b=new", "d=old"]).0, 0);
         for _again in 0..2 {
             let (code, _, stderr) = result_of(&job.command(&restored).output().unwrap());
-            assert!(code == 4 && stderr.contains("error[CHANGED]: line 2: the key"), "{code} {stderr}");
+            assert_eq!(code, 4, "{code} {stderr}");
+            assert!(stderr.contains("error[CHANGED]: line 2: the key"), "{code} {stderr}");
         }
         let (code, _, stderr) =
             result_of(&job.command(&restored).args(["--changed", action]).output().unwrap());
-        assert!(code == 0 && stderr.contains("values of 1 key") == (action == "keep"), "{code} {stderr}");
+        assert_eq!(code, 0, "{code} {stderr}");
+        assert_eq!(stderr.contains("values of 1 key"), (action == "keep"), "{code} {stderr}");
         assert_eq!(run(&restored, &["scan"]).1, format!("a\t1\nb\t{value}\nc\t3\nd\t4\n"));
         assert_noted(&job.note(), false);
     }
@@ -322,12 +334,14 @@ fn after_a_restore_it_writes_the_lost_records_and_asks_about_other_values() {
 
 #[test]
 fn a_dry_run_reads_everything_and_writes_nothing() {
-    let (cluster, job) = (Fake::start(1), Job::new(3));
+    let cluster = Fake::start(1);
+    let job = Job::new(3);
     let dry_run = || result_of(&job.command(&cluster).args(["--dry-run", "-o", "json"]).output().unwrap());
     assert_eq!(dry_run().1, "{\"v\":1,\"bytes\":36,\"dry_run\":true,\"records\":3}\n");
     fs::write(job.file(), "a\t1\nb 2\n").unwrap();
     let (code, _, stderr) = dry_run();
-    assert!(code == 2 && stderr.contains("line 2"), "{code} {stderr}");
+    assert_eq!(code, 2, "{code} {stderr}");
+    assert!(stderr.contains("line 2"), "{code} {stderr}");
     assert!(cluster.writes().is_empty());
     assert_noted(&job.note(), false);
 }

@@ -206,7 +206,8 @@ fn script(cluster: &Fake, directory: &Path, text: &str) -> (i32, String) {
 /// Imports the file of a case, follows the hint, and checks the records. Returns the messages of the first import.
 fn follow(case: &Case) -> String {
     let Case { arguments, content, hint, expected, before, instead } = *case;
-    let (cluster, directory) = (Fake::start(1), tempfile::tempdir().unwrap());
+    let cluster = Fake::start(1);
+    let directory = tempfile::tempdir().unwrap();
     let script = |text: &str| script(&cluster, directory.path(), text);
     let file = arguments.split(' ').next().unwrap();
     fs::write(directory.path().join("f"), BOTH).unwrap();

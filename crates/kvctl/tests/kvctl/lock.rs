@@ -29,7 +29,8 @@ impl Holder {
         let mut child = command.process_group(0).spawn().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());
         let mut holder = Holder { child, output };
-        let (pid, token) = (holder.number(), holder.number());
+        let pid = holder.number();
+        let token = holder.number();
         (holder, u32::try_from(pid).unwrap(), token)
     }
 
@@ -130,7 +131,8 @@ fn a_command_runs_while_nobody_else_has_the_lock() {
     let (holder, pid, token) = Holder::start(&cluster, &["lock", "a"], "exec sleep 300");
     let (code, _, stderr) = run(&cluster, &["lock", "a", "--", "true"]);
     let held = format!("error[LOCK_HELD]: \"a\" is held by \"process {} on ", holder.child.id());
-    assert!(code == 4 && stderr.starts_with(&held), "{code} {stderr}");
+    assert_eq!(code, 4, "{code} {stderr}");
+    assert!(stderr.starts_with(&held), "{code} {stderr}");
     let (code, _, stderr) = run(&cluster, &["-o", "json", "lock", "--wait=1s", "a", "--", "true"]);
     let error: serde_json::Value = serde_json::from_str(&stderr).unwrap();
     assert_eq!((code, error["error"]["code"].as_str()), (4, Some("LOCK_HELD")));
@@ -173,7 +175,8 @@ fn wrong_usage_is_refused_before_anything_is_contacted() {
         (&["elect", "a", "me"], "kvctl elect NAME VALUE -- COMMAND"),
     ] {
         let (code, _, stderr) = result_of(&kvctl_at(&address, words).output().unwrap());
-        assert!(code == 2 && stderr.contains(part), "{words:?}: {code} {stderr}");
+        assert_eq!(code, 2, "{words:?}: {code} {stderr}");
+        assert!(stderr.contains(part), "{words:?}: {code} {stderr}");
         assert!(node.accept().is_err(), "{words:?} has connected");
     }
 }
@@ -221,7 +224,8 @@ fn the_lock_of_a_killed_kvctl_ends_by_itself() {
     await_end(pid);
     let (_holder, pid, next) = Holder::start(&cluster, &["lock", "a", "--wait"], "exit 0");
     // A slow machine only adds to this time.
-    assert!(next > token && began.elapsed() > Duration::from_secs(6), "{:?}", began.elapsed());
+    assert!(next > token, "{:?}", began.elapsed());
+    assert!(began.elapsed() > Duration::from_secs(6), "{:?}", began.elapsed());
     await_end(pid);
 }
 
@@ -252,7 +256,8 @@ fn a_command_is_guarded_from_its_first_moment() {
 
 #[test]
 fn a_program_that_cannot_start_frees_the_lock() {
-    let (cluster, directory) = (Fake::start(1), tempfile::tempdir().unwrap());
+    let cluster = Fake::start(1);
+    let directory = tempfile::tempdir().unwrap();
     let script = directory.path().join("script");
     // If this process wrote the script, a child of another test could inherit the open file, and the system
     // would refuse to run it.
@@ -263,7 +268,8 @@ fn a_program_that_cannot_start_frees_the_lock() {
     };
     write_script("#!/no/such/interpreter");
     let (code, _, stderr) = run(&cluster, &["lock", "a", "--", script.to_str().unwrap()]);
-    assert!(code == 126 && stderr.starts_with("error[IO]: cannot run "), "{code} {stderr}");
+    assert_eq!(code, 126, "{code} {stderr}");
+    assert!(stderr.starts_with("error[IO]: cannot run "), "{code} {stderr}");
     let (code, _, stderr) = run(&cluster, &["-o", "json", "lock", "a", "--", script.to_str().unwrap()]);
     let error: serde_json::Value = serde_json::from_str(&stderr).unwrap();
     assert_eq!((code, error["error"]["code"].as_str()), (126, Some("IO")));
@@ -286,7 +292,8 @@ fn the_command_of_a_stopped_kvctl_ends_before_the_next_holder_starts() {
     assert_eq!(run(&cluster, &["txn", "-c", &format!("version a = {token}; put report late")]).0, 4);
     holder.signal(Signal::CONT);
     let (code, stderr) = holder.end();
-    assert!(code == 1 && stderr.contains("error[LOCK_LOST]: "), "{code} {stderr}");
+    assert_eq!(code, 1, "{code} {stderr}");
+    assert!(stderr.contains("error[LOCK_LOST]: "), "{code} {stderr}");
     await_end(pid);
     assert_eq!(run(&cluster, &["lock", "a", "--", "true"]).0, 4, "the other one keeps it");
     next.signal(Signal::TERM);
@@ -303,7 +310,8 @@ fn without_a_majority_the_command_is_told_to_end_and_then_killed() {
     // The tests of `client` check in virtual time when a claim is at risk and when it is lost.
     assert_eq!(holder.number(), 1, "the command gets SIGTERM first");
     let (code, stderr) = holder.end();
-    assert!(code == 1 && stderr.contains("LOCK_LOST"), "{code} {stderr}");
+    assert_eq!(code, 1, "{code} {stderr}");
+    assert!(stderr.contains("LOCK_LOST"), "{code} {stderr}");
     await_end(pid);
 }
 
@@ -329,7 +337,8 @@ fn a_leader_that_lost_its_election_stands_again() {
     assert_eq!(run(&cluster, &["get", "boss"]).1, "10.0.0.7\n");
     run(&cluster, &["del", "boss"]);
     await_end(pid);
-    let (pid, next) = (leader.number(), leader.number());
+    let pid = leader.number();
+    let next = leader.number();
     assert!(next > token);
     leader.signal(Signal::TERM);
     assert_eq!(leader.end().0, 143);
@@ -440,7 +449,8 @@ fn a_lock_without_a_command_is_listed_until_ctrl_c() {
     run(&cluster, &["put", "empty", ""]);
     let (_, listed, stderr) = run(&cluster, &["lock", "list"]);
     let expected = format!("jobs/a\t1\tprocess {} on ", child.id());
-    assert!(listed.starts_with(&expected) && listed.lines().count() == 1, "{listed} {stderr}");
+    assert!(listed.starts_with(&expected), "{listed} {stderr}");
+    assert_eq!(listed.lines().count(), 1, "{listed} {stderr}");
     assert_eq!(run(&cluster, &["-o", "json", "lock", "list", "--prefix", "x"]).1, "{\"v\":1,\"locks\":[]}\n");
     assert_eq!(run(&cluster, &["lock", "list", "--", "echo", "mine"]).1, "mine\n");
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();

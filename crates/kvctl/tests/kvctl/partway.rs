@@ -37,7 +37,8 @@ fn sigterm_gets_a_report_from_a_delete() {
     let child = kvctl(&cluster, &["del", "a", "b"]).spawn().unwrap();
     until("the second delete", || cluster.writes().windows(2).any(|two| two[0].bytes != two[1].bytes));
     let (code, stderr) = terminate(child);
-    assert!(code == 143 && stderr.contains("after removing 1 key: stopped"), "{code} {stderr}");
+    assert_eq!(code, 143, "{code} {stderr}");
+    assert!(stderr.contains("after removing 1 key: stopped"), "{code} {stderr}");
 }
 
 #[test]
@@ -48,5 +49,6 @@ fn sigterm_gets_a_report_from_an_export_whose_reader_has_stalled() {
     let mut stdout = child.stdout.take().unwrap();
     stdout.read_exact(&mut [0]).unwrap();
     let (code, stderr) = terminate(child);
-    assert!(code == 143 && stderr.contains("the output is incomplete after 0 keys"), "{code} {stderr}");
+    assert_eq!(code, 143, "{code} {stderr}");
+    assert!(stderr.contains("the output is incomplete after 0 keys"), "{code} {stderr}");
 }

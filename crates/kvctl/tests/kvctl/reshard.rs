@@ -58,10 +58,8 @@ fn what_does_not_fit_is_exit_4_and_what_is_no_number_exit_2() {
     ] {
         let (code, stdout, stderr) = run(&cluster, args);
         assert_eq!((code, stdout.as_str()), (4, ""), "{args:?}: {stderr}");
-        assert!(
-            stderr.starts_with("error[PRECONDITION]: ") && stderr.contains("outcome: not executed\n"),
-            "{stderr}"
-        );
+        assert!(stderr.starts_with("error[PRECONDITION]: "), "{stderr}");
+        assert!(stderr.contains("outcome: not executed\n"), "{stderr}");
     }
     for args in [
         &["group", "join", "0", "1"][..],
@@ -98,15 +96,14 @@ fn shards_move_and_are_listed() {
     let (code, _, stderr) =
         run(&cluster, &["shard", "move", "0", "--to", "2", "--wait", "--wait-timeout", "300ms"]);
     assert_eq!(code, 1, "{stderr}");
-    assert!(stderr.starts_with("error[TIMEOUT]: ") && stderr.contains("outcome: executed\n"), "{stderr}");
+    assert!(stderr.starts_with("error[TIMEOUT]: "), "{stderr}");
+    assert!(stderr.contains("outcome: executed\n"), "{stderr}");
 
     cluster.world.master.lock().slowness = 2;
     let (code, stdout, stderr) = run(&cluster, &["migration", "watch", "--until-done"]);
     assert_eq!(code, 0, "{stderr}");
-    assert!(
-        stdout.contains("shard 0, 1 -> 2: copying 3/10\n") && stdout.contains("shard 0, 1 -> 2: done\n"),
-        "{stdout}"
-    );
+    assert!(stdout.contains("shard 0, 1 -> 2: copying 3/10\n"), "{stdout}");
+    assert!(stdout.contains("shard 0, 1 -> 2: done\n"), "{stdout}");
     assert_eq!(run(&cluster, &["migration", "list"]).1, "no shards are moving\n");
 }
 
@@ -214,13 +211,15 @@ fn nodes_are_drained_and_resumed() {
     let again = run(&cluster, &["node", "drain", "1"]);
     assert_eq!(again, (0, "no leader will change\nn1 is already drained\n".into(), String::new()));
     let (code, _, stderr) = run(&cluster, &["member", "transfer-leader", "--group", "1", "--to", "1"]);
-    assert!(code == 4 && stderr.contains("n1 is drained"), "{stderr}");
+    assert_eq!(code, 4, "{stderr}");
+    assert!(stderr.contains("n1 is drained"), "{stderr}");
 
     let resumed = json_of(&cluster, &["node", "resume", "1"]);
     assert_eq!((&resumed["drained"], &resumed["already"]), (&json!(false), &json!(false)));
     assert_eq!(leads(&cluster)[0].0, json!(false));
     let (code, _, stderr) = run(&cluster, &["node", "drain", "9"]);
-    assert!(code == 4 && stderr.contains("node 9 hasn't registered"), "{stderr}");
+    assert_eq!(code, 4, "{stderr}");
+    assert!(stderr.contains("node 9 hasn't registered"), "{stderr}");
 }
 
 #[test]

@@ -44,7 +44,8 @@ fn many_keys_at_once() {
     let many: Vec<String> = (0..4097).map(|n| format!("k{n}=v")).collect();
     let args: Vec<&str> = ["mput"].into_iter().chain(many.iter().map(String::as_str)).collect();
     let (code, _, stderr) = run(&cluster, &args);
-    assert!(code == 8 && stderr.contains("outcome: not executed"), "{stderr}");
+    assert_eq!(code, 8, "{stderr}");
+    assert!(stderr.contains("outcome: not executed"), "{stderr}");
 }
 
 #[test]
@@ -94,14 +95,17 @@ fn exit_codes_of_transactions() {
     assert_eq!((code, &json_of(&stdout)["held"]), (4, &json!(false)));
 
     let (code, _, stderr) = run(&cluster, &["txn", "-c", "put a 1; cas word other new"]);
-    assert!(code == 4 && stderr.starts_with("error[MISMATCH]: operation 2 of the transaction"), "{stderr}");
+    assert_eq!(code, 4, "{stderr}");
+    assert!(stderr.starts_with("error[MISMATCH]: operation 2 of the transaction"), "{stderr}");
     assert!(stderr.contains("outcome: nothing was written"), "{stderr}");
     let (code, _, stderr) = run(&cluster, &["txn", "-c", "incr word"]);
-    assert!(code == 4 && stderr.starts_with("error[NOT_A_NUMBER]: "), "{stderr}");
+    assert_eq!(code, 4, "{stderr}");
+    assert!(stderr.starts_with("error[NOT_A_NUMBER]: "), "{stderr}");
     assert_eq!(run(&cluster, &["get", "a"]).0, 3, "nothing was changed");
 
     let (code, _, stderr) = run_with(&cluster, &["txn", "-"], b"get a\nput b\n");
-    assert!(code == 2 && stderr.starts_with("error[USAGE]: line 2: "), "{stderr}");
+    assert_eq!(code, 2, "{stderr}");
+    assert!(stderr.starts_with("error[USAGE]: line 2: "), "{stderr}");
     for args in [&["txn"][..], &["txn", "/nonexistent"], &["txn", "-c", "get a", "file"], &["txn", "-c", ""]]
     {
         assert_eq!(run(&cluster, args).0, 2, "{args:?}");
@@ -110,10 +114,8 @@ fn exit_codes_of_transactions() {
     let stderr = run_until_timeout(&cluster, &["mput", "a=1", "b=2"], (5, "error[CONFLICT]: "), || {
         cluster.script(1, &vec![Act::GiveWay(Conflict::Older); 20_000]);
     });
-    assert!(
-        stderr.contains("hint: `kvctl txn list`") && stderr.contains("outcome: not executed"),
-        "{stderr}"
-    );
+    assert!(stderr.contains("hint: `kvctl txn list`"), "{stderr}");
+    assert!(stderr.contains("outcome: not executed"), "{stderr}");
     run_until_timeout(&cluster, &["swap", "word", "b"], (6, "error[CONFLICT]: "), || {
         cluster.script(1, &[Act::RefuseUnknown(wire::v1::Code::Busy)]);
         cluster.script(1, &vec![Act::GiveWay(Conflict::TimedOut); 20_000]);
@@ -165,7 +167,8 @@ fn transactions_under_way_are_listed_also_when_a_node_is_down() {
     assert_eq!(first["participants"][0]["keys"], json!(["k"]));
     assert_eq!(json["problems"].as_array().unwrap().len(), 2, "{json}");
     let (_, stdout, _) = run(&cluster, &["txn", "list"]);
-    assert!(stdout.contains("prepared") && stdout.contains("group 1: no leader is reachable"), "{stdout}");
+    assert!(stdout.contains("prepared"), "{stdout}");
+    assert!(stdout.contains("group 1: no leader is reachable"), "{stdout}");
 }
 
 #[test]

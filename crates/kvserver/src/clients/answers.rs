@@ -472,12 +472,15 @@ mod tests {
             frame.answers.into_iter().map(code).collect::<Vec<_>>()
         };
         let busy = Some(v1::Code::Busy as i32);
-        assert!(!found(1, 700_000) && !found(2, 700_000) && !found(3, 10));
+        assert!(!found(1, 700_000));
+        assert!(!found(2, 700_000));
+        assert!(!found(3, 10));
         assert_eq!(codes(frame(&answers)), [(1, None)]);
         assert_eq!(codes(frame(&answers)), [(2, busy), (3, None)]);
         assert!(!found(4, 700_000), "there is room again");
         assert_eq!(codes(frame(&answers)), [(4, None)]);
-        assert!(!found(5, 1 << 19) && !reply(&answers, 6, 1 << 18), "what was executed is told");
+        assert!(!found(5, 1 << 19), "what was executed is told");
+        assert!(!reply(&answers, 6, 1 << 18), "what was executed is told");
         assert!(reply(&answers, 7, 1 << 19), "and ends the stream where there is no room");
     }
 
@@ -546,7 +549,8 @@ mod tests {
         let answers = Answers::new(10_000);
         answers.hello(v1::Hello::default(), 7);
         let first = frame(&answers);
-        assert!((first.hello.is_some(), first.log_time) == (true, 7) && take(&answers).is_pending());
+        assert_eq!((first.hello.is_some(), first.log_time), (true, 7));
+        assert!(take(&answers).is_pending());
         answers.raise_log_time(9);
         assert_eq!(frame(&answers).log_time, 9);
         answers.raise_log_time(9);

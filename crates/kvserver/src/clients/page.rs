@@ -49,12 +49,14 @@ impl Merge {
 
 /// Ends a page before it exceeds the client's limit, but keeps its first pair. Returns whether all pairs were kept.
 pub(crate) fn fit_page(pairs: &mut Vec<Pair>, max_response_bytes: u32) -> bool {
-    let (limit, mut bytes) = (requested_limit(max_response_bytes).unwrap_or(RESPONSE_BYTES), OVERHEAD);
+    let limit = requested_limit(max_response_bytes).unwrap_or(RESPONSE_BYTES);
+    let mut bytes = OVERHEAD;
     let fits = |pair: &&Pair| {
         bytes += pair.key.len() + pair.value.len() + OVERHEAD;
         bytes <= limit
     };
-    let (count, all) = (pairs.iter().take_while(fits).count().max(1), pairs.len());
+    let count = pairs.iter().take_while(fits).count().max(1);
+    let all = pairs.len();
     pairs.truncate(count);
     count >= all
 }

@@ -72,7 +72,8 @@ impl Relay {
     }
 
     async fn send(&self, node: NodeId, request: Request<Body>) -> Result<Response<Body>, Status> {
-        let (context, own) = (&self.context, self.context.directory.node);
+        let context = &self.context;
+        let own = self.context.directory.node;
         if context.lifecycle.phase() > Phase::Serving {
             return Err(status_of(&refusal_of(&Rejected::Stopping)));
         }

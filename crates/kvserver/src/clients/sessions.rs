@@ -324,7 +324,8 @@ mod tests {
     fn acknowledged_is_what_lies_below_the_lowest_unanswered() {
         let sessions = Sessions::new(1, rand::rng());
         let next = || sessions.next(ShardId(0)).unwrap();
-        let (first, second) = (next(), next());
+        let first = next();
+        let second = next();
         assert_eq!((first.sequence, first.ack_through), (1, 0));
         assert_eq!((second.sequence, second.ack_through), (2, 0));
         drop(first);
@@ -375,12 +376,14 @@ mod tests {
 
     #[test]
     fn a_session_is_lent_to_one_client_at_a_time_and_goes_on_where_no_other_can_have_been() {
-        let (lender, now) = (Lender::default(), Instant::now());
+        let lender = Lender::default();
+        let now = Instant::now();
         let lend = |at, draw: fn() -> ClientId| lender.lend("shop", at, draw).unwrap();
         let first = lend(now, || ClientId(1));
         let second = lend(now, || ClientId(2));
         assert_eq!((first.client, first.from, second.client), (ClientId(1), Sequence(1), ClientId(2)));
-        assert!(lender.take_back(first) && !lender.take_back(first));
+        assert!(lender.take_back(first));
+        assert!(!lender.take_back(first));
         let third = lend(now, NOBODY_NEW);
         assert!(!lender.take_back(first), "another client has it now");
         assert_eq!((third.client, third.from), (ClientId(1), Sequence(1 + SEQUENCES)));
@@ -391,7 +394,8 @@ mod tests {
 
     #[test]
     fn no_more_are_lent_than_a_shard_has_room_for() {
-        let (lender, now) = (Lender::default(), Instant::now());
+        let lender = Lender::default();
+        let now = Instant::now();
         let mut ids = (1..).map(ClientId);
         let lent = std::iter::from_fn(|| lender.lend("shop", now, || ids.next().unwrap()));
         assert_eq!(lent.count(), LENT_MAX);
@@ -400,7 +404,8 @@ mod tests {
 
     #[test]
     fn sessions_expire_without_another_borrower() {
-        let (lender, now) = (Lender::default(), Instant::now());
+        let lender = Lender::default();
+        let now = Instant::now();
         lender.lend("shop", now, || ClientId(1)).unwrap();
         lender.expire(now + LENT_FOR);
         assert_eq!(lender.0.lock().lent.len(), 1, "its client may still use it");
@@ -444,8 +449,10 @@ mod tests {
         let limits = Limits::default();
         assert!(CLIENTS > limits.sessions_per_shard);
         let mut store = Store::new(limits, 1, &[ShardId(0)]);
-        let (lender, now) = (Lender::default(), Instant::now());
-        let (mut ids, mut late) = (1.., Vec::new());
+        let lender = Lender::default();
+        let now = Instant::now();
+        let mut ids = 1..;
+        let mut late = Vec::new();
         for round in 1..=CLIENTS / AT_ONCE {
             let lent: Vec<Lent> = (0..AT_ONCE)
                 .map(|_| lender.lend("shop", now, || ClientId(ids.next().unwrap())).unwrap())
@@ -453,10 +460,8 @@ mod tests {
             let requests: Vec<_> = lent.iter().map(|lent| incr(*lent, lent.from.0)).collect();
             let replies = apply(&mut store, &requests);
             let number = |reply: &Reply| matches!(reply, Reply::Number { value, .. } if *value > 0);
-            assert!(
-                replies.len() as u64 == AT_ONCE && replies.iter().all(number),
-                "round {round}: {replies:?}"
-            );
+            assert_eq!(replies.len() as u64, AT_ONCE, "round {round}: {replies:?}");
+            assert!(replies.iter().all(number), "round {round}: {replies:?}");
             assert!(lent.iter().all(|lent| lender.take_back(*lent)));
             if round == 1 {
                 late = requests;
@@ -500,7 +505,8 @@ mod tests {
         let Parts { context, executor, .. } = FakeNode::parts(&node, |_| {});
         let seen: Arc<Mutex<Vec<Option<u64>>>> = Arc::default();
         let says: Arc<Mutex<Vec<CallResult<Machine>>>> = Arc::default();
-        let (noted, answers) = (seen.clone(), says.clone());
+        let noted = seen.clone();
+        let answers = says.clone();
         *node.respond.lock() = Some(Box::new(move |(_, call, _)| {
             let Call::Write { request, .. } = call else { panic!("a read") };
             noted.lock().push(match Request::read(request).unwrap().op {

@@ -165,7 +165,8 @@ fn a_write_whose_leader_was_lost_is_sent_again_as_it_was() {
     });
     assert_eq!(run(kv.put(put(None))).unwrap().into_inner().version, 9);
     let tries = tries.lock();
-    assert!(tries.len() == 4 && tries.iter().all(|request| *request == tries[0]));
+    assert_eq!(tries.len(), 4);
+    assert!(tries.iter().all(|request| *request == tries[0]));
 }
 
 /// Simulates a shard that remembers one request, as the session table does, while log time advances.
@@ -219,7 +220,8 @@ async fn a_page_never_ends_at_the_empty_key_unless_it_is_the_last() {
         |after: &'static str| v1::ScanRequest { after: after.into(), limit: 1, ..v1::ScanRequest::default() };
     let first = kv.scan(Request::new(scan(""))).await.unwrap().into_inner();
     let keys: Vec<_> = first.pairs.iter().map(|pair| pair.key.as_ref()).collect();
-    assert!(keys == [b"".as_slice(), b"a"] && !first.done);
+    assert_eq!(keys, [b"".as_slice(), b"a"]);
+    assert!(!first.done);
     assert!(kv.scan(Request::new(scan("a"))).await.unwrap().into_inner().done);
 }
 
@@ -229,11 +231,15 @@ async fn a_session_is_lent_and_comes_back() {
     let borrow =
         async || kv.borrow_session(Request::new(v1::BorrowSessionRequest {})).await.unwrap().into_inner();
     let first = borrow().await;
-    assert!(first.client.len() == 16 && first.sequence == 1 && borrow().await.client != first.client);
-    let (client, sequence) = (first.client.clone(), first.sequence);
+    assert_eq!(first.client.len(), 16);
+    assert_eq!(first.sequence, 1);
+    assert!(borrow().await.client != first.client);
+    let client = first.client.clone();
+    let sequence = first.sequence;
     kv.return_session(Request::new(v1::ReturnSessionRequest { client, sequence })).await.unwrap();
     let second = borrow().await;
-    assert!(second.client == first.client && second.sequence > first.sequence);
+    assert_eq!(second.client, first.client);
+    assert!(second.sequence > first.sequence);
     let wrong = v1::ReturnSessionRequest { client: "short".into(), sequence: 1 };
     assert_eq!(kv.return_session(Request::new(wrong)).await.unwrap_err().code(), Code::InvalidArgument);
 }
@@ -271,7 +277,9 @@ fn an_absent_key_is_not_found_and_an_empty_value_is() {
     };
     assert!(!found(None).found);
     let empty = found(Some((Vec::new(), 3)));
-    assert!(empty.found && empty.value.is_empty() && empty.version == 3);
+    assert!(empty.found);
+    assert!(empty.value.is_empty());
+    assert_eq!(empty.version, 3);
 }
 
 #[test]
@@ -289,7 +297,8 @@ fn a_scan_merges_the_groups() {
     let scan = v1::ScanRequest { after: "a".into(), ..v1::ScanRequest::default() };
     let page = run(kv.scan(Request::new(scan))).unwrap().into_inner();
     let keys: Vec<_> = page.pairs.iter().map(|pair| pair.key.as_ref()).collect();
-    assert!(keys == [b"b", b"c"] && page.done);
+    assert_eq!(keys, [b"b", b"c"]);
+    assert!(page.done);
 }
 
 /// Scans three groups, of which the `throttled` ones refuse their first read. Returns the groups that were read, and
@@ -381,7 +390,8 @@ fn a_transaction_that_gives_way_is_tried_again_as_the_same_request() {
     let told = run(kv.txn(swap(None))).unwrap().into_inner();
     assert!(told.held);
     let tries = tries.lock();
-    assert!(tries.len() == 4 && tries.iter().all(|request| *request == tries[0]));
+    assert_eq!(tries.len(), 4);
+    assert!(tries.iter().all(|request| *request == tries[0]));
     let request: Write = codec::decode(&tries[0]).unwrap();
     assert_eq!(request.shard, shard_of(b"a", 256), "home is the shard of the first key");
 }

@@ -265,6 +265,7 @@ mod tests {
             WireResult::Existed(false),
         ];
         let told: Vec<WireResult> = response.results.into_iter().filter_map(|result| result.result).collect();
-        assert!(response.held && told == expected);
+        assert!(response.held);
+        assert_eq!(told, expected);
     }
 }

@@ -63,7 +63,8 @@ pub(crate) struct Gathered {
 
 impl Balancer {
     pub(crate) fn new(groups: Arc<GroupClient>) -> Arc<Balancer> {
-        let (started, state) = (Instant::now(), Mutex::default());
+        let started = Instant::now();
+        let state = Mutex::default();
         Arc::new(Balancer { context: groups.context.clone(), groups, started, state })
     }
 
@@ -111,7 +112,8 @@ impl Balancer {
             self.state.lock().last = "the shardmaster doesn't answer".to_string();
             return;
         };
-        let (loads, health) = (self.loads(&gathered), self.health(&gathered));
+        let loads = self.loads(&gathered);
+        let health = self.health(&gathered);
         let planned = plan(&view, &loads, &health, &policy);
         let description = match &planned {
             Plan::Nothing(idle) => {
@@ -277,7 +279,8 @@ fn copy_rates(migrations: &[v1::Migration], loads: &[(NodeId, v1::LoadResponse)]
 
 /// Encodes a change of the assignment.
 pub(crate) fn change_of(change: &ShardChange) -> v1::ShardChange {
-    let (from, to) = (change.from.0, change.to.0);
+    let from = change.from.0;
+    let to = change.to.0;
     v1::ShardChange { shard: u32::from(change.shard.0), from, to, source: from }
 }
 

@@ -231,7 +231,8 @@ impl GroupHosting {
             // The members are unknown, saved, or from an outvoted replica.
             return false;
         }
-        let (members, me) = (self.context.directory.members(), self.context.directory.node);
+        let members = self.context.directory.members();
+        let me = self.context.directory.node;
         let hosted = self.handle.hosted();
         let mut all = true;
         for members in members.groups.iter().filter(|members| members.present.since > Slot(0)) {

@@ -309,25 +309,30 @@ mod tests {
 
     #[test]
     fn the_cluster_is_calm_once_nothing_has_changed_for_a_while() {
-        let (mut observations, began) = (Observations::default(), Instant::now());
+        let mut observations = Observations::default();
+        let began = Instant::now();
         let well = found(&loads(&[(1, 5), (1, 5), (1, 5)]));
         let mut is_calm = |found: &Leaderships, after: Duration| observations.is_calm(found, began + after);
         assert!(!is_calm(&well, Duration::ZERO));
-        assert!(!is_calm(&well, CALM / 2) && is_calm(&well, CALM));
+        assert!(!is_calm(&well, CALM / 2));
+        assert!(is_calm(&well, CALM));
         // Node 3 restarts, and node 2 leads afterwards.
         let without_3 = found(&loads(&[(1, 5), (1, 5)]));
         assert!(!is_calm(&without_3, CALM));
         let other = found(&loads(&[(2, 5), (2, 5), (2, 5)]));
-        assert!(!is_calm(&other, CALM * 3 / 2) && !is_calm(&other, CALM * 2));
+        assert!(!is_calm(&other, CALM * 3 / 2));
+        assert!(!is_calm(&other, CALM * 2));
         assert!(is_calm(&other, CALM * 5 / 2));
         // Node 3 doesn't come back.
-        assert!(!is_calm(&without_3, CALM * 3) && !is_calm(&without_3, CALM * 5));
+        assert!(!is_calm(&without_3, CALM * 3));
+        assert!(!is_calm(&without_3, CALM * 5));
         assert!(is_calm(&without_3, CALM * 3 + PERMANENT));
     }
 
     #[test]
     fn a_transfer_of_its_own_is_no_change_and_a_failed_one_is_not_repeated_soon() {
-        let (mut observations, began) = (Observations::default(), Instant::now());
+        let mut observations = Observations::default();
+        let began = Instant::now();
         let before = found(&loads(&[(1, 5), (1, 5), (1, 5)]));
         observations.is_calm(&before, began);
         observations.transferred(LeaderTransfer { group: GROUP, from: node(1), to: node(2) });

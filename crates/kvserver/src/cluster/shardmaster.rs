@@ -189,7 +189,8 @@ impl ShardmasterService {
     async fn progress_of(&self, layout: &Layout) -> Vec<v1::GroupMembers> {
         let mut asked = JoinSet::new();
         for members in layout.groups.iter().cloned() {
-            let (groups, mut listed) = (self.groups.clone(), members_of(&members, layout));
+            let groups = self.groups.clone();
+            let mut listed = members_of(&members, layout);
             asked.spawn(async move {
                 listed.leader =
                     groups.context.leader_of(members.group_ref.group).map_or(0, |leader| leader.0);

@@ -67,7 +67,9 @@ impl Responder {
             SHARDMASTER => Err(Rejected::UnknownGroup),
             group => check_group(context, group, Generation(calls.generation)),
         };
-        let (mut admitted, mut logged, mut attempts) = (Vec::new(), Vec::new(), Vec::new());
+        let mut admitted = Vec::new();
+        let mut logged = Vec::new();
+        let mut attempts = Vec::new();
         let mut take = |request: Bytes| -> Result<(), Rejected> {
             is_here.clone()?;
             let decoded = GroupRequest::decode(&request);
@@ -242,7 +244,8 @@ mod tests {
             match GroupRequest::decode(request).unwrap().sequence.0 {
                 2 => {
                     let reason = runtime::api::RefusedReason::Busy;
-                    let (leader, outcome_unknown) = (None, false);
+                    let leader = None;
+                    let outcome_unknown = false;
                     CallResult::Refused(runtime::api::Refused { reason, leader, outcome_unknown })
                 }
                 _ => {
@@ -287,7 +290,8 @@ mod tests {
         let writes =
             vec![prepare(1), paxos::codec::encode(&of_a_client), prepare(2), b"\0junk".to_vec(), prepare(3)];
         let (answers, stats) = answers_to(calls(2, writes));
-        let (invalid, busy) = (Some(v1::Code::Invalid), Some(v1::Code::Busy));
+        let invalid = Some(v1::Code::Invalid);
+        let busy = Some(v1::Code::Busy);
         assert_eq!(codes(&answers), [None, invalid, busy, invalid, None]);
         let counted = stats.loads.of(ShardId(200)).unwrap().writes.load(Ordering::Relaxed);
         assert_eq!(counted, 3, "it is load of the shard");

@@ -57,7 +57,8 @@ impl BundleSwitch {
         command: impl Fn(&T) -> &TxnCommand,
     ) -> Vec<Vec<T>> {
         let is_on = self.is_on(to);
-        let (mut items, mut entries) = (items.into_iter().peekable(), Vec::new());
+        let mut items = items.into_iter().peekable();
+        let mut entries = Vec::new();
         while let Some(first) = items.next() {
             let mut bytes = command(&first).bytes();
             let mut run = vec![first];
@@ -116,7 +117,8 @@ mod tests {
     #[test]
     fn commands_are_joined_by_attempt_phase_and_size_after_the_switch() {
         let age = Age { sent_at: LogTime(1), client: ClientId(7), sequence: Sequence(1) };
-        let (attempt, shard) = (|number| Attempt { home: ShardId(3), number, age }, ShardId(9));
+        let attempt = |number| Attempt { home: ShardId(3), number, age };
+        let shard = ShardId(9);
         let prepare = |number| TxnCommand::Prepare { attempt: attempt(number), shard, keys: Vec::new() };
         let decision = Decision::Commit { lock: 1, writes: vec![(Vec::new(), Some(vec![0; 1 << 18]))] };
         let decide = TxnCommand::Decide { attempt: attempt(1), shard, decision };

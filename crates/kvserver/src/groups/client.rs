@@ -284,9 +284,11 @@ impl GroupClient {
         const GONE: Answer = Answer::InClusterSnapshot(ClusterSnapshotAnswer::Gone);
         let query = machine::Query::Store(Query::InClusterSnapshot(id, Box::new(query)));
         let call = GroupCall::One(Kind::Read(query.encode().into()));
-        let (mut members, leader) = (self.members(to), self.last_leader(to.group));
+        let mut members = self.members(to);
+        let leader = self.last_leader(to.group);
         members.sort_by_key(|node| (*node != self.context.directory.node, Some(*node) != leader));
-        let (mut without, mut why) = (0, format!("{to} isn't known here"));
+        let mut without = 0;
+        let mut why = format!("{to} isn't known here");
         for node in &members {
             match self.call_node(*node, to, &call).await.map(|answers| found_in(to.group, answers)) {
                 Ok(Some(machine::Answer::Store(Answer::InClusterSnapshot(ClusterSnapshotAnswer::Gone)))) => {
@@ -341,8 +343,10 @@ impl GroupClient {
         let until = Instant::now() + time_limit;
         let mut search = self.search(to);
         let tries_min = TRIES.max(search.member_count() + 1);
-        let (mut may_be_executed, mut why) = (false, format!("{to} isn't known here"));
-        let (mut tries, mut refusal) = (0, None);
+        let mut may_be_executed = false;
+        let mut why = format!("{to} isn't known here");
+        let mut tries = 0;
+        let mut refusal = None;
         while tries < tries_min || Instant::now() < until {
             tries += 1;
             let Some(node) = search.next_node() else { break };
@@ -488,7 +492,9 @@ impl GroupClient {
         is_arriving: &Arc<AtomicBool>,
     ) -> Option<Result<Vec<v1::GroupAnswer>, Status>> {
         let context = &*self.context;
-        let (group, generation, from) = (to.group.0, to.generation.0, context.directory.node.0);
+        let group = to.group.0;
+        let generation = to.generation.0;
+        let from = context.directory.node.0;
         let cluster = cluster_bytes(context.node.cluster());
         let mut remote = if node == context.directory.node {
             None
@@ -582,8 +588,9 @@ impl GroupClient {
         if leader == from {
             return context.node.transfer(of.group, Some(to)).await.map_err(|error| error.to_string());
         }
-        let (group, generation, cluster) =
-            (of.group.0, of.generation.0, cluster_bytes(context.node.cluster()));
+        let group = of.group.0;
+        let generation = of.generation.0;
+        let cluster = cluster_bytes(context.node.cluster());
         let request = v1::GroupTransferRequest { group, generation, to: to.0, from: from.0, cluster };
         let mut node = self.reach(leader).await.ok_or("its leader can't be reached")?;
         let answer = match node.transfer_leader(request).await {
@@ -626,7 +633,8 @@ impl GroupClient {
     /// Sends messages to the groups that currently serve their shards, and passes the answers to `take`.
     /// Messages without an answer must be sent again.
     pub(crate) fn send(self: &Arc<GroupClient>, messages: Vec<OutboundMessage>, take: &TakeAnswers) {
-        let (table, led) = (self.context.directory.table(), self.context.led());
+        let table = self.context.directory.table();
+        let led = self.context.led();
         let (mut by_group, mut here, mut unsent) = (BTreeMap::<_, Vec<_>>::new(), Vec::new(), Vec::new());
         for message in messages {
             match table.owner(message.duty.to) {
@@ -659,7 +667,8 @@ impl GroupClient {
             Some(queue) if queue.calls < CALLS_MAX => queue.calls += 1,
             Some(_) | None => return,
         }
-        let (client, take) = (self.clone(), take.clone());
+        let client = self.clone();
+        let take = take.clone();
         self.context.env.spawn(async move {
             while let Some((entries, requests)) = client.next_batch(to) {
                 let mut replies = client.exchange(to, requests).await.into_iter();
@@ -716,7 +725,8 @@ impl GroupClient {
         if entries.is_empty() {
             return;
         }
-        let (mut calls, mut waiting) = (Vec::new(), Vec::new());
+        let mut calls = Vec::new();
+        let mut waiting = Vec::new();
         for ((to, messages), number) in entries.into_iter().zip(0..) {
             self.responder.crash.reached(Point::received(&messages[0].duty.command));
             calls.push((to, self.write_call(command_of(&messages)), number));
@@ -767,7 +777,8 @@ impl GroupClient {
         }
         let now = Instant::now();
         let (Op::Txn(txn) | Op::TxnSince(_, txn)) = Request::read(request).ok()?.op else { return None };
-        let (table, shards) = (self.context.directory.table(), self.context.directory.shards());
+        let table = self.context.directory.table();
+        let shards = self.context.directory.shards();
         let owners = txn.accesses().into_keys().filter_map(|key| table.owner(shard_of(key, shards)));
         let down = owners.map(|owner| owner.group).find(|group| self.is_down(*group, now))?;
         count(&self.stats.outcomes.unreachable, 1);
@@ -915,7 +926,8 @@ mod tests {
 
     #[test]
     fn a_group_is_down_once_it_was_silent_for_a_while_and_until_it_answers() {
-        let (reachability, began) = (Reachability::default(), Instant::now());
+        let reachability = Reachability::default();
+        let began = Instant::now();
         let [one, two] = [1, 2].map(|group| GroupRef { group: GroupId(group), generation: Generation(1) });
         assert!(!reachability.begin_probe(one), "nobody asked it");
         reachability.asked(one, began);
@@ -923,7 +935,8 @@ mod tests {
         assert!(!reachability.is_down(one, began + DOWN_AFTER / 2));
         assert!(reachability.is_down(one, began + DOWN_AFTER), "since the first message");
         assert!(!reachability.is_down(two, began + DOWN_AFTER));
-        assert!(reachability.begin_probe(one) && !reachability.begin_probe(one), "one is enough");
+        assert!(reachability.begin_probe(one), "one is enough");
+        assert!(!reachability.begin_probe(one), "one is enough");
         reachability.answered(one);
         assert!(!reachability.is_any_down(|| began + DOWN_AFTER));
     }

@@ -50,7 +50,9 @@ impl Queue {
     }
 
     pub(super) fn next_batch(&mut self) -> Option<(Vec<Vec<OutboundMessage>>, Vec<Bytes>)> {
-        let (mut entries, mut requests, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut requests = Vec::new();
+        let mut bytes = 0;
         while let Some((entry, request)) = self.entries.pop_front_if(|(_, request)| {
             entries.is_empty() || (entries.len() < CALL_ENTRIES && bytes + request.len() <= CALL_BYTES)
         }) {

@@ -197,7 +197,8 @@ mod tests {
     #[test]
     fn large_votes_are_taken_out_by_attempt() {
         let vote = |number, bytes| {
-            let (attempt, shard) = (attempt(number), ShardId(200));
+            let attempt = attempt(number);
+            let shard = ShardId(200);
             (GroupId(1), TxnCommand::Vote { attempt, shard, grant: grant(bytes) })
         };
         let expire = (GroupId(1), TxnCommand::Expire { attempt: attempt(1) });

@@ -65,7 +65,8 @@ impl LoadReporter {
             let machine::Answer::Store(Answer::Copies(found)) = found else { continue };
             copies.extend(found.iter().map(|copy| self.load_of(replica.group, copy)));
         }
-        let (own, now) = (context.directory.node, Instant::now());
+        let own = context.directory.node;
+        let now = Instant::now();
         let impaired = !status.health.serves()
             || status.health == Health::DiskFull
             || context.lifecycle.phase() > Phase::Serving;

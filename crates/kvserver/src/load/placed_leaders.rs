@@ -57,7 +57,8 @@ mod tests {
 
     #[test]
     fn a_leader_that_an_operator_chose_stays_until_another_one_leads() {
-        let (own, began) = (NodeId(1), Instant::now());
+        let own = NodeId(1);
+        let began = Instant::now();
         let stays_with = |chosen: Option<NodeId>, leaders: &[(u32, Duration)]| {
             let placed = PlacedLeaders::default();
             placed.insert(GROUP, chosen, began);

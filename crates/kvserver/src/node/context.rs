@@ -69,7 +69,8 @@ impl NodeContext {
     /// A node that isn't known to read these log entry formats. Nodes that were replaced don't count, nor do
     /// `leaving` and nodes that only the configuration names.
     pub(crate) fn too_old_for(&self, formats: Formats, leaving: Option<NodeId>) -> Option<NodeId> {
-        let (table, members) = (self.directory.table(), self.directory.members());
+        let table = self.directory.table();
+        let members = self.directory.members();
         let counts = |node: &NodeId| {
             *node != self.directory.node && Some(*node) != leaving && !members.replaced.contains(node)
         };

@@ -189,7 +189,8 @@ impl Directory {
     pub(crate) fn with(node: NodeId, table: Table) -> Directory {
         let shards = AtomicU16::new(table.shards());
         let founders = table.nodes.keys().copied().collect();
-        let (table, members) = (RwLock::new(Arc::new(table)), RwLock::default());
+        let table = RwLock::new(Arc::new(table));
+        let members = RwLock::default();
         Directory { node, founders, shards, table, members, replaced: Notify::new() }
     }
 

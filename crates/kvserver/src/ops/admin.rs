@@ -493,7 +493,8 @@ mod tests {
         assert_eq!((status.node, status.boot, status.condition.as_str()), (1, 7, "ok"));
         assert_eq!(status.cluster.as_ref(), 0x0102_u128.to_be_bytes());
         assert_eq!((status.replicas[1].group, status.replicas[1].shards), (2, 128));
-        assert!(status.memory_bytes > 0 && status.replicas[0].state_hash.ends_with("0abc"));
+        assert!(status.memory_bytes > 0);
+        assert!(status.replicas[0].state_hash.ends_with("0abc"));
     }
 
     #[test]
@@ -515,7 +516,9 @@ mod tests {
 
         let (node, admin) = service(true);
         let response = run(admin.set_faults(Request::new(faults()))).unwrap().into_inner();
-        assert!(response.enabled && response.deaf_to == [2] && response.crash_at.is_empty());
+        assert!(response.enabled);
+        assert_eq!(response.deaf_to, [2]);
+        assert!(response.crash_at.is_empty());
         let crashing = v1::Faults { crash_at: "prepare-logged".to_string(), ..faults() };
         let response = run(admin.set_faults(Request::new(crashing))).unwrap().into_inner();
         assert_eq!(response.crash_at, "prepare-logged");
@@ -583,12 +586,18 @@ mod tests {
             slot(4, "noop", b""),
             slot(5, "", b""),
         ];
-        let (chosen_end, applied_end, compacted_end) = (Slot(6), Slot(5), Slot(0));
+        let chosen_end = Slot(6);
+        let applied_end = Slot(5);
+        let compacted_end = Slot(0);
         *node.log.lock() = Some(LogView { chosen_end, applied_end, compacted_end, slots, events: vec![] });
         let request = v1::LogRequest { group: 1, from: 1, to: 6, ..v1::LogRequest::default() };
         let log = run(admin.log(Request::new(request))).unwrap().into_inner();
         let [a, same, b, noop, empty] = [0, 1, 2, 3, 4].map(|index| log.slots[index].hash.as_str());
-        assert!(a.len() == 32 && a == same && a != b && noop.len() == 32 && noop != a, "{log:?}");
+        assert_eq!(a.len(), 32, "{log:?}");
+        assert_eq!(a, same, "{log:?}");
+        assert!(a != b, "{log:?}");
+        assert_eq!(noop.len(), 32, "{log:?}");
+        assert!(noop != a, "{log:?}");
         assert_eq!(empty, "", "no entry is known");
     }
 
@@ -600,7 +609,9 @@ mod tests {
         let batch = Some(batch.finish(paxos::ids::LogTime(3)).into());
         let slot =
             SlotView { slot: Slot(5), state: "CHOSEN", ballot: None, entry: String::new(), bytes: 1, batch };
-        let (chosen_end, applied_end, compacted_end) = (Slot(6), Slot(5), Slot(0));
+        let chosen_end = Slot(6);
+        let applied_end = Slot(5);
+        let compacted_end = Slot(0);
         let events = vec!["accepted".to_string()];
         *node.log.lock() =
             Some(LogView { chosen_end, applied_end, compacted_end, slots: vec![slot], events });

@@ -140,7 +140,9 @@ mod tests {
 
     fn put(key: &str) -> Vec<u8> {
         let op = Op::Put { key: key.into(), value: vec![7; 50] };
-        let (ack_through, sent_at, shard) = (Sequence(0), LogTime(0), ShardId(0));
+        let ack_through = Sequence(0);
+        let sent_at = LogTime(0);
+        let shard = ShardId(0);
         codec::encode(&Request {
             client: ClientId(1),
             sequence: Sequence(1),

@@ -268,7 +268,8 @@ mod tests {
     fn events_are_refused_under_a_foreign_name() {
         with_port(Arc::new(FakeNode::default()), async |address| {
             let refusal = fetch(address, "/api/v1/events").await;
-            assert!(refusal.starts_with("HTTP/1.1 403") && refusal.contains("Host must be"), "{refusal}");
+            assert!(refusal.starts_with("HTTP/1.1 403"), "{refusal}");
+            assert!(refusal.contains("Host must be"), "{refusal}");
         });
     }
 
@@ -278,7 +279,8 @@ mod tests {
         *node.leader.lock() = None;
         with_port(node, async |address| {
             let ready = fetch(address, "/readyz").await;
-            assert!(ready.starts_with("HTTP/1.1 503") && ready.contains("group 1 has no leader"), "{ready}");
+            assert!(ready.starts_with("HTTP/1.1 503"), "{ready}");
+            assert!(ready.contains("group 1 has no leader"), "{ready}");
             assert!(fetch(address, "/livez").await.starts_with("HTTP/1.1 200"));
         });
     }
@@ -289,7 +291,8 @@ mod tests {
         *node.health.lock() = (runtime::api::Health::FirstStart, runtime::api::FIRST_START);
         with_port(node, async |address| {
             let ready = fetch(address, "/readyz").await;
-            assert!(ready.starts_with("HTTP/1.1 202") && ready.contains("first start"), "{ready}");
+            assert!(ready.starts_with("HTTP/1.1 202"), "{ready}");
+            assert!(ready.contains("first start"), "{ready}");
         });
     }
 

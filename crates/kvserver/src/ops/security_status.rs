@@ -35,7 +35,8 @@ pub(crate) fn report(context: &NodeContext, listen_peer: &str) -> Option<v1::Sec
     if context.env.platform().is_some() {
         return None;
     }
-    let (security, loaded) = (&context.security, context.security.loaded());
+    let security = &context.security;
+    let loaded = context.security.loaded();
     let [peers, clients, http] = Port::ALL.map(|port| {
         let mode = match loaded.mode(port) {
             Mode::Off => v1::TlsMode::Off,

@@ -241,7 +241,8 @@ mod tests {
 
     #[test]
     fn the_fields_of_an_event_are_those_of_its_text() {
-        let (ballot, slot) = (Ballot { round: 2, node: NodeId(3) }, Slot(7));
+        let ballot = Ballot { round: 2, node: NodeId(3) };
+        let slot = Slot(7);
         let accept = Detail {
             kind: "Accept",
             ballot: Some(ballot),
@@ -281,8 +282,10 @@ mod tests {
             ("chosen", 0, "", None, Some(7), "noop"),
         ];
         assert_eq!(short, expected);
-        assert!(events[4].requests[0].step.is_none() && events[4].requests[1].step.is_some());
-        assert!(events[0].synced && !events[1].synced);
+        assert!(events[4].requests[0].step.is_none());
+        assert!(events[4].requests[1].step.is_some());
+        assert!(events[0].synced);
+        assert!(!events[1].synced);
         let requests: Vec<_> = events[4].requests.iter().map(|r| (r.client.len(), r.sequence)).collect();
         assert_eq!((requests, events[4].more_requests), (vec![(16, 5), (0, 0)], 18));
     }

@@ -88,6 +88,7 @@ pub(super) async fn of_replica(context: &NodeContext, group: GroupId) -> Option<
 
 fn calls_of(stats: &UsageStats, shard: ShardId) -> Option<v1::ShardCalls> {
     let calls = stats.shards.of(shard)?;
-    let (reads, writes) = (calls.reads.load(Ordering::Relaxed), calls.writes.load(Ordering::Relaxed));
+    let reads = calls.reads.load(Ordering::Relaxed);
+    let writes = calls.writes.load(Ordering::Relaxed);
     (reads + writes > 0).then_some(v1::ShardCalls { shard: shard.0.into(), reads, writes })
 }

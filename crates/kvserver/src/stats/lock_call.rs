@@ -105,11 +105,15 @@ mod tests {
         let put = TxnOp::Put { key: "lock".into(), value: "data".into() };
         let get = TxnOp::Get { key: "lock".into() };
 
-        assert!(is_lock_call(&[&held, &renew], &[], 7) && is_lock_call(&[&held], &[&release], 7));
-        assert!(!is_lock_call(&[&held], &[&release], 0) && !is_lock_call(&[&held], &[&release], 8));
-        assert!(!is_lock_call(&[&any], &[&release], 7) && !is_lock_call(&[], &[&release], 7));
+        assert!(is_lock_call(&[&held, &renew], &[], 7));
+        assert!(is_lock_call(&[&held], &[&release], 7));
+        assert!(!is_lock_call(&[&held], &[&release], 0));
+        assert!(!is_lock_call(&[&held], &[&release], 8));
+        assert!(!is_lock_call(&[&any], &[&release], 7));
+        assert!(!is_lock_call(&[], &[&release], 7));
         for then in [&[&delete][..], &[&put], &[&get], &[&release, &delete]] {
-            assert!(!is_lock_call(&[&held], then, 7) && !is_lock_call(&[&held, &renew], then, 7), "{then:?}");
+            assert!(!is_lock_call(&[&held], then, 7), "{then:?}");
+            assert!(!is_lock_call(&[&held, &renew], then, 7), "{then:?}");
         }
 
         let of_other_key = Compare { key: "other".into(), ..renew.clone() };

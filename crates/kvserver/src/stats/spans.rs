@@ -78,7 +78,8 @@ impl Spans {
     }
 
     fn admit(&self, now: MonotonicTime) -> bool {
-        let (second, mut rate) = (now.0 / 1_000_000, self.rate.lock());
+        let second = now.0 / 1_000_000;
+        let mut rate = self.rate.lock();
         *rate = (second, if rate.0 == second { rate.1.saturating_add(1) } else { 1 });
         rate.1 <= CALLS_PER_SECOND
     }
@@ -231,7 +232,8 @@ mod tests {
 
     #[test]
     fn a_call_is_traced_only_if_it_is_sampled_and_somebody_reads() {
-        let (spans, header) = (Spans::default(), TraceParent::sampled(1, 2).to_string());
+        let spans = Spans::default();
+        let header = TraceParent::sampled(1, 2).to_string();
         let begin = |header: &str| spans.begin(&Env::default(), Operation::Put, header);
         assert!(begin(&header).is_none());
         let mut reader = spans.subscribe();

@@ -66,7 +66,8 @@ impl UsageStats {
         let report = |name: &str, counters: &TenantCounters| {
             let [reads, writes] = counters.calls.each_ref().map(load);
             let [read_units, write_units] = counters.units.each_ref().map(load);
-            let (quota_exceeded, throttled) = (load(&counters.quota_exceeded), load(&counters.throttled));
+            let quota_exceeded = load(&counters.quota_exceeded);
+            let throttled = load(&counters.throttled);
             v1::TenantCalls {
                 tenant: name.to_string(),
                 reads,

@@ -28,7 +28,8 @@ fn stderr(output: &Output) -> String {
 
 #[test]
 fn a_node_that_is_started_elsewhere_does_not_begin_without_its_data() {
-    let (home, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let home = tempfile::tempdir().unwrap();
+    let elsewhere = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(home.path().join("data/n1")).unwrap();
     std::fs::write(home.path().join("data/n1/identity"), "").unwrap();
     let file = home.path().join("node.toml");
@@ -89,7 +90,9 @@ fn start(dir: &Path, more: &[&str]) -> Child {
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
     }
     let address = |at: usize| held[at].local_addr().unwrap().to_string();
-    let (client, peer, http) = (address(0), address(1), address(2));
+    let client = address(0);
+    let peer = address(1);
+    let http = address(2);
     drop(held);
     let dir = dir.to_str().unwrap();
     let nodes =

@@ -127,7 +127,8 @@ async fn metrics_of_a_node() -> String {
     let address = silent_peer.local_addr().unwrap().to_string();
     node.handle.known_genesis().await;
     let mut peer = Some(Peer { node: NodeId(2), incarnation: Incarnation(1), address });
-    let (address, deadline) = (node.http_addr, Instant::now() + Duration::from_secs(120));
+    let address = node.http_addr;
+    let deadline = Instant::now() + Duration::from_secs(120);
     loop {
         node.handle.call_many(
             [add_tenant(), become_secondary()].map(|command| (GroupId(1), call(command), 0)),

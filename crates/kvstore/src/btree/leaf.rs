@@ -229,7 +229,8 @@ impl Leaf {
 
     /// Number of keys that are lower than this one.
     pub(super) fn position(&self, key: &[u8]) -> usize {
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = usize::midpoint(low, high);
             if self.key(middle) < key { low = middle + 1 } else { high = middle }
@@ -241,7 +242,8 @@ impl Leaf {
     /// too large.
     fn own(&mut self, bytes: usize) -> &mut [u8] {
         if bytes > self.0.len() || self.0.is_too_large_for(bytes) {
-            let (mut own, used) = (Block::new(bytes), self.used());
+            let mut own = Block::new(bytes);
+            let used = self.used();
             own.make_mut()[..used].copy_from_slice(&self.0[..used]);
             self.0 = own;
         }
@@ -327,7 +329,8 @@ impl Leaf {
 
     /// Appends pairs of another leaf. There must be room for them.
     fn take(&mut self, from: &Leaf, first: usize, last: usize) {
-        let (len, used) = (self.len(), self.used());
+        let len = self.len();
+        let used = self.used();
         let pairs = from.start(first)..from.start(last);
         let count = last - first;
         let block = self.0.make_mut();
@@ -407,7 +410,8 @@ impl Entry<'_> {
         match self.at {
             Some(at) => {
                 let (before, rest) = self.leaf.value(at).parts();
-                let (pair, from) = (self.leaf.range(at).len(), rest.len());
+                let pair = self.leaf.range(at).len();
+                let from = rest.len();
                 self.leaf.resize(at, pair + tail.len());
                 self.leaf.fill(at, version | before & HAS_DEADLINE, from, tail);
             }

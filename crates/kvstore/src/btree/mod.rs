@@ -237,7 +237,8 @@ impl Pairs {
             branch.usage = branch.usage + usage - old_usage;
         }
         let last = entry.at.is_some_and(|at| at + 1 == entry.leaf.len());
-        let (len, is_over) = (leaf.len(), leaf.is_over());
+        let len = leaf.len();
+        let is_over = leaf.is_over();
         self.len = self.len + len - before;
         self.allocated += leaf.allocated_bytes();
         if deadline != old_deadline {
@@ -248,7 +249,8 @@ impl Pairs {
             let branch = Arc::make_mut(&mut self.branches.children[above].node);
             let leaves = branch.children.len();
             // Only the leaf and its two neighbours change.
-            let (first, following) = (at.saturating_sub(1), leaves.saturating_sub(at + 2));
+            let first = at.saturating_sub(1);
+            let following = leaves.saturating_sub(at + 2);
             let allocated = |branch: &Branch| -> usize {
                 let changed = &branch.children[first..branch.children.len() - following];
                 changed.iter().map(|child| child.node.allocated_bytes()).sum()
@@ -272,7 +274,8 @@ impl Pairs {
 
     /// Updates the earliest deadlines after the deadline of one value in a leaf has changed.
     fn move_deadline(&mut self, above: usize, at: usize, old: Option<u64>, new: Option<u64>) {
-        let (old, new) = (old.unwrap_or(NEVER), new.unwrap_or(NEVER));
+        let old = old.unwrap_or(NEVER);
+        let new = new.unwrap_or(NEVER);
         let branches = self.branches.children.len();
         let branch = Arc::make_mut(&mut self.branches.children[above].node);
         // A search is only needed if the earliest one of all has become later.

@@ -266,7 +266,8 @@ impl Branch {
     }
 
     fn split_off(&mut self, at: usize) -> Branch {
-        let (children, lows) = (self.children.split_off(at), self.lows.split_off(at));
+        let children = self.children.split_off(at);
+        let lows = self.lows.split_off(at);
         let deadlines = self.deadlines.split_off(at);
         let mut right = Siblings { children, lows, deadlines, ..Siblings::default() };
         right.usage = (0..right.children.len()).map(|at| right.usage_of_leaf(at)).sum();

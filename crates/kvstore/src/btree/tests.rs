@@ -115,21 +115,25 @@ fn assert_sound(pairs: &Pairs) {
         let found = pairs.iter_from(Bound::Included(prefix)).take_while(|(key, _)| key.starts_with(prefix));
         assert_eq!(pairs.usage(prefix), found.map(|(key, value)| value.usage(key)).sum(), "{prefix:?}");
     }
-    let (mut leaves, mut allocated) = (0, 0);
+    let mut leaves = 0;
+    let mut allocated = 0;
     for (at, (branch, low)) in pairs.branches.children.iter().zip(&pairs.branches.lows).enumerate() {
         let branch = &branch.node;
         assert_eq!(pairs.branches.deadlines.get(at), branch.deadlines.first());
         assert!((1..=BRANCH_CHILDREN).contains(&branch.children.len()));
         assert_eq!(branch.children.len(), branch.lows.len());
-        assert!(low <= &branch.lows[0] && branch.lows.is_sorted_by(|a, b| a < b));
+        assert!(low <= &branch.lows[0]);
+        assert!(branch.lows.is_sorted_by(|a, b| a < b));
         for (at, (leaf, low)) in branch.children.iter().zip(&branch.lows).enumerate() {
             let leaf = &leaf.node;
             assert_eq!(branch.deadlines.get(at), leaf.deadline());
-            assert!(leaf.len() > 0 && leaf.len() < LEAF_PAIRS);
+            assert!(leaf.len() > 0);
+            assert!(leaf.len() < LEAF_PAIRS);
             assert!(leaf.len() == 1 || leaf.used() <= LEAF_BYTES);
             assert!(low.as_bytes() <= leaf.key(0));
             let room = leaf.0.len();
-            assert!(leaf.used() <= room && (room <= LEAF_BYTES || leaf.used() > LEAF_BYTES));
+            assert!(leaf.used() <= room);
+            assert!(room <= LEAF_BYTES || leaf.used() > LEAF_BYTES);
             assert!(!leaf.0.is_too_large_for(leaf.used()));
             allocated += leaf.0.allocated_bytes();
             leaves += 1;
@@ -155,7 +159,8 @@ proptest! {
 
     #[test]
     fn as_an_ordered_map_and_clones_never_change(steps in proptest::collection::vec(step(), 1..120), probe in key()) {
-        let (mut pairs, mut model) = (Pairs::default(), Model::new());
+        let mut pairs = Pairs::default();
+        let mut model = Model::new();
         let mut clones = Vec::new();
         for (version, step) in (1..).zip(&steps) {
             run(&mut pairs, &mut model, version, step);
@@ -203,7 +208,8 @@ fn assert_first_keys(maps: &[(Pairs, Model)], probe: &[u8]) {
 
 #[test]
 fn first_keys_are_found_across_branches_and_beside_an_empty_map() {
-    let (mut pairs, mut model) = (Pairs::default(), Model::new());
+    let mut pairs = Pairs::default();
+    let mut model = Model::new();
     run(&mut pairs, &mut model, 1, &Step::Fill(vec![1], 20_000));
     assert!(pairs.branches.children.len() > 1);
     assert_first_keys(&[(Pairs::default(), Model::new()), (pairs, model)], &[0]);
@@ -218,7 +224,8 @@ fn assert_changes(old: &Pairs, new: &Pairs, from: Bound<&[u8]>) {
 
 #[test]
 fn changes_are_found_without_reading_shared_leaves_while_branches_split_and_join() {
-    let (mut pairs, mut model) = (Pairs::default(), Model::new());
+    let mut pairs = Pairs::default();
+    let mut model = Model::new();
     run(&mut pairs, &mut model, 1, &Step::Fill(vec![1], 20_000));
     let steps = [
         (Step::Set(vec![1, 40, 0], vec![]), 1),
@@ -276,14 +283,17 @@ fn branches_split_and_join() {
     for number in 0..KEYS {
         pairs.edit(&key(number), |entry| entry.remove());
     }
-    assert!(pairs.branches.children.is_empty() && pairs.len() == 0 && full.len() == KEYS as usize);
+    assert!(pairs.branches.children.is_empty());
+    assert_eq!(pairs.len(), 0);
+    assert_eq!(full.len(), KEYS as usize);
 }
 
 /// Ascending inserts leave full blocks behind, and so do pushed pairs. So a restored state takes no more
 /// memory than it needs.
 #[test]
 fn ascending_keys_fill_their_leaves() {
-    let (mut pairs, mut pushed) = (Pairs::default(), Pairs::default());
+    let mut pairs = Pairs::default();
+    let mut pushed = Pairs::default();
     for number in 0_u64..10_000 {
         pairs.edit(&number.to_be_bytes(), |entry| entry.set(number, &[0; 100]));
         pushed.push(&number.to_be_bytes(), number, &[0; 100]);
@@ -334,7 +344,8 @@ fn a_value_beyond_a_leaf_stands_alone() {
 /// A copy of megabytes for a small write would delay the heartbeats of all groups on the node.
 #[test]
 fn writes_beside_a_large_value_dont_copy_it() {
-    let (mut pairs, mut model) = (Pairs::default(), Model::new());
+    let mut pairs = Pairs::default();
+    let mut model = Model::new();
     run(&mut pairs, &mut model, 1, &Step::Set(vec![5], vec![7; 2 * LEAF_BYTES]));
     // The clone keeps the block alive, so a copy can't get its address.
     let old = pairs.clone();

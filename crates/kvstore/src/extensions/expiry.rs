@@ -110,7 +110,8 @@ pub(crate) fn wakes_in_ms(store: &Store) -> Option<u64> {
 pub(crate) fn sample(store: &Store) -> Vec<ExpiringKey> {
     let mut found = BTreeSet::new();
     for shard in store.with_expiring_keys().take(SAMPLE_KEYS).filter_map(|id| store.shard(id).ok()) {
-        let (pairs, now_ms) = (&shard.data().pairs, shard.time_ms(store.led_time.ms));
+        let pairs = &shard.data().pairs;
+        let now_ms = shard.time_ms(store.led_time.ms);
         let deadlines = pairs.deadline().into_iter().chain([u64::MAX - 1]);
         let keys = deadlines.flat_map(|deadline| pairs.expired(deadline, SAMPLE_KEYS, |_| true));
         found.extend(keys.filter_map(|key| {

@@ -135,7 +135,8 @@ fn a_request_that_meets_a_full_table_does_not_escape_its_quota() {
 
 #[test]
 fn a_shard_whose_sessions_expire_during_its_move_arrives_whole() {
-    let (shard, epoch) = (ShardId(0), Epoch(2));
+    let shard = ShardId(0);
+    let epoch = Epoch(2);
     let [from, to] = [1, 2].map(|id| GroupRef { group: GroupId(id), generation: Generation(1) });
     let mut source = Group::of(&[0, 1]);
     let mut destination = Group::of(&[2, 3]);

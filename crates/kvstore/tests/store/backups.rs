@@ -52,7 +52,8 @@ impl Snapshot {
             .iter_mut()
             .for_each(|group| assert_eq!(command(group, close(1, 0)), ClusterSnapshotReply::Closed));
         let stores: Vec<Store> = groups.iter().map(|group| group.store.clone()).collect();
-        let (mut summaries, mut commits) = (Vec::new(), Vec::new());
+        let mut summaries = Vec::new();
+        let mut commits = Vec::new();
         for at in
             (0..stores.len() as u32).map(|at| GroupRef { group: GroupId(at), generation: Generation(1) })
         {
@@ -74,7 +75,8 @@ impl Snapshot {
     }
 
     pub(crate) fn scan(&self) -> Vec<Entry> {
-        let (mut reader, mut all) = (Reader::of_prefix(&self.manifest, b"", false), Vec::new());
+        let mut reader = Reader::of_prefix(&self.manifest, b"", false);
+        let mut all = Vec::new();
         loop {
             while let Some((at, query)) = reader.request() {
                 let ClusterSnapshotAnswer::Entries(entries, end) = read(&self.stores, at, query) else {
@@ -88,7 +90,8 @@ impl Snapshot {
     }
 
     fn parts(&self, from: Position) -> Vec<Part> {
-        let (mut export, mut parts) = (Export::new(&self.manifest, from), Vec::new());
+        let mut export = Export::new(&self.manifest, from);
+        let mut parts = Vec::new();
         while let Some((at, query)) = export.request(&self.manifest) {
             parts.extend(export.take(&self.manifest, read(&self.stores, at, query)).unwrap());
         }
@@ -127,7 +130,8 @@ fn txn(then: Vec<TxnOp>) -> Op {
 
 #[test]
 fn pending_writes_are_applied_wherever_pages_end_and_a_backup_continues_after_any_part() {
-    let (mut home, mut other) = (Group::of(&[0, 1]), Group::of(&[2, 3]));
+    let mut home = Group::of(&[0, 1]);
+    let mut other = Group::of(&[2, 3]);
     // Two of these values fill a page.
     let value = |byte| vec![byte; 400 << 10];
     for n in 0..6 {
@@ -158,7 +162,8 @@ fn pending_writes_are_applied_wherever_pages_end_and_a_backup_continues_after_an
     let header = Header::new(1, ID, Vec::new(), &snapshot.manifest, 0);
     let mut position = Position::default();
     for (at, part) in parts.iter().enumerate() {
-        assert!(position.accepts(&header, part) && part.entries.len() <= 2);
+        assert!(position.accepts(&header, part));
+        assert!(part.entries.len() <= 2);
         position.advance(part);
         let mut restored = waiting();
         load(&mut restored, &[&parts[..=at], &snapshot.parts(position.clone())].concat());
@@ -169,7 +174,8 @@ fn pending_writes_are_applied_wherever_pages_end_and_a_backup_continues_after_an
 
 #[test]
 fn a_restored_shard_remembers_requests_and_ignores_late_parts() {
-    let (mut old, mut new) = (Group::whole(), waiting());
+    let mut old = Group::whole();
+    let mut new = waiting();
     old.ask(0, Op::PutFor { key: b"brief".to_vec(), value: Vec::new(), ttl_ms: 1_000 });
     let retried = [codec::encode(&request(9, 1, 0, 0, incr("n", 1)))];
     let reply = old.log(400, &retried);
@@ -224,7 +230,8 @@ fn a_failure_after_the_client_has_given_up_leaves_checkpoints_and_backups_readab
 
 #[test]
 fn a_session_with_huge_replies_fits_into_a_log_entry_and_repeats_no_request() {
-    let (mut old, mut new) = (Group::whole(), waiting());
+    let mut old = Group::whole();
+    let mut new = waiting();
     old.ask(0, Op::Put { key: key(0, 0), value: vec![0; VALUE_BYTES_MAX - (1 << 20)] });
     let op = txn(vec![TxnOp::Get { key: key(0, 0) }, TxnOp::Incr { key: key(0, 1), by: 1 }]);
     let requests = [1, 2, 3].map(|sequence| codec::encode(&request(9, sequence, 0, 0, op.clone())));
@@ -233,7 +240,8 @@ fn a_session_with_huge_replies_fits_into_a_log_entry_and_repeats_no_request() {
     assert!(parts.iter().all(|part| codec::encode(part).len() < 2 * VALUE_BYTES_MAX));
     load(&mut new, &parts);
     let again = new.log(0, &requests);
-    assert!(again[0] == Reply::Refused(Refusal::AlreadyAcknowledged) && again[2] == replies[2]);
+    assert_eq!(again[0], Reply::Refused(Refusal::AlreadyAcknowledged));
+    assert_eq!(again[2], replies[2]);
 }
 
 #[test]

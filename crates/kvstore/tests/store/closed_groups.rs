@@ -13,7 +13,8 @@ use crate::expiry::{Group, put_for};
 
 /// The answers to all kinds of stale reads of the first key in shard 0.
 fn read(store: &Store) -> [machine::Answer; 5] {
-    let (shard, replica) = (ShardId(0), Machine::Store(Box::new(store.clone())));
+    let shard = ShardId(0);
+    let replica = Machine::Store(Box::new(store.clone()));
     let shards = || vec![ShardCursor { shard, after: None }];
     let queries = [
         machine::Query::SizeLimited(Query::Get { shard, key: key(0, 0) }),

@@ -28,7 +28,9 @@ fn holds(group: &mut Group, key: &[u8], deadline: Option<u64>) -> bool {
 
 #[test]
 fn a_deadline_changes_with_the_time_to_live_but_not_with_time_or_moves() {
-    let (mut source, mut group, key) = (Group::of(&[0, 1]), Group::of(&[2, 3]), key(0, 0));
+    let mut source = Group::of(&[0, 1]);
+    let mut group = Group::of(&[2, 3]);
+    let key = key(0, 0);
     assert!(holds(&mut source, &key, None), "absent");
     source.ask(500, put_for(key.clone(), 100));
     let first = deadline(&source, &key);
@@ -36,16 +38,19 @@ fn a_deadline_changes_with_the_time_to_live_but_not_with_time_or_moves() {
     move_shard(&mut source, &mut group, ShardId(0), Epoch(2));
     // The session has moved with the shard.
     group.sequence = source.sequence;
-    assert!(holds(&mut group, &key, first) && !holds(&mut group, &key, None));
+    assert!(holds(&mut group, &key, first));
+    assert!(!holds(&mut group, &key, None));
     group.ask(0, expire(key.clone(), 100));
     assert!(!holds(&mut group, &key, first));
     group.ask(0, expire(key.clone(), None));
-    assert!(holds(&mut group, &key, None) && !holds(&mut group, &key, first), "permanent");
+    assert!(holds(&mut group, &key, None), "permanent");
+    assert!(!holds(&mut group, &key, first), "permanent");
 }
 
 #[test]
 fn a_kept_deadline_outlasts_every_write_and_the_last_change_counts() {
-    let (write, delete) = (|| put(b"a", b"2"), || TxnOp::Delete { key: b"a".to_vec() });
+    let write = || put(b"a", b"2");
+    let delete = || TxnOp::Delete { key: b"a".to_vec() };
     let set = |ttl_ms| Condition::ThenExpires { held: true, ttl_ms };
     for (conditions, ops, expected) in [
         (vec![KEEP], vec![write()], Ttl::In(90)),

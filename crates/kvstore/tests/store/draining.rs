@@ -55,7 +55,8 @@ fn a_second_freeze_of_a_draining_shard_changes_nothing() {
     assert_eq!(store.state_hash(), hash);
     command(&mut store, TxnCommand::Decide { attempt, shard: HERE, decision: Decision::Abort });
     assert_eq!(store.keys(), 0, "it was frozen in the step that unlocked it");
-    assert!(store.shards().next().is_none() && !store.is_empty());
+    assert!(store.shards().next().is_none());
+    assert!(!store.is_empty());
 }
 
 #[test]
@@ -67,7 +68,8 @@ fn a_transaction_that_could_not_lock_all_its_keys_turns_nobody_away() {
     let mut store = Store::new(Limits::default(), 3, &[HERE, ShardId(1)]);
     let age = Age { sent_at: LogTime(9), client: ClientId(7), sequence: Sequence(1) };
     let attempt = Attempt { home: ShardId(2), number: 1, age };
-    let (shard, access) = (ShardId(1), Access::READ_WRITE);
+    let shard = ShardId(1);
+    let access = Access::READ_WRITE;
     command(&mut store, TxnCommand::Prepare { attempt, shard, keys: vec![(key(1), access)] });
     let to = GroupRef { group: GroupId(2), generation: Generation(1) };
     command(&mut store, HandoffCommand::Start { shard, epoch: EPOCH, to });

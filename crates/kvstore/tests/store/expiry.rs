@@ -78,12 +78,14 @@ impl Group {
         }
         batch.need(self.formats);
         batch.tick(self.clock.read(self.ballot, MonotonicTime(self.now_ms * 1000)));
-        let (batch, mut replies) = (batch.finish(self.log_time), Vec::new());
+        let batch = batch.finish(self.log_time);
+        let mut replies = Vec::new();
         self.store.apply(Slot(0), &batch, &mut replies);
         assert_eq!(self.store.state_hash(), self.store.recomputed_hash(), "P5");
         if let Some(other) = &mut self.other {
             other.apply(Slot(0), &batch, &mut Vec::new());
-            assert!(*other == self.store && other.state_hash() == self.store.state_hash(), "P5");
+            assert_eq!(*other, self.store, "P5");
+            assert_eq!(other.state_hash(), self.store.state_hash(), "P5");
         }
         replies
     }
@@ -215,7 +217,8 @@ fn a_transaction_sets_times_after_the_branch_that_ran() {
 #[test]
 fn a_locked_key_stays_until_its_transaction_has_ended() {
     let mut group = Group::whole();
-    let (shard, locked) = (ShardId(2), key(2, 0));
+    let shard = ShardId(2);
+    let locked = key(2, 0);
     group.ask(0, put_for(locked.clone(), 100));
     let age = Age { sent_at: LogTime(0), client: ClientId(5), sequence: Sequence(1) };
     // The home shard isn't served here.
@@ -236,7 +239,8 @@ fn a_decision_names_a_duration_and_each_group_adds_its_own_time() {
     for _ in 0..9 {
         group.pass(1_000);
     }
-    let (shard, written) = (ShardId(2), key(2, 0));
+    let shard = ShardId(2);
+    let written = key(2, 0);
     let age = Age { sent_at: LogTime(0), client: ClientId(5), sequence: Sequence(1) };
     let attempt = Attempt { home: ShardId(SHARDS), number: 1, age };
     let keys = vec![(written.clone(), Access::WRITE)];
@@ -273,7 +277,8 @@ pub(crate) fn move_shard(source: &mut Group, destination: &mut Group, shard: Sha
 #[test]
 fn the_time_of_a_shard_goes_on_when_it_moves_there_and_back() {
     for (here, there) in [(0, 9_000), (9_000, 0)] {
-        let (mut one, mut other) = (Group::of(&[0, 1]), Group::of(&[2, 3]));
+        let mut one = Group::of(&[0, 1]);
+        let mut other = Group::of(&[2, 3]);
         // Led time runs from the first batch with a tick on.
         for (group, led_ms) in [(&mut one, here), (&mut other, there)] {
             group.pass(0);
@@ -406,7 +411,8 @@ proptest! {
 
 #[test]
 fn salvaged_records_keep_the_time_that_is_left() {
-    let (mut group, key) = (Group::whole(), key(0, 0));
+    let mut group = Group::whole();
+    let key = key(0, 0);
     group.pass(0);
     group.ask(0, Op::PutFor { key: key.clone(), value: b"v".to_vec(), ttl_ms: 5_000 });
     group.pass(1_000);

@@ -108,7 +108,8 @@ fn hashes(group: &Group, id: ClusterSnapshotId, shard: ShardId) -> BTreeSet<(Rec
 /// Takes `NEXT`, and checks both ways to find its changes. Returns them.
 fn check(group: &mut Group) -> Records {
     take(group, NEXT);
-    let (mut copy, whole) = (delta(group, BASE, None), delta(group, NEXT, None));
+    let mut copy = delta(group, BASE, None);
+    let whole = delta(group, NEXT, None);
     assert_eq!(whole.len() as u64, group.store.keys() + group.store.sessions());
     let changes = delta(group, NEXT, Some(BASE));
     assert!(compare(group) == changes);
@@ -146,7 +147,8 @@ proptest! {
         requests in proptest::collection::vec((1..200_u128, any_op()), 1..200),
         base_at: proptest::sample::Index,
     ) {
-        let (mut group, base_at) = (Group::whole(), base_at.index(requests.len()));
+        let mut group = Group::whole();
+        let base_at = base_at.index(requests.len());
         for (at, (client, op)) in requests.into_iter().enumerate() {
             if at == base_at {
                 take(&mut group, BASE);
@@ -198,14 +200,17 @@ fn a_missing_base_or_shard_is_never_taken_for_an_empty_one() {
 
 #[test]
 fn a_salvaged_secondary_has_the_time_and_the_pending_writes_of_its_primary() {
-    let (shard, expiring, pending) = (ShardId(0), key(0, 0), key(0, 1));
+    let shard = ShardId(0);
+    let expiring = key(0, 0);
+    let pending = key(0, 1);
     let mut primary = Group::whole();
     primary.pass(0);
     primary.ask(0, Op::PutFor { key: expiring.clone(), value: b"v".to_vec(), ttl_ms: 5_000 });
     primary.pass(1_000);
     take(&mut primary, BASE);
     let MirrorAnswer::Reports(reports, _) = read(&primary, BASE, MirrorQuery::Reports) else { panic!() };
-    let (era, contents) = (Era::default(), reports[0].contents);
+    let era = Era::default();
+    let contents = reports[0].contents;
     let end = Some(Round { cluster_snapshot: BASE, taken_ms: 0, era, primary_version: 0, contents });
     let mut items: Vec<Item> = delta(&primary, BASE, None).into_values().collect();
     // The lock has a number that the secondary's counter has reached, as after a switchover.

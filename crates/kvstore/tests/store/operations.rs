@@ -168,8 +168,10 @@ fn queries_that_read_many_keys_count_as_long() {
 
 #[test]
 fn a_copy_that_moved_away_is_freed_elsewhere() {
-    let (mut store, epoch) = (store(Limits::default()), Epoch(2));
-    let (shard, to) = (ShardId(0), GroupRef { group: GroupId(2), generation: Generation(1) });
+    let mut store = store(Limits::default());
+    let epoch = Epoch(2);
+    let shard = ShardId(0);
+    let to = GroupRef { group: GroupId(2), generation: Generation(1) };
     for command in [
         HandoffCommand::Start { shard, epoch, to },
         HandoffCommand::Freeze { shard, epoch, staged: 0 },
@@ -178,7 +180,8 @@ fn a_copy_that_moved_away_is_freed_elsewhere() {
         assert!(store.discarded().is_none());
         apply_bytes(&mut store, &batch_of(0, &[between_groups(command)]));
     }
-    assert!(store.discarded().is_some() && store.discarded().is_none());
+    assert!(store.discarded().is_some());
+    assert!(store.discarded().is_none());
 }
 
 proptest! {
@@ -196,7 +199,8 @@ proptest! {
             bytes[at] = byte;
         }
         bytes.truncate(cut.index(bytes.len()) + 1);
-        let (mut one, mut other) = (store(Limits::default()), store(Limits::default()));
+        let mut one = store(Limits::default());
+        let mut other = store(Limits::default());
         for bytes in [&bytes, &noise] {
             prop_assert_eq!(apply_bytes(&mut one, bytes), apply_bytes(&mut other, bytes));
         }

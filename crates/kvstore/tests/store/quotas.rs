@@ -70,7 +70,8 @@ impl Group {
 
     /// Makes the empty group a secondary, installs a round, and promotes it.
     fn switch_over(&mut self) {
-        let (pair, era) = (Pair { id: 1, peer: 1, side: Side::Target }, Era::default().next());
+        let pair = Pair { id: 1, peer: 1, side: Side::Target };
+        let era = Era::default().next();
         let reports = self.mirror(|_| Action::Change(0, RoleChange::Pair(pair, era)));
         self.mirror(|shard| {
             let contents = reports[usize::from(shard.0)].contents;
@@ -137,7 +138,8 @@ proptest! {
         for op in ops {
             let mut full = group.clone();
             full.grant(0);
-            let (before, allowances) = (group.scan(), group.allowances());
+            let before = group.scan();
+            let allowances = group.allowances();
             let reply = group.write(op.clone());
             let growth = [0, 1].map(|limit| group.scan()[limit].saturating_sub(before[limit]));
             prop_assert_eq!([0, 1].map(|limit| group.allowances()[limit].spent - allowances[limit].spent), growth);

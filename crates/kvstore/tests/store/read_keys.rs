@@ -79,7 +79,8 @@ fn large_values_are_measured_before_they_are_copied() {
 #[test]
 fn half_of_a_transaction_is_waited_for_or_is_not_called_atomic() {
     let mut group = Group::of(&[0, 1]);
-    let (both, attempt) = (query(&[key(0, 0), key(1, 0)]), stranger(1, 1));
+    let both = query(&[key(0, 0), key(1, 0)]);
+    let attempt = stranger(1, 1);
     group.log(0, &[0, 1].map(|shard| between_groups(prepare(attempt, shard, 1))));
     assert!(group.store.is_blocked(&both, false));
     group.command(commit(attempt, 0));
@@ -88,7 +89,8 @@ fn half_of_a_transaction_is_waited_for_or_is_not_called_atomic() {
     assert!(!is_atomic(&group.store.clone().query(&both)), "the second step of a large read");
     // The next transaction can't be decided yet.
     group.log(0, &[commit(attempt, 1), prepare(stranger(2, 2), 0, 1)].map(between_groups));
-    assert!(!group.store.is_blocked(&both, true) && is_atomic(&group.store.query(&both)));
+    assert!(!group.store.is_blocked(&both, true));
+    assert!(is_atomic(&group.store.query(&both)));
 }
 
 #[test]

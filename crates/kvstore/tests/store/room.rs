@@ -137,7 +137,8 @@ fn the_reserve_is_for_small_changes_without_new_keys() {
 #[test]
 fn the_retry_of_the_write_that_filled_the_store_gets_its_reply() {
     for op in [append("large", &"y".repeat(100)), txn(vec![copy("other"), get(b"large")])] {
-        let (mut store, ops) = (filled(), [op]);
+        let mut store = filled();
+        let ops = [op];
         let first = replies(&mut store, room(20_000), &ops);
         assert_eq!(replies(&mut store, room(0), &ops), first);
     }

@@ -85,7 +85,8 @@ fn a_committed_transaction_is_in_wherever_its_participant_stopped() {
     });
     let undecided = home.clone();
     exchange(&mut home, &mut other);
-    let (decided, prepared) = (home.clone(), other.clone());
+    let decided = home.clone();
+    let prepared = other.clone();
     exchange(&mut home, &mut other);
     put(&mut other, 2, 0, "later");
 
@@ -105,7 +106,8 @@ fn a_committed_transaction_is_in_wherever_its_participant_stopped() {
 #[test]
 fn of_several_copies_the_newest_that_served_counts() {
     let (mut home, mut other) = groups();
-    let (shard, epoch) = (ShardId(1), Epoch(2));
+    let shard = ShardId(1);
+    let epoch = Epoch(2);
     let before = home.clone();
     between(&mut other, HandoffCommand::Order(Order::Stage { shard, epoch, from: HOME }));
     let staging = other.clone();
@@ -144,5 +146,7 @@ fn records_come_in_the_order_of_their_keys() {
     let mut salvage = Salvage::new(SHARDS);
     salvage.add(HOME, Machine::Store(Box::new(store)));
     let keys: Vec<&[u8]> = salvage.records().map(|(key, ..)| key).collect();
-    assert!(keys.is_sorted() && keys.len() == 300 && salvage.len() == 300);
+    assert!(keys.is_sorted());
+    assert_eq!(keys.len(), 300);
+    assert_eq!(salvage.len(), 300);
 }

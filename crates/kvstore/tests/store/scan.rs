@@ -136,7 +136,8 @@ proptest! {
 
         // The page is read although the scan is blocked. It ends before the first locked key, but always has
         // one pair.
-        let (mut left, mut rest) = (cursors, &keys[..]);
+        let mut left = cursors;
+        let mut rest = &keys[..];
         while !left.is_empty() {
             let pages = scan(&store, left.clone(), b"", 100);
             let mut pairs: Vec<_> = pages.iter().flat_map(|page| &page.pairs).map(|pair| pair.key.clone()).collect();

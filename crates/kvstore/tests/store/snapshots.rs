@@ -82,7 +82,8 @@ proptest! {
     fn a_clone_keeps_what_it_was(before in any_requests(60), after in any_requests(30)) {
         let mut original = store(small_limits());
         play(&mut original, &before);
-        let (clone, snapshot) = (original.clone(), pages(&original));
+        let clone = original.clone();
+        let snapshot = pages(&original);
         play(&mut original, &after);
         prop_assert_eq!(pages(&clone), snapshot);
         prop_assert_eq!(clone.state_hash(), clone.recomputed_hash());

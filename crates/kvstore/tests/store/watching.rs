@@ -108,7 +108,8 @@ fn each_change_of_a_key_is_recorded_once_with_its_version() {
 fn only_watched_keys_are_answered_and_the_answer_says_what_it_covers() {
     let mut group = Group::whole();
     watch(&mut group, false);
-    let (mine, other) = (key(0, 0), key(0, 1));
+    let mine = key(0, 0);
+    let other = key(0, 1);
     for _ in 0..3 {
         group.ask(0, Op::Put { key: mine.clone(), value: b"1".to_vec() });
         group.ask(0, Op::Put { key: other.clone(), value: b"1".to_vec() });
@@ -152,7 +153,8 @@ fn a_changelog_ends_when_nobody_watches_any_more() {
     let (mut group, (key, shard)) = (Group::whole(), one());
     assert!(!group.store.counts_time());
     watch(&mut group, false);
-    assert!(group.store.counts_time() && group.store.wakes_in_ms().is_none(), "an idle group rests");
+    assert!(group.store.counts_time(), "an idle group rests");
+    assert!(group.store.wakes_in_ms().is_none(), "an idle group rests");
     let seconds = |group: &mut Group, count| (0..count).for_each(|_| group.pass(1_000));
     seconds(&mut group, CHANGELOG_KEEP_MS / 1_000 - 1);
     watch(&mut group, false);
@@ -214,7 +216,8 @@ fn an_answer_has_a_bound_and_the_next_one_goes_on() {
     for _ in 0..5 {
         group.ask(0, Op::Put { key: key(0, 0), value: vec![0; 600_000] });
     }
-    let (mut after, mut answers) = (0, Vec::new());
+    let mut after = 0;
+    let mut answers = Vec::new();
     while after < 5 {
         let ShardChanges::Changes { through, changes, .. } =
             read_changes(&group.store, shard, after, everything(), false)
@@ -235,9 +238,11 @@ fn a_filtered_answer_covers_the_other_keys_also_if_it_is_cut_off() {
     for key in [&watched, &other].repeat(100) {
         group.ask(0, Op::Put { key: key.clone(), value: Vec::new() });
     }
-    let (shard, filter) = (shard_of(&watched, SHARDS), KeyFilter::of([&watched[..]]));
+    let shard = shard_of(&watched, SHARDS);
+    let filter = KeyFilter::of([&watched[..]]);
     let read = |after| {
-        let (shards, keys_only) = (vec![(shard, Some(after))], Some(filter.clone()));
+        let shards = vec![(shard, Some(after))];
+        let keys_only = Some(filter.clone());
         let answer =
             group.store.query(&Query::Changes { shards, keys: everything(), previous: false, keys_only });
         let Answer::Changes(shards) = answer else { panic!("{answer:?}") };
@@ -288,7 +293,8 @@ impl Moving {
     }
 
     fn begin(&mut self) {
-        let (shard, from) = (ShardId(0), Moving::group_ref(self.owner));
+        let shard = ShardId(0);
+        let from = Moving::group_ref(self.owner);
         self.epoch.0 += 1;
         let stage = Order::Stage { shard, epoch: self.epoch, from };
         self.groups[1 - self.owner].log(0, &[between_groups(HandoffCommand::Order(stage))]);
@@ -296,7 +302,9 @@ impl Moving {
 
     /// Copies the next chunk. Returns whether the shard has arrived.
     fn copy(&mut self) -> bool {
-        let (owner, shard, epoch) = (self.owner, ShardId(0), self.epoch);
+        let owner = self.owner;
+        let shard = ShardId(0);
+        let epoch = self.epoch;
         let Some(duty) = self.groups[1 - owner].store.duties().pop() else { return false };
         for command in duty.messages(Moving::group_ref(1 - owner)) {
             self.groups[owner].log(0, &[between_groups(command)]);
@@ -336,7 +344,8 @@ fn a_changelog_moves_with_its_shard_however_long_it_is() {
     }
     let found = changes(&moving.here().store, ShardId(0), 0);
     let versions: Vec<u64> = found.iter().map(|change| change.version).collect();
-    assert!(versions.len() > 50 && versions.iter().copied().eq(1..=versions.len() as u64), "{versions:?}");
+    assert!(versions.len() > 50, "{versions:?}");
+    assert!(versions.iter().copied().eq(1..=versions.len() as u64), "{versions:?}");
     let ShardChanges::Changes { changes, .. } =
         read_changes(&moving.here().store, ShardId(0), 1, everything(), true)
     else {
@@ -417,7 +426,9 @@ proptest! {
     fn p11_a_reader_sees_each_change_once_in_order(steps in prop::collection::vec(step(), 1..150)) {
         let mut moving = Moving::new();
         watch(moving.here(), false);
-        let (mut after, mut map, mut is_moving) = (0, BTreeMap::new(), false);
+        let mut after = 0;
+        let mut map = BTreeMap::new();
+        let mut is_moving = false;
         let name = |n: u8| key(0, usize::from(n));
         for step in steps.into_iter().chain([Step::Read]) {
             let write = |moving: &mut Moving, op| drop(moving.here().ask(7, op));

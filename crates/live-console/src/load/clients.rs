@@ -185,7 +185,10 @@ struct Measured {
 
 impl Default for Measured {
     fn default() -> Measured {
-        let (writes, reads, errors, faults) = (0, 0, 0, Faults::default());
+        let writes = 0;
+        let reads = 0;
+        let errors = 0;
+        let faults = Faults::default();
         // Three significant digits are always possible.
         Measured {
             since: Instant::now(),
@@ -270,7 +273,8 @@ impl Caller {
             let mut last = written.last.lock().await;
             loop {
                 *last += 1;
-                let (key, value) = (key(index), last.to_string().into_bytes());
+                let key = key(index);
+                let value = last.to_string().into_bytes();
                 let text = format!("put {:?} ({} B)", String::from_utf8_lossy(&key), value.len());
                 let client = self.client.clone();
                 let result = self.send(&key, text, client.put(&key, &value)).await;
@@ -483,7 +487,9 @@ impl Caller {
             }
             Err(error) => (event::Outcome::Failed, error.message.clone()),
         };
-        let (sequence, attempts, took_us) = (sequence.0, number, micros(began.elapsed()));
+        let sequence = sequence.0;
+        let attempts = number;
+        let took_us = micros(began.elapsed());
         let answered = What::Answered { client, sequence, attempts, took_us, outcome, text };
         self.shared.live.saw(self.name, group, answered);
         result

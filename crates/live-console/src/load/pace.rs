@@ -97,14 +97,18 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_client_that_was_late_does_not_hurry() {
-        let (rate, over) = (watch::Sender::new(20), watch::Sender::new(false));
+        let rate = watch::Sender::new(20);
+        let over = watch::Sender::new(false);
         let mut pace = Pace::new(rate.subscribe(), over.subscribe());
         let began = Instant::now();
-        assert!(pace.next().await && pace.next().await);
+        assert!(pace.next().await);
+        assert!(pace.next().await);
         assert_eq!(began.elapsed().as_secs(), 1, "two a second");
         tokio::time::sleep(Duration::from_secs(30)).await;
         let late = Instant::now();
-        assert!(pace.next().await && pace.next().await && pace.next().await);
+        assert!(pace.next().await);
+        assert!(pace.next().await);
+        assert!(pace.next().await);
         assert!(late.elapsed() >= Duration::from_millis(500), "{:?}", late.elapsed());
         over.send_replace(true);
         assert!(!pace.next().await);

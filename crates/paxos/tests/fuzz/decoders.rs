@@ -27,7 +27,8 @@ fn change() -> Entry<Payload> {
 /// One message of each type, and of each kind of entry.
 fn messages() -> Vec<Message<Payload>> {
     let batch = || Entry::Batch(Payload(Bytes::from_static(b"a batch")));
-    let (chosen_end, compacted_end) = (Slot(300), Slot(7));
+    let chosen_end = Slot(300);
+    let compacted_end = Slot(7);
     let known =
         vec![(Slot(300), Known::Accepted(ballot(3), batch())), (Slot(302), Known::Chosen(Entry::Noop))];
     vec![

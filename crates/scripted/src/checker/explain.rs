@@ -16,7 +16,8 @@ pub(super) fn name<C: Command>(entry: &Entry<C>) -> String {
 }
 
 pub(crate) fn wrong_members(node: NodeId, known: &Members, right: &Members) -> Violation {
-    let (mut role, mut lists) = ("voters", [known, right].map(|it| listed(it.voters.iter())));
+    let mut role = "voters";
+    let mut lists = [known, right].map(|it| listed(it.voters.iter()));
     if known.voters == right.voters {
         role = "nodes of the group";
         lists = [known, right].map(|it| listed(it.voters.iter().chain(it.standbys.iter())));
@@ -80,7 +81,8 @@ impl<C: Command> GroupChecker<C> {
 
     /// `nodes` have chosen an entry for a slot that has another one.
     pub(super) fn chosen_twice(&self, nodes: &NodeSet, slot: Slot, entry: &Entry<C>) -> Violation {
-        let (first, second) = (name(&self.chosen[&slot]), name(entry));
+        let first = name(&self.chosen[&slot]);
+        let second = name(entry);
         let choice = self.story.choices.get(&slot);
         let voters = match choice {
             Some((_, voters)) if voters.len() == 1 => format!("{}, the only voter,", listed(voters.iter())),

@@ -64,7 +64,8 @@ impl Group {
                 return Err(invariants::Violation { property: "P5", detail }.into());
             }
             if life.state.membership != *life.replica.membership() {
-                let (node, known) = (life.replica.node(), &life.replica.membership().members);
+                let node = life.replica.node();
+                let known = &life.replica.membership().members;
                 return Err(wrong_members(node, known, &life.state.membership.members));
             }
         }

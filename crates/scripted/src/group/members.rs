@@ -65,7 +65,8 @@ impl Group {
     /// Returns what a leader says to a node that isn't a member.
     pub fn dismissal(&self, leader: NodeId, node: NodeId) -> Option<Dismissal> {
         let replica = self.replica(leader)?;
-        let (ballot, membership) = (replica.dismisses_at()?, replica.membership());
+        let ballot = replica.dismisses_at()?;
+        let membership = replica.membership();
         let may_leave = !membership.contains(node) && self.unsafe_voters(membership).is_none();
         may_leave.then_some(Dismissal { node, ballot, since: membership.since })
     }

@@ -136,7 +136,9 @@ impl ShardChecker {
         }
         // A retry of a transaction that only reads runs it again.
         if !matches!(&request.op, Op::Txn(txn) if txn.is_read_only()) {
-            let (request, reply, number) = (request.clone(), reply.clone(), self.executed.len());
+            let request = request.clone();
+            let reply = reply.clone();
+            let number = self.executed.len();
             self.executed
                 .insert(id, Executed { request, reply, number, step: self.step, is_answered: false });
         }
@@ -153,7 +155,9 @@ impl ShardChecker {
                 }
                 let due = self.reference.value(key);
                 let verdict = holds(found == due, "P7", || {
-                    let (key, found, due) = (history::key(key), history::value(found), history::value(due));
+                    let key = history::key(key);
+                    let found = history::value(found);
+                    let due = history::value(due);
                     format!("A read says that {key} is {found}, but it is {due}.")
                 });
                 verdict.map_err(|violation| violation.after(self.last_write(key)))
@@ -303,7 +307,8 @@ impl ShardChecker {
             return Err(Violation::new("P6", text).after(self.last_write_in(shard, store.shard_count())));
         }
         *revision = copy.revision;
-        let (found, shards) = (content(store, shard)?, store.shard_count());
+        let found = content(store, shard)?;
+        let shards = store.shard_count();
         let waits = |key: &[u8]| store.is_blocked(&Query::Get { shard, key: key.to_vec() }, false);
         let is_there =
             |key: &[u8]| shard_of(key, shards) != shard || found.iter().any(|pair| pair.key == key);
@@ -344,7 +349,8 @@ fn shown(pairs: &[Pair]) -> String {
 
 /// Reads all pairs of a shard, page by page.
 fn content(store: &Store, shard: ShardId) -> Result<Vec<Pair>, Violation> {
-    let (mut found, mut end) = (Vec::<Pair>::new(), false);
+    let mut found = Vec::<Pair>::new();
+    let mut end = false;
     while !end {
         let shards = vec![ShardCursor { shard, after: found.last().map(|pair| pair.key.clone()) }];
         let query = Query::Scan { shards, prefix: Vec::new(), limit: 1_000, keys_only: false };

@@ -176,7 +176,8 @@ pub(super) struct Reading {
 impl Reading {
     /// Reads a key.
     pub(super) fn key(key: Vec<u8>, shards: u16) -> Reading {
-        let (shard, words) = (shard_of(&key, shards), text::full_key(&key, shards));
+        let shard = shard_of(&key, shards);
+        let words = text::full_key(&key, shards);
         Reading { shard, query: Query::Get { shard, key }, words }
     }
 

@@ -29,7 +29,8 @@ impl KeptClusterSnapshot<'_> {
     /// The cluster snapshot can't be read, which violates P14.
     pub fn entries(&self) -> Result<Vec<Entry>, String> {
         let manifest = self.manifest()?;
-        let (mut reader, mut all) = (Reader::of_prefix(&manifest, &[], false), Vec::new());
+        let mut reader = Reader::of_prefix(&manifest, &[], false);
+        let mut all = Vec::new();
         loop {
             while let Some((at, query)) = reader.request() {
                 let ClusterSnapshotAnswer::Entries(entries, end) = self.ask(at, query) else {
@@ -44,9 +45,11 @@ impl KeptClusterSnapshot<'_> {
 
     /// The commands that restore a backup of the cluster snapshot, `now_s` seconds after 1970.
     pub(super) fn restore_commands(&self, now_s: u64) -> Result<Vec<RestoreCommand>, String> {
-        let (manifest, backup) = (self.manifest()?, self.id);
+        let manifest = self.manifest()?;
+        let backup = self.id;
         let header = Header::new(0, backup, self.stores.keys().copied().collect(), &manifest, now_s);
-        let (revision, log_time) = (header.restored_revision(now_s), header.log_time);
+        let revision = header.restored_revision(now_s);
+        let log_time = header.log_time;
         let mut commands = vec![RestoreCommand::Begin { backup, revision, log_time }];
         let mut export = Export::new(&manifest, Position::default());
         while let Some((at, query)) = export.request(&manifest) {
@@ -58,7 +61,8 @@ impl KeptClusterSnapshot<'_> {
     }
 
     fn manifest(&self) -> Result<Manifest, String> {
-        let (mut summaries, mut commits) = (Vec::new(), Vec::new());
+        let mut summaries = Vec::new();
+        let mut commits = Vec::new();
         for at in self.stores.keys().copied() {
             // Scripts and models have too few transactions for a second page.
             let answers = (

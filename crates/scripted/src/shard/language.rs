@@ -75,7 +75,8 @@ fn parse_ops(part: &str, shards: u16) -> Result<Vec<TxnOp>, String> {
         }
         ["copy", k, from] => vec![TxnOp::Copy { key: key(k)?, from: key(from)? }],
         ["swap", a, b] => {
-            let (a, b) = (key(a)?, key(b)?);
+            let a = key(a)?;
+            let b = key(b)?;
             vec![TxnOp::Copy { key: a.clone(), from: b.clone() }, TxnOp::Copy { key: b, from: a }]
         }
         _ => return Err(format!("no operation: {part}")),

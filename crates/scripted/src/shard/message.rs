@@ -147,7 +147,8 @@ impl fmt::Display for Message {
 
 fn chunk_text(chunk: &Chunk) -> String {
     let items: Vec<String> = chunk.items.iter().map(text::item).collect();
-    let (from, to) = (text::position(&chunk.from), text::position(&chunk.to));
+    let from = text::position(&chunk.from);
+    let to = text::position(&chunk.to);
     let seal = match &chunk.seal {
         Some(seal) => format!(" sealed at change {} {}", seal.changes_end, seal.log_time),
         None => String::new(),

@@ -12,7 +12,8 @@ const STEPS: u64 = 150;
 
 /// The settings of a cluster of four shards that both kinds of scripts vary.
 fn cluster(prng: &mut Prng) -> String {
-    let (chunk, lag) = (*prng.pick(&[1, 60, 65_536]), *prng.pick(&[0, 1, 2, 100]));
+    let chunk = *prng.pick(&[1, 60, 65_536]);
+    let lag = *prng.pick(&[0, 1, 2, 100]);
     format!("cluster shards=4 chunk={chunk} lag={lag} rounds={}", prng.between(1, 3))
 }
 
@@ -24,7 +25,8 @@ fn calm() -> impl Iterator<Item = String> {
 
 /// Runs the commands of a seed, of which the last must print `end`. Returns all output.
 fn run(seed: u64, commands: &[String], end: &str) -> Result<Vec<String>, String> {
-    let (mut script, mut lines) = (Script::default(), Vec::new());
+    let mut script = Script::default();
+    let mut lines = Vec::new();
     for (number, command) in commands.iter().enumerate() {
         let output = script.run(command);
         if let Some(line) = output.iter().find(|line| line.starts_with("violated ")) {

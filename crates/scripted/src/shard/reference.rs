@@ -297,7 +297,8 @@ impl Reference {
     /// Runs a branch. In the results, version 1 stands for the version of an existing value, and version 0 is
     /// that of a value that the branch wrote itself.
     fn branch(&self, ops: &[TxnOp]) -> Branch {
-        let (mut results, mut writes) = (Vec::new(), Writes::new());
+        let mut results = Vec::new();
+        let mut writes = Writes::new();
         for (op, index) in ops.iter().zip(0_u32..) {
             let own = writes.get(op.key()).cloned();
             let version = u64::from(own.is_none());
@@ -415,7 +416,8 @@ mod tests {
             filled().decide(&put(b"k", b"v"), &ran(vec![TxnResult::Written { length }, read]))
         };
         assert!(answers(1, b"1", 3));
-        assert!(!answers(2, b"1", 3) && !answers(1, b"2", 3), "length, value");
+        assert!(!answers(2, b"1", 3), "length, value");
+        assert!(!answers(1, b"2", 3), "length, value");
         assert!(!answers(1, b"1", 2), "a version that was another one before");
         let failed =
             |txn: Txn| filled().decide(&txn, &Reply::TxnFailed { op: 0, error: TxnError::NotANumber });

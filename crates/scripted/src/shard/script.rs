@@ -210,7 +210,8 @@ fn run(world: &mut World, words: &[&str]) -> Result<(), String> {
         ["send", which] => world.send(Some(party(world, which)?)),
         ["release"] => world.net.release(),
         ["forge", to, order @ ..] => {
-            let (to, command) = (Party::Group(group(world, to)?), forged(world, order)?);
+            let to = Party::Group(group(world, to)?);
+            let command = forged(world, order)?;
             world.deliver_one(&Message { from: Party::Master, to, body: Body::Command(command) });
         }
         ["round"] => world.round(),
@@ -347,7 +348,8 @@ fn ask(world: &mut World, words: &[&str], at: Option<GroupId>) -> Result<(), Str
         ["state", shard] => world.state(ShardId(number(shard)?), at),
         ["trim", shard] => world.trim(ShardId(number(shard)?), at),
         ["fill", client, prefix, count, "for", ms] => {
-            let (prefix, ttl_ms) = (text::key(prefix, shards)?, number(ms)?);
+            let prefix = text::key(prefix, shards)?;
+            let ttl_ms = number(ms)?;
             let keys =
                 (0..number::<u16>(count)?).rev().map(|n| [&prefix, format!("{n:05}").as_bytes()].concat());
             let ops = keys.map(|key| Op::PutFor { key, value: Vec::new(), ttl_ms });
@@ -368,11 +370,13 @@ fn ask(world: &mut World, words: &[&str], at: Option<GroupId>) -> Result<(), Str
         }
         ["ack", client] => world.write(text::client_id(client)?, Op::Ack, at),
         ["put", client, key, value, "for", ms] => {
-            let (key, value) = (text::key(key, shards)?, value.as_bytes().to_vec());
+            let key = text::key(key, shards)?;
+            let value = value.as_bytes().to_vec();
             world.write(text::client_id(client)?, Op::PutFor { key, value, ttl_ms: number(ms)? }, at)
         }
         ["claim", client, key, value, "for", ms] => {
-            let (key, value) = (text::key(key, shards)?, value.as_bytes().to_vec());
+            let key = text::key(key, shards)?;
+            let value = value.as_bytes().to_vec();
             world.write(text::client_id(client)?, Op::Claim { key, value, ttl_ms: number(ms)? }, at)
         }
         ["expire", client, key, ms] => {
@@ -447,7 +451,11 @@ fn party(world: &World, word: &str) -> Result<Party, String> {
 
 /// Returns a filter for messages that match all these words.
 fn selector(words: &[&str], queue: &[Message]) -> Result<impl FnMut(&Message) -> bool + use<>, String> {
-    let (mut link, mut kind, mut shard, mut client, mut left) = (None, None, None, None, usize::MAX);
+    let mut link = None;
+    let mut kind = None;
+    let mut shard = None;
+    let mut client = None;
+    let mut left = usize::MAX;
     let mut exact = None;
     let mut earlier_copies = 0;
     for word in words {

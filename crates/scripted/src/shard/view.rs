@@ -29,7 +29,8 @@ pub fn master(master: &Master) -> View {
         view.insert(shard.to_string(), Fact::Owner.line(text));
     }
     for moving in master.moves() {
-        let (from, to) = (text::group(moving.from), text::group(moving.to));
+        let from = text::group(moving.from);
+        let to = text::group(moving.to);
         let phase = format!("{:?}", moving.phase).to_lowercase();
         view.insert(
             format!("{} move {}", moving.shard, moving.epoch),
@@ -79,7 +80,8 @@ pub fn group(store: &Store) -> View {
 pub(crate) fn txns(store: &Store) -> View {
     let mut view = View::new();
     for status in store.txns() {
-        let (shard, attempt) = (status.shard, language::attempt(&status.attempt));
+        let shard = status.shard;
+        let attempt = language::attempt(&status.attempt);
         let keys: Vec<String> = status.keys.iter().map(|key| text::name(key)).collect();
         let waits_for: Vec<String> = status.waits_for.iter().map(ToString::to_string).collect();
         let (kind, rest) = match status.state {
@@ -113,7 +115,8 @@ fn bundle(store: &Store, attempt: &Attempt) -> String {
 fn copy_line(copy: &CopyStatus, fence: Epoch, is_draining: bool) -> Line {
     let mut facts = vec![Fact::Phase(copy.phase)];
     let other = copy.other.map(|(epoch, group)| (epoch, text::group(group)));
-    let (keys, rows) = (copy.keys, copy.sessions);
+    let keys = copy.keys;
+    let rows = copy.sessions;
     let mut text = format!("{} {} keys={keys} rows={rows}", copy.phase.word(), copy.epoch);
     match (copy.phase, other) {
         (CopyPhase::Staging, Some((_, from))) => {

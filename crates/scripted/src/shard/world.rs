@@ -130,7 +130,8 @@ impl Group {
             Rules::Bundles => Store::new(limits.clone(), shards, owned),
             Rules::Legacy => Store::without_bundles(limits.clone(), shards, owned),
         };
-        let (ballot, clock) = (Ballot { round: 1, node: NodeId(1) }, LeaderClock::default());
+        let ballot = Ballot { round: 1, node: NodeId(1) };
+        let clock = LeaderClock::default();
         Group {
             store,
             end: Slot(1),
@@ -361,7 +362,8 @@ impl World {
             gathered.push((at, request.clone()));
             return Ok(());
         }
-        let (end, before) = (group.end, group.store.clone());
+        let end = group.end;
+        let before = group.store.clone();
         self.note(Fact::Requested.line(format!("{to} {end} <- {from} {what}")));
         let id = RequestId { client: request.client, sequence: request.sequence };
         let replies = self.apply(at, &[paxos::codec::encode(request)]);
@@ -448,7 +450,8 @@ impl World {
             if self.withhold(at, &request, &reply, own == Some(id)) {
                 continue;
             }
-            let (words, waited) = (language::reply(&reply), self.clients.stop_waiting(at, id));
+            let words = language::reply(&reply);
+            let waited = self.clients.stop_waiting(at, id);
             if own == Some(id) {
                 self.send_reply(&request, &reply, &words, log_time);
             } else if waited {
@@ -532,7 +535,8 @@ impl World {
     fn act(&mut self, at: GroupRef) {
         self.send_withheld(at);
         let Some(group) = self.groups.get_mut(&at) else { return };
-        let (due, pending) = (group.store.due(), group.store.txn_duties());
+        let due = group.store.due();
+        let pending = group.store.txn_duties();
         let served: Vec<ShardId> = group.store.shards().collect();
         for duty in due {
             // If the shard froze in this step, its next owner repeats the message. And a `Refuse` may get
@@ -581,7 +585,8 @@ impl World {
     fn duties_of(&self, at: GroupRef, store: &Store) -> Vec<Message> {
         let mut messages = Vec::new();
         for duty in store.duties() {
-            let (from, to) = (Party::Group(at), Party::Group(duty.from));
+            let from = Party::Group(at);
+            let to = Party::Group(duty.from);
             let commands = duty.messages(at).into_iter().map(Body::Command);
             messages.extend(commands.chain([Body::Pull(duty)]).map(|body| Message { from, to, body }));
         }
@@ -637,7 +642,8 @@ impl World {
     }
 
     pub(super) fn deliver_one(&mut self, message: &Message) {
-        let (from, to) = (message.from, message.to);
+        let from = message.from;
+        let to = message.to;
         let end = match to {
             Party::Master => self.master_up.then_some(self.master_end).ok_or("down"),
             Party::Group(at) => match self.groups.get(&at) {
@@ -662,7 +668,8 @@ impl World {
     }
 
     fn on_message(&mut self, at: GroupRef, end: Slot, message: &Message) {
-        let (from, to) = (message.from, message.to);
+        let from = message.from;
+        let to = message.to;
         let entry = received(message, end);
         match &message.body {
             Body::Command(command) => {
@@ -772,7 +779,8 @@ impl World {
     /// must be served, unless something waits for a fault to end.
     pub(super) fn settle(&mut self) {
         for _ in 0..ROUNDS_MAX {
-            let (before, lines) = (self.hashes(), self.lines.len());
+            let before = self.hashes();
+            let lines = self.lines.len();
             self.round();
             if self.hashes() != before {
                 continue;

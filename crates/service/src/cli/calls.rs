@@ -170,7 +170,8 @@ async fn change_members(client: &UntypedClient, change: &Change) -> Result<Statu
         Change::Replace { node, with } => (Some(with), Some(node)),
     };
     let number = client.change_members(add.as_slice(), remove.as_slice()).await?;
-    let (spinner, mut shown) = (output::spinner(), None);
+    let spinner = output::spinner();
+    let mut shown = None;
     loop {
         let status = client.status().await;
         let status = status.map_err(|error| Failure::from(error).partly().hint(CONTINUES))?;

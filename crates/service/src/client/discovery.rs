@@ -89,7 +89,8 @@ impl Discovery {
     async fn ask_all(&mut self, mut deadline: Instant) -> Result<(String, Results), Error> {
         let mut stubs = std::mem::take(&mut self.stubs);
         let mut addresses = [&self.endpoints[..], &self.discovered].concat();
-        let (mut asked, mut greetings) = (BTreeSet::new(), JoinSet::new());
+        let mut asked = BTreeSet::new();
+        let mut greetings = JoinSet::new();
         let mut best: Option<(String, Results)> = None;
         let mut error =
             Error::new(ErrorKind::Unavailable, format!("no answer from {}", self.endpoints.join(", ")));

@@ -108,7 +108,8 @@ impl Cluster {
 
     /// The leader of the local replica. A node that isn't a member relies on gossip.
     pub(super) fn leader(&self) -> Option<u32> {
-        let (known, local) = (self.known.lock(), self.replica.handle.leaders().pop());
+        let known = self.known.lock();
+        let local = self.replica.handle.leaders().pop();
         match local {
             _ if known.roster.removed.contains(&self.own.id) => None,
             Some((_, Some(leader))) => Some(leader.0),
@@ -175,7 +176,8 @@ impl Cluster {
     }
 
     pub(super) async fn status(&self) -> Status {
-        let (own, leader) = (self.own_status().await, self.leader());
+        let own = self.own_status().await;
+        let leader = self.leader();
         let Knowledge { roster, progress, peers, .. } = &*self.known.lock();
         let others = roster.nodes.values().filter(|node| node.id != self.own.id).map(|node| {
             let recent = peers.get(&node.id).filter(|(at, _)| at.elapsed() < SILENCE);

@@ -67,7 +67,9 @@ impl Replicated for ClientService {
 
     async fn submit(&self, request: Request<Calls>) -> Result<Response<Results>, Status> {
         let (_, extensions, request) = request.into_parts();
-        let (router, cluster, caller) = (&self.0, &self.0.cluster, caller_of(&extensions));
+        let router = &self.0;
+        let cluster = &self.0.cluster;
+        let caller = caller_of(&extensions);
         let checked = check(router, &request).and_then(|()| check_sessions(&request));
         let mut allowed = Vec::with_capacity(request.calls.len());
         let mut verdicts = Vec::with_capacity(request.calls.len());
@@ -81,7 +83,8 @@ impl Replicated for ClientService {
         }
         let began = Instant::now();
         let (results, time_ms) = router.route(&allowed).await;
-        let (mut results, duration) = (results.into_iter(), began.elapsed());
+        let mut results = results.into_iter();
+        let duration = began.elapsed();
         let results = verdicts.into_iter().map(|(kind, verdict)| {
             let result = verdict.and_then(|()| results.next().expect("each routed call has a result"));
             router.count(kind, &result, duration);
@@ -166,7 +169,8 @@ impl PeerService {
 #[tonic::async_trait]
 impl Nodes for PeerService {
     async fn forward(&self, request: Request<Calls>) -> Result<Response<Results>, Status> {
-        let (router, request) = (self.router()?, request.get_ref());
+        let router = self.router()?;
+        let request = request.get_ref();
         let (results, time_ms) = match check(router, request) {
             Ok(()) => router.cluster.replica.submit(&request.calls).await,
             Err(error) => (vec![Err(error); request.calls.len()], 0),

@@ -132,7 +132,8 @@ fn status_of(error: &Error) -> StatusCode {
 async fn metrics_page(State(router): Node, headers: HeaderMap) -> Response {
     let status = router.cluster.runtime_status().await;
     let registry = metrics::registry(move |page| {
-        let (cluster, status) = (&router.cluster, status.as_ref());
+        let cluster = &router.cluster;
+        let status = status.as_ref();
         metrics::write(
             page,
             cluster.replica.handle.counters(),

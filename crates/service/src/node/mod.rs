@@ -84,7 +84,8 @@ pub(crate) fn start(
         let failed = |error: HostError| ServeError(error.to_string());
         let starting = Starting::new(env, &config).await.map_err(failed)?;
         let Starting { client_addr, http_addr, .. } = starting;
-        let (env, peer_service) = (starting.env.clone(), PeerService::default());
+        let env = starting.env.clone();
+        let peer_service = PeerService::default();
         let handle = start_replica(definition, &env, &config, &peer_service).await?;
         let serving = &config.serving;
         let ports = Arc::new(PortContext::new(

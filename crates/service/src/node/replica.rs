@@ -65,8 +65,8 @@ impl Replica {
         let CommandFlags { version, grows } =
             flags.map_err(|reason| Error::new(ErrorKind::Invalid, format!("invalid command: {reason}")))?;
         let sheddable = call.kind() == Kind::Command;
-        let (entry, flags) =
-            (Entry::of(call, version), WriteFlags { grows, sheddable, ..WriteFlags::default() });
+        let entry = Entry::of(call, version);
+        let flags = WriteFlags { grows, sheddable, ..WriteFlags::default() };
         Ok(api::Call::Write { id: entry.id, request: entry.encode(), sent_at: 0, flags })
     }
 

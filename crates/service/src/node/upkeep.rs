@@ -54,7 +54,8 @@ async fn submit(router: &Router, command: Control) {
 
 /// Makes the replica and the connections match the roster.
 async fn follow(router: &Router) -> Option<()> {
-    let (cluster, handle) = (&router.cluster, &router.cluster.replica.handle);
+    let cluster = &router.cluster;
+    let handle = &router.cluster.replica.handle;
     let status = cluster.runtime_status().await?;
     if let Some(replica) = status.replicas.first() {
         router.retrier.raise_time(replica.log_time);
@@ -86,7 +87,8 @@ async fn follow(router: &Router) -> Option<()> {
 
 /// Puts this node's addresses and version into the roster.
 async fn register(router: &Router) {
-    let (own, roster) = (&router.cluster.own, router.cluster.roster());
+    let own = &router.cluster.own;
+    let roster = router.cluster.roster();
     if roster.nodes.get(&own.id) != Some(own)
         && roster.admit(own).is_ok()
         && router.cluster.leader().is_some()
@@ -99,7 +101,8 @@ async fn gossip(router: &Arc<Router>) {
     let message = Value { json: own_json(&router.cluster.gossip().await) };
     for NodeId(node) in router.cluster.replica.handle.peers() {
         let Some((_, mut peer)) = router.peer(node) else { continue };
-        let (own, message) = (router.clone(), message.clone());
+        let own = router.clone();
+        let message = message.clone();
         // A node that doesn't answer must not delay the others.
         router.cluster.env.spawn(async move {
             let Ok(response) = timeout(SILENCE, peer.gossip(message)).await else {
@@ -120,7 +123,8 @@ async fn lead_change(router: &Router) -> Option<()> {
 }
 
 async fn step_members(router: &Router, goal: DesiredMembers) -> Option<String> {
-    let (cluster, number) = (&router.cluster, goal.number());
+    let cluster = &router.cluster;
+    let number = goal.number();
     let report = match cluster.replica.handle.change_members(GROUP, Some(goal)).await {
         Ok(report) => report,
         Err(MembersError::OldRelease(node)) => {

@@ -43,7 +43,8 @@ struct Session {
 impl Sessions {
     /// Returns the reply to a command that must not be executed.
     pub(super) fn known_reply(&self, entry: &Entry<'_>) -> Option<JsonResult> {
-        let (id, sequence) = (entry.id.client.0, entry.id.sequence.0);
+        let id = entry.id.client.0;
+        let sequence = entry.id.sequence.0;
         let expired =
             || Error::new(ErrorKind::SessionExpired, "the command is older than the stored replies");
         let error = match self.newer.sessions.get(&id).or_else(|| self.older.sessions.get(&id)) {

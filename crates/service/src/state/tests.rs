@@ -47,7 +47,8 @@ fn entry(session: u128, sequence: u64, json: &str) -> Entry<'_> {
 }
 
 fn apply(machine: &mut Machine, entry: &Entry<'_>) -> JsonResult {
-    let (mut batch, mut replies) = (BatchBuilder::default(), Vec::new());
+    let mut batch = BatchBuilder::default();
+    let mut replies = Vec::new();
     batch.push(&entry.encode());
     machine.apply(Slot(1), &batch.finish(LogTime(0)), &mut replies);
     replies.remove(0).1

@@ -56,7 +56,8 @@ pub(crate) fn command(master: &mut Master, command: &Command) -> Reply {
     master.check().unwrap();
     master.check_since(&before).unwrap();
     if matches!(reply, Reply::Refused(_) | Reply::Changed { already: true, .. }) {
-        assert!(master.moves().eq(before.moves()) && master.groups().eq(before.groups()), "{reply:?}");
+        assert!(master.moves().eq(before.moves()), "{reply:?}");
+        assert!(master.groups().eq(before.groups()), "{reply:?}");
     }
     reply
 }

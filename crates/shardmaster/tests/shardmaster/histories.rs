@@ -40,7 +40,8 @@ fn any_command(shards: u16) -> impl Strategy<Value = Command> {
 
 fn any_report(shards: u16) -> impl Strategy<Value = Report> {
     (0..=shards, 0_u64..9, 0..7).prop_map(|(shard, epoch, kind)| {
-        let (shard, epoch) = (ShardId(shard), Epoch(epoch));
+        let shard = ShardId(shard);
+        let epoch = Epoch(epoch);
         match kind {
             0 => Report::Active,
             1 => Report::Moved { shard, epoch },

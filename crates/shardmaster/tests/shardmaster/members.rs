@@ -170,7 +170,8 @@ fn a_plan_takes_effect_as_a_whole_and_only_if_nothing_came_first() {
         let changes = master.layout().planned(&groups.iter().map(of).collect::<Vec<_>>());
         Command::Place { changes, removes: Some(NodeId(3)) }
     };
-    let (incomplete, late) = (removal(&master, &[0, 1]), removal(&master, &[0, 1, 2]));
+    let incomplete = removal(&master, &[0, 1]);
+    let late = removal(&master, &[0, 1, 2]);
     command(&mut master, &change(GroupId(2), &[5], &[]));
     let before = master.layout();
     for refused in [incomplete, late] {
@@ -185,7 +186,8 @@ fn a_plan_takes_effect_as_a_whole_and_only_if_nothing_came_first() {
 
 #[test]
 fn a_group_that_an_operator_adds_begins_pinned() {
-    let (mut master, group) = (master(8, 2), GroupId(3));
+    let mut master = master(8, 2);
+    let group = GroupId(3);
     for _ in 0..2 {
         command(&mut master, &Command::Join { group, nodes: vec![NodeId(4)] });
         assert_eq!(master.layout().pinned, [group].into());

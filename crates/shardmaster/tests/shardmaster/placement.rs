@@ -180,7 +180,8 @@ fn a_lost_node_is_replaced_unless_that_could_do_harm() {
         silence(&mut cluster, 3, 10);
         edit(&mut cluster);
         let waiting = settle(&mut cluster, &Policy { spread_after: None, ..POLICY });
-        assert!(waiting.ends_with(reason) && waiting.is_empty() == reason.is_empty(), "{waiting}");
+        assert!(waiting.ends_with(reason), "{waiting}");
+        assert_eq!(waiting.is_empty(), reason.is_empty(), "{waiting}");
         assert_eq!(members(&cluster), after, "{reason}");
     }
     let mut cluster = cluster("----", "123");

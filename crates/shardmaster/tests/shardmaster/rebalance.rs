@@ -30,7 +30,8 @@ fn idle(view: &View, ops: &[u64], health: &Health, policy: &Policy) -> String {
 
 #[test]
 fn an_empty_plan_has_a_reason() {
-    let (well, count) = (Health::default(), policy(Measure::Count));
+    let well = Health::default();
+    let count = policy(Measure::Count);
     let even = view(&[1, 2]);
     let because = |view: &View, health: &Health, policy: &Policy| idle(view, &[], health, policy);
     assert_eq!(because(&even, &well, &policy(Measure::Off)), "rebalancing is off");

@@ -32,7 +32,8 @@ fn busy() -> Master {
     command(&mut master, &Command::SetPinned { group: GroupId(2), pinned: true });
     let tenant = Tenant { name: "shop".into(), prefix: "shop/".into(), ..Tenant::default() };
     command(&mut master, &Command::Tenants(TenantCommand::Replace(0, vec![tenant])));
-    assert!(master.moves().count() > 0 && master.remnants().count() > 0);
+    assert!(master.moves().count() > 0);
+    assert!(master.remnants().count() > 0);
     master
 }
 

@@ -51,7 +51,8 @@ pub struct Builder {
 
 impl Default for Builder {
     fn default() -> Builder {
-        let (mode, timeout) = (None, Duration::from_secs(30));
+        let mode = None;
+        let timeout = Duration::from_secs(30);
         Builder {
             mode,
             groups: 2,
@@ -189,7 +190,8 @@ impl Builder {
 
     async fn start_in(self, mode: Mode, replay: Replay) -> Result<TestCluster, Error> {
         if self.observer.is_some() && mode != Mode::Sim {
-            let (what, why) = ("an observer", "nodes elsewhere have their own times");
+            let what = "an observer";
+            let why = "nodes elsewhere have their own times";
             return Err(Error::Unsupported { mode, what, why });
         }
         let place = match mode {
@@ -274,7 +276,8 @@ impl Builder {
 
     /// Waits until the shardmaster accepts every node as a member of a new group.
     async fn await_registered(&self, cluster: &TestCluster) -> Result<(), Error> {
-        let (began, master) = (Instant::now(), cluster.client().await?.shardmaster());
+        let began = Instant::now();
+        let master = cluster.client().await?.shardmaster();
         let new = u32::from(self.groups) + 1;
         for node in cluster.nodes() {
             while let Err(error) = master.join(new, &[node], true).await {
@@ -319,7 +322,8 @@ impl Builder {
 fn configs(nodes: Vec<NodeEntry>, dir: &Path, groups: u16, shards: u16) -> Vec<Config> {
     let config = |entry: &NodeEntry| {
         let NodeEntry { id, client, peer, http } = entry.clone();
-        let (data_dir, listen) = (dir.join(format!("n{id}")), Listen { client, peer, http });
+        let data_dir = dir.join(format!("n{id}"));
+        let listen = Listen { client, peer, http };
         Config {
             node: id,
             data_dir,
@@ -434,7 +438,8 @@ mod tests {
         let error = find_binary(Some(missing)).unwrap_err();
         assert!(matches!(&error, Error::NoBinary { looked } if *looked == [missing.to_path_buf()]));
         let message = error.to_string();
-        assert!(message.contains("/nowhere/kvserver") && message.contains(BINARY_VARIABLE), "{message}");
+        assert!(message.contains("/nowhere/kvserver"), "{message}");
+        assert!(message.contains(BINARY_VARIABLE), "{message}");
     }
 
     #[test]

@@ -228,9 +228,11 @@ impl<'a> Check<'a> {
             let newest = self.cluster.client().await?.shardmaster().query(0).await;
             let desired = newest.map_err(Error::Client)?.desired;
             let loads = self.loads().await?;
-            let (after, replay) = (began.elapsed(), self.replay());
+            let after = began.elapsed();
+            let replay = self.replay();
             let error = if let Some(missing) = without_one_leader(&loads) {
-                let (what, view) = ("stable leaders".to_string(), self.cluster.view().await);
+                let what = "stable leaders".to_string();
+                let view = self.cluster.view().await;
                 Error::TimedOut(Box::new(TimedOut { what, after, missing, view, replay })).into()
             } else if let Some(what) = misowned(&desired, &by_shard(loads)) {
                 CheckError::Owners { what, replay }
@@ -342,7 +344,8 @@ mod tests {
 
     #[test]
     fn p8_each_shard_has_one_owner_and_the_right_one() {
-        let (first, second) = (copy(0, 1, 1, "serving"), copy(1, 2, 3, "serving"));
+        let first = copy(0, 1, 1, "serving");
+        let second = copy(1, 2, 3, "serving");
         assert_eq!(misowned_of(vec![first.clone(), second.clone()]), None);
         let frozen = copy(0, 2, 4, "frozen");
         assert_eq!(misowned_of(vec![first.clone(), frozen, second.clone()]), None, "it serves nobody");

@@ -277,7 +277,8 @@ impl TestCluster {
     /// [`Error::Unsupported`] in mode Live; [`Error::NoSuchNode`]; [`Error::Node`] for an unknown step.
     pub async fn crash_at(&self, node: u32, step: &'static str) -> Result<Fault, Error> {
         if self.mode == Mode::Live {
-            let (what, why) = ("a crash at a step", "it would end the process of the test");
+            let what = "a crash at a step";
+            let why = "it would end the process of the test";
             return Err(Error::Unsupported { mode: self.mode, what, why });
         }
         if !TXN_STEPS.contains(&step) {

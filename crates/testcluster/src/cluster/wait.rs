@@ -112,7 +112,8 @@ impl<'a> Wait<'a> {
             };
             let after = began.elapsed();
             if after >= self.timeout {
-                let (what, replay) = (what.to_string(), self.cluster.replay().clone());
+                let what = what.to_string();
+                let replay = self.cluster.replay().clone();
                 return Err(Error::TimedOut(Box::new(TimedOut { what, after, missing, view, replay })));
             }
             tokio::time::sleep(POLL).await;

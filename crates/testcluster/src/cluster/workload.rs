@@ -154,7 +154,8 @@ impl Work {
 
     async fn step(&self, client: &Recorded, rng: &mut Prng, value: &[u8]) -> Result<(), client::Error> {
         let mut key = || format!("key-{}", rng.below(self.keys)).into_bytes();
-        let (a, b) = (key(), key());
+        let a = key();
+        let b = key();
         if rng.below(100) < self.transactions_percent {
             let txn = if rng.chance(500) {
                 Transaction::new().get(&a).get(&b)

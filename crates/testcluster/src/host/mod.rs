@@ -120,7 +120,8 @@ pub(crate) trait Host: Send {
 
 fn start_thread(config: &Config, faults: ClientFaults) -> Result<Thread, String> {
     let config = config.clone();
-    let (name, data_dir) = (format!("node {}", config.node), config.data_dir.clone());
+    let name = format!("node {}", config.node);
+    let data_dir = config.data_dir.clone();
     Thread::start(name, &data_dir, async move || {
         let mut tries = 0;
         let running = loop {

@@ -94,7 +94,8 @@ impl Drop for NodeProcess {
 impl Process {
     pub(crate) fn start(binary: &Path, config: &Config) -> Result<Process, String> {
         let dir = &config.data_dir;
-        let (file, log) = (dir.with_extension("toml"), dir.with_extension("log"));
+        let file = dir.with_extension("toml");
+        let log = dir.with_extension("log");
         let mut program = Command::new(binary);
         // A test may have moved the data directory out of the cluster's directory.
         let faults = Some(dir.with_file_name(client_faults::FILE)).filter(|path| path.exists());
@@ -103,7 +104,8 @@ impl Process {
             .and_then(|()| fs::write(&file, config.to_toml()))
             .and_then(|()| NodeProcess::spawn(program, &file, &log, &[]))
             .map_err(|error| format!("{} in {}: {error}", binary.display(), dir.display()))?;
-        let (address, began) = (config.listen.client.clone(), Instant::now());
+        let address = config.listen.client.clone();
+        let began = Instant::now();
         Ok(Process { child, address, log, began, listens: false, is_paused: false })
     }
 
@@ -163,6 +165,7 @@ mod tests {
     #[test]
     fn only_settings_of_nodes_are_kept_away() {
         assert!(is_setting("KVSERVER_LISTEN__PEER"));
-        assert!(!is_setting("KVSERVER_LOG") && !is_setting("PATH"));
+        assert!(!is_setting("KVSERVER_LOG"));
+        assert!(!is_setting("PATH"));
     }
 }

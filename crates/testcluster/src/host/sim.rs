@@ -31,7 +31,9 @@ pub(crate) struct Simulated {
 impl Simulated {
     pub(crate) fn start(world: &World, config: &Config, faults: ClientFaults) -> Simulated {
         let machine = world.machine(config.node);
-        let (env, config, phase) = (machine.boot(), config.clone(), Arc::new(Mutex::default()));
+        let env = machine.boot();
+        let config = config.clone();
+        let phase = Arc::new(Mutex::default());
         let (stop, stopped) = oneshot::channel();
         let reported: Arc<Mutex<Phase>> = phase.clone();
         machine.spawn(async move {

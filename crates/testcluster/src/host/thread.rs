@@ -153,8 +153,10 @@ mod tests {
 
     /// A thread that counts every millisecond, its counter, and the number of normal stops.
     fn counting() -> (Thread, Arc<AtomicU64>, Arc<AtomicU64>) {
-        let (count, stops) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-        let (counted, stopped) = (count.clone(), stops.clone());
+        let count = Arc::new(AtomicU64::new(0));
+        let stops = Arc::new(AtomicU64::new(0));
+        let counted = count.clone();
+        let stopped = stops.clone();
         let start = async move || {
             tokio::spawn(async move {
                 loop {
@@ -171,7 +173,8 @@ mod tests {
 
     /// Waits until the counter grows.
     fn await_progress(count: &AtomicU64) {
-        let (before, began) = (count.load(Ordering::Relaxed), Instant::now());
+        let before = count.load(Ordering::Relaxed);
+        let began = Instant::now();
         while count.load(Ordering::Relaxed) == before {
             assert!(began.elapsed() < TIMEOUT, "the thread doesn't run");
             std::thread::sleep(POLL);

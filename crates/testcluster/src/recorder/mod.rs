@@ -392,8 +392,8 @@ mod tests {
     fn a_dropped_operation_stays_as_one_of_unknown_outcome_unless_it_only_reads() {
         let recorder = Recorder::default();
         let who = recorder.new_client();
-        let (put, get) =
-            (TxnOp::Put { key: b"k".to_vec(), value: b"v".to_vec() }, TxnOp::Get { key: b"k".to_vec() });
+        let put = TxnOp::Put { key: b"k".to_vec(), value: b"v".to_vec() };
+        let get = TxnOp::Get { key: b"k".to_vec() };
         run(async {
             for op in [put, get.clone()] {
                 let never =

@@ -123,7 +123,8 @@ impl<A: App> ServiceCheck<A> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         let load = Load::default();
         let changes = runtime.map_err(|error| error.to_string())?.block_on(self.run_cluster(replay, &load));
-        let (audit, history) = (AUDIT.take(), load.history.into_inner());
+        let audit = AUDIT.take();
+        let history = load.history.into_inner();
         audit.violation.clone().map_or_else(|| audit.check(&history), Err)?;
         report.member_changes += changes?;
         report.faults += faults::FAULTS;
@@ -168,7 +169,8 @@ impl<A: App> ServiceCheck<A> {
                 }
                 continue;
             }
-            let (id, command) = (load.history.borrow().len(), self.draw_command(&mut rng)?);
+            let id = load.history.borrow().len();
+            let command = self.draw_command(&mut rng)?;
             load.history.borrow_mut().push(Observed {
                 command: command.clone(),
                 after,

@@ -116,7 +116,8 @@ impl<A: App> TestService<A> {
     /// Crashes a node, and starts another version of the service with its data.
     pub fn restart_as<B: App>(&self, node: u32) {
         self.crash(node);
-        let (machine, config) = (self.world.machine(node), self.configs[&node].clone());
+        let machine = self.world.machine(node);
+        let config = self.configs[&node].clone();
         let env = machine.boot();
         machine.spawn(async move {
             match service::internal::serve_in::<B>(env.clone(), config).await {
@@ -180,7 +181,8 @@ fn config(node: u32, nodes: u32) -> Config {
         NodeEntry { id, client, peer, http }
     };
     let NodeEntry { client, peer, http, .. } = entry(node);
-    let (listen, nodes) = (Listen { client, peer, http }, (1..=nodes).map(entry).collect());
+    let listen = Listen { client, peer, http };
+    let nodes = (1..=nodes).map(entry).collect();
     let mut config =
         Config { node, data_dir: format!("/n{node}").into(), listen, nodes, ..Config::default() };
     config.bounds.segment_bytes = 64 << 10;

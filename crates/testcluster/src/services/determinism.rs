@@ -190,6 +190,7 @@ mod tests {
         // Arrays of one element, around a number.
         let nested = |number| [vec![0x91; 10_000], vec![number]].concat();
         let difference = on_large_stack(|| state_difference(&nested(1), &nested(2))).unwrap();
-        assert!(difference.contains("[1]") && difference.contains("[2]"), "{difference}");
+        assert!(difference.contains("[1]"), "{difference}");
+        assert!(difference.contains("[2]"), "{difference}");
     }
 }

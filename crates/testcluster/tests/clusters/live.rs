@@ -21,8 +21,10 @@ async fn it_starts_in_a_line_and_leaves_nothing_behind() {
     client.put(b"k", b"v").await.unwrap();
     let found = client.get(b"k", Consistency::Linearizable).await.unwrap().unwrap();
     assert_eq!(found.value, b"v");
-    let (dir, endpoints) = (cluster.dir().to_path_buf(), cluster.endpoints());
-    assert!(dir.exists() && listens(&endpoints[0]));
+    let dir = cluster.dir().to_path_buf();
+    let endpoints = cluster.endpoints();
+    assert!(dir.exists());
+    assert!(listens(&endpoints[0]));
     drop(cluster);
     assert!(!dir.exists());
     assert!(!endpoints.iter().any(|address| listens(address)));
@@ -43,7 +45,8 @@ fn a_test_that_panics_leaves_nothing_behind_either() {
     });
     assert!(test.join().is_err());
     let (dir, endpoints) = receiver.recv().unwrap();
-    assert!(!dir.exists() && !endpoints.iter().any(|address| listens(address)));
+    assert!(!dir.exists());
+    assert!(!endpoints.iter().any(|address| listens(address)));
 }
 
 #[tokio::test]

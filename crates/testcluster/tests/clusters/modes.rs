@@ -133,14 +133,16 @@ async fn shards_move_under_load_and_faults_and_the_history_is_right(mode: Mode) 
     let ((), summary) = cluster.workload().clients(3).operations(1_000).during(meanwhile).await.unwrap();
     assert!(summary.done > 20, "{summary:?}");
     let report = cluster.check().all().await.unwrap();
-    assert!(report.history.operations > 20 && report.replicas >= 9, "{report:?}");
+    assert!(report.history.operations > 20, "{report:?}");
+    assert!(report.replicas >= 9, "{report:?}");
     let routing = cluster.client().await.unwrap().routing().await;
     assert!(routing.owners.iter().all(|owner| [2, 3].contains(&owner.0)), "{routing:?}");
 }
 
 async fn p7_a_lie_is_found_and_the_seed_is_told(mode: Mode) {
     let cluster = TestCluster::builder().mode(mode).groups(1).replicas(1).seed(42).start().await.unwrap();
-    let (client, recorder) = (cluster.recorded().await.unwrap(), cluster.recorder());
+    let client = cluster.recorded().await.unwrap();
+    let recorder = cluster.recorder();
     client.put(b"k", b"old").await.unwrap();
     client.put(b"k", b"new").await.unwrap();
     client.put(b"other", b"value").await.unwrap();
@@ -160,7 +162,8 @@ async fn p7_a_lie_is_found_and_the_seed_is_told(mode: Mode) {
 
 async fn a_fault_that_outlives_its_cluster_hangs_nobody(mode: Mode) {
     let cluster = TestCluster::builder().mode(mode).seed(1).replicas(1).groups(1).start().await.unwrap();
-    let (paused, lossy) = (cluster.pause(1).await.unwrap(), cluster.lossy(50).await.unwrap());
+    let paused = cluster.pause(1).await.unwrap();
+    let lossy = cluster.lossy(50).await.unwrap();
     assert_eq!(paused.to_string(), "node 1 stands still");
     cluster.stop().await;
     paused.heal().await.unwrap();

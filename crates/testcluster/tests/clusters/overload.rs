@@ -23,7 +23,8 @@ async fn small_cluster() -> TestCluster {
 
 /// Sends puts on a schedule. Each task returns the time of its answer, if it succeeds.
 async fn offer(clients: &[Client], rate: u32, seconds: u32) -> JoinSet<Option<Instant>> {
-    let (began, mut puts) = (Instant::now(), JoinSet::new());
+    let began = Instant::now();
+    let mut puts = JoinSet::new();
     for (number, client) in (0..rate * seconds).zip(clients.iter().cycle().cloned()) {
         sleep_until(began + SECOND * number / rate).await;
         puts.spawn(async move { client.put(&[number as u8], &VALUE).await.ok().map(|_| Instant::now()) });
@@ -61,7 +62,8 @@ async fn survives_five_times_its_capacity(cluster: TestCluster, client_count: us
     println!(
         "{client_count} clients: {share:.2} of {peak:.0} puts/s; {normal:?} before, {afterwards:?} afterwards"
     );
-    assert!(share >= 0.8 && afterwards < 2 * normal);
+    assert!(share >= 0.8);
+    assert!(afterwards < 2 * normal);
 }
 
 #[tokio::test]
@@ -123,7 +125,8 @@ async fn forwarded_puts_keep_their_places_in_a_long_queue() {
 async fn a_fixed_number_of_callers_gets_no_errors_soon_after_a_stall() {
     let cluster = small_cluster().await;
     let client = cluster.client_with(ClientOptions { in_flight_max: 8, ..Default::default() }).await.unwrap();
-    let (began, mut callers) = (Instant::now(), JoinSet::new());
+    let began = Instant::now();
+    let mut callers = JoinSet::new();
     for client in vec![client; 100] {
         callers.spawn(async move {
             let mut last_error = None;

@@ -191,7 +191,8 @@ async fn a_program_that_renews_its_credentials_keeps_its_link_in_mode_live() {
 async fn use_everything(client: &Client, mut rng: testcluster::Prng) {
     for round in 0..40 {
         let mut key = || format!("k{}", rng.below(3)).into_bytes();
-        let (a, b) = (key(), key());
+        let a = key();
+        let b = key();
         let ttl = Duration::from_millis(rng.between(1, 5_000));
         let text = round.to_string().into_bytes();
         let _failed = match rng.below(12) {

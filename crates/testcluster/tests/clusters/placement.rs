@@ -44,7 +44,8 @@ pub(crate) async fn work_until(cluster: &TestCluster, master: &Shardmaster, expe
         Ok::<(), Error>(())
     };
     let ((), summary) = workload.during(changed).await.unwrap();
-    assert!(summary.done > 0 && summary.failed.is_empty(), "{summary:?}");
+    assert!(summary.done > 0, "{summary:?}");
+    assert!(summary.failed.is_empty(), "{summary:?}");
     cluster.check().history().await.unwrap();
 }
 
@@ -116,7 +117,8 @@ async fn a_new_node_gets_work_but_not_from_groups_whose_members_were_chosen() {
 async fn a_node_is_removed_only_if_others_can_take_its_replicas() {
     let (cluster, master) = start(3, 1, |_| ()).await;
     let planned = master.remove_node(1, true).await.unwrap().groups;
-    assert!(planned.len() == 3 && planned.iter().all(|group| group.desired == [2, 3, 4]), "{planned:?}");
+    assert_eq!(planned.len(), 3, "{planned:?}");
+    assert!(planned.iter().all(|group| group.desired == [2, 3, 4]), "{planned:?}");
     assert_eq!(members(&master).await, "123 123 123");
     for _ in 0..2 {
         assert_eq!(master.remove_node(1, false).await.unwrap().groups.len(), 3);
@@ -127,7 +129,8 @@ async fn a_node_is_removed_only_if_others_can_take_its_replicas() {
     for (node, reason) in [(2, "no node can take the place of n2 in the shardmaster's"), (9, "node 9 hasn't")]
     {
         let refused = master.remove_node(node, false).await.unwrap_err();
-        assert!(refused.kind == ErrorKind::Precondition && refused.message.contains(reason), "{refused}");
+        assert_eq!(refused.kind, ErrorKind::Precondition, "{refused}");
+        assert!(refused.message.contains(reason), "{refused}");
     }
 }
 

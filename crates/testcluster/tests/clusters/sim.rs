@@ -21,15 +21,19 @@ async fn small() -> TestCluster {
 #[tokio::test]
 async fn time_passes_only_where_it_is_waited_for() {
     let cluster = small().await;
-    assert!(!cluster.dir().exists() && cluster.world().is_some());
+    assert!(!cluster.dir().exists());
+    assert!(cluster.world().is_some());
     tokio::time::sleep(Duration::from_secs(12)).await;
     let traffic = cluster.world().unwrap().traffic();
-    assert!(traffic.calls > 20 && traffic.arrived > 1_000 && traffic.arrived <= traffic.sent, "{traffic:?}");
+    assert!(traffic.calls > 20, "{traffic:?}");
+    assert!(traffic.arrived > 1_000, "{traffic:?}");
+    assert!(traffic.arrived <= traffic.sent, "{traffic:?}");
     for node in cluster.nodes() {
         cluster.crash(node).await.unwrap().keep();
     }
     // In real time, the test wouldn't end.
-    let (began, day) = (Instant::now(), Duration::from_secs(86_400));
+    let began = Instant::now();
+    let day = Duration::from_secs(86_400);
     tokio::time::sleep(day).await;
     assert!(began.elapsed() >= day);
     cluster.stop().await;
@@ -51,7 +55,8 @@ async fn p0_a_sync_that_fails_ends_the_node_and_nothing_is_lost() {
     client.append(b"k", b"2").await.unwrap();
     cluster.wait().down(leader).await.unwrap();
     let NodeState::Ended(why) = cluster.view().await.nodes[&leader].state.clone() else { panic!() };
-    assert!(why.contains("syncing") && why.contains("EIO"), "{why}");
+    assert!(why.contains("syncing"), "{why}");
+    assert!(why.contains("EIO"), "{why}");
     failing.heal().await.unwrap();
     assert_eq!(client.get(b"k").await.unwrap().unwrap().value, b"12");
     cluster.check().all().await.unwrap();
@@ -74,7 +79,8 @@ async fn a_leader_whose_disk_stalls_is_replaced() {
 #[tokio::test]
 async fn a_crash_outdoes_a_pause_and_a_node_that_comes_back_is_still_paused() {
     let cluster = small().await;
-    let (down, paused) = (cluster.crash(1).await.unwrap(), cluster.pause(1).await.unwrap());
+    let down = cluster.crash(1).await.unwrap();
+    let paused = cluster.pause(1).await.unwrap();
     assert_eq!(cluster.view().await.nodes[&1].state, NodeState::Down);
     down.heal().await.unwrap();
     assert_eq!(cluster.view().await.nodes[&1].state, NodeState::Paused);
@@ -192,7 +198,8 @@ async fn p7_clocks_that_are_off_within_bounds_and_jump_show_nobody_old_values() 
 #[tokio::test]
 async fn p10_links_are_back_soon_after_a_partition_that_swallowed_their_first_packets() {
     let cluster = small().await;
-    let (client, world) = (cluster.client().await.unwrap(), cluster.world().unwrap());
+    let client = cluster.client().await.unwrap();
+    let world = cluster.world().unwrap();
     let links = [(1, 2), (2, 1), (1, 3), (3, 1), (2, 3), (3, 2)];
     let mut waits = Vec::new();
     for tenths in 0..10 {
@@ -237,7 +244,8 @@ async fn a_node_ends_at_a_step_of_a_transaction_and_comes_back_when_that_is_heal
     let routing = client.client().routing().await;
     let keys: Vec<String> = (0..64).map(|n| format!("key-{n}")).collect();
     let in_group = |group| keys.iter().find(|key| routing.locate(key.as_bytes()).unwrap().group.0 == group);
-    let (here, there) = (in_group(1).unwrap(), in_group(2).unwrap());
+    let here = in_group(1).unwrap();
+    let there = in_group(2).unwrap();
     for step in ["begun", "decided", "prepare-received", "prepare-logged", "decide-logged"] {
         let node = cluster.wait().leader(if step.contains('-') { 2 } else { 1 }).await.unwrap();
         assert!(matches!(cluster.crash_at(node, "nowhere").await, Err(Error::Node(..))));
@@ -286,7 +294,8 @@ fn assert_same(a: &str, b: &str) {
 #[test]
 #[ignore = "slow: traces three runs"]
 fn the_same_seed_gives_the_same_run_to_the_last_byte_and_another_another() {
-    let (first, second) = (traced(7), traced(7));
+    let first = traced(7);
+    let second = traced(7);
     assert!(first.lines().count() > 5_000, "{} lines", first.lines().count());
     assert_same(&first, &second);
     assert_ne!(first, traced(8));
@@ -314,7 +323,8 @@ fn another_process_gives_the_same_run() {
 /// notices this depends on the other writes and their timing. Returns the window that the checker reports.
 async fn planted(seed: u64) -> Option<String> {
     let cluster = TestCluster::builder().mode(Mode::Sim).groups(1).seed(seed).start().await.unwrap();
-    let (writer, reader) = (cluster.recorded().await.unwrap(), cluster.recorder().new_client());
+    let writer = cluster.recorded().await.unwrap();
+    let reader = cluster.recorder().new_client();
     let plain = cluster.client().await.unwrap();
     let writing = async {
         for n in 0..12 {
@@ -357,7 +367,8 @@ fn a_bug_that_some_seeds_find_is_found_again_by_them() {
     };
     let found: Vec<Option<String>> = (0..12).map(run).collect();
     let hits = found.iter().flatten().count();
-    assert!(0 < hits && hits < 12, "{hits} of 12 seeds find it");
+    assert!(0 < hits, "{hits} of 12 seeds find it");
+    assert!(hits < 12, "{hits} of 12 seeds find it");
     for (seed, before) in (0..).zip(&found) {
         assert_eq!(run(seed), *before, "seed {seed}");
     }
@@ -395,5 +406,6 @@ async fn p8_a_leader_that_changes_during_the_check_is_no_violation() {
     }
     let view = cluster.view().await;
     let elections = view.groups()[&1].iter().map(|(_, replica)| replica.promised_round).max().unwrap();
-    assert!(elections >= 10 && checks >= 10, "{elections} elections, {checks} checks");
+    assert!(elections >= 10, "{elections} elections, {checks} checks");
+    assert!(checks >= 10, "{elections} elections, {checks} checks");
 }

@@ -7,7 +7,9 @@ const S: u64 = 1_000_000;
 
 fn numbers(role: &str, b: &str, applied: u64, slots: &str) -> Replica {
     let from = applied.saturating_sub(slots.trim_end_matches(['v', '.']).len() as u64);
-    let (role, b, slots) = (role.into(), b.into(), slots.into());
+    let role = role.into();
+    let b = b.into();
+    let slots = slots.into();
     Replica { generation: 1, role, b, chosen: applied, applied, from, slots, ..Replica::default() }
 }
 
@@ -191,7 +193,8 @@ fn a_removed_group_does_not_come_back_with_a_late_report() {
     assert!(groups.exists(3));
     groups.map(&map(&[(1, 1)]));
     groups.reported(3 * S, 2, 3, &numbers("leader", "b1.2", 4, "aaa"));
-    assert!(!groups.exists(3) && groups.picture(&Nodes::default(), 3 * S).len() == 1);
+    assert!(!groups.exists(3));
+    assert_eq!(groups.picture(&Nodes::default(), 3 * S).len(), 1);
     assert!(groups.settled_since(&Nodes::default()).is_some());
     groups.map(&map(&[(1, 1), (3, 1)]));
     assert_eq!(
@@ -224,7 +227,8 @@ fn removed_groups_disappear_and_memory_is_bounded() {
         groups.wrote(S, 1, 1, &accepted(slot, "b1.1"));
     }
     let group = &groups.groups[&1];
-    assert!(group.entries.len() <= SLOTS_MAX && group.replicas[&1].above.len() <= SLOTS_MAX);
+    assert!(group.entries.len() <= SLOTS_MAX);
+    assert!(group.replicas[&1].above.len() <= SLOTS_MAX);
     groups.map(&Map { config: 2, ..Map::default() });
     assert!(groups.groups.is_empty());
 }

@@ -135,7 +135,8 @@ impl Clocks {
 
     /// The offset of the clock of `b` from that of `a`, if they have exchanged messages.
     fn between(&self, a: u32, b: u32) -> Option<i64> {
-        let (there, back) = (self.ways.get(&(a, b))?.get(), self.ways.get(&(b, a))?.get());
+        let there = self.ways.get(&(a, b))?.get();
+        let back = self.ways.get(&(b, a))?.get();
         let half = (there - back) / 2;
         Some(if there >= 0 && back >= 0 && half.abs() < CLOSE_US { 0 } else { half })
     }

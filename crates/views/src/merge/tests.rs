@@ -277,7 +277,8 @@ fn shuffled_late_and_doubled_lines_end_up_in_order() {
         for event in events.iter().filter(|event| matches!(event.what, What::Got { .. })) {
             let cause = event.cause.expect("each message was sent");
             let sent = &events[usize::try_from(cause).unwrap() - 1];
-            assert!(cause < event.n && matches!(sent.what, What::Sent { .. }));
+            assert!(cause < event.n);
+            assert!(matches!(sent.what, What::Sent { .. }));
         }
     }
 }

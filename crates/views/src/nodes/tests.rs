@@ -51,7 +51,8 @@ fn a_killed_node_is_down_at_once_and_until_it_answers() {
         (600, "n1", answers(false)),
         (2000, "n1", answers(true)),
     ]);
-    assert!(nodes.runs_now(1) && nodes.picture(0)[0].problem.is_empty());
+    assert!(nodes.runs_now(1));
+    assert!(nodes.picture(0)[0].problem.is_empty());
     assert_eq!(nodes.changed(), 2000 * MS);
 }
 
@@ -148,7 +149,8 @@ fn nodes_that_are_cut_off_are_marked() {
 #[test]
 fn an_outage_begins_after_the_last_event_of_its_node_and_before_the_election() {
     let began = |events: &[(u64, &str, What)]| nodes(events).0.outage(1).unwrap().from.t / MS;
-    let (busy, missed) = ((2000, "n1", timer("CatchUp")), |ms| (ms, "n3", timer("Election")));
+    let busy = (2000, "n1", timer("CatchUp"));
+    let missed = |ms| (ms, "n3", timer("Election"));
     assert_eq!(
         began(&[missed(500), busy.clone(), (2100, "n1", answers(false))]),
         2000,
@@ -176,7 +178,8 @@ fn only_commands_that_succeeded_are_faults() {
         (2, "cluster", ran("put fault kill")),
         (3, "cluster", ran("fault list")),
     ]);
-    assert!(nodes.runs_now(1) && faults.is_empty());
+    assert!(nodes.runs_now(1));
+    assert!(faults.is_empty());
 }
 
 #[test]

@@ -14,7 +14,8 @@ fn all_kinds() -> Vec<Event> {
         text: "noop".into(),
         ..Detail::default()
     };
-    let (client, text) = (String::from("8456203300000000"), String::from("put \"k\" (3 B)"));
+    let client = String::from("8456203300000000");
+    let text = String::from("put \"k\" (3 B)");
     let request = Request { client: client.clone(), sequence: 12, text: text.clone(), step: None };
     let of_groups =
         Request { client: String::new(), sequence: 0, text: "start shard 82 e2 to g3.1".into(), step: None };

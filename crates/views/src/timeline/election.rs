@@ -93,7 +93,8 @@ pub(super) fn adopted(promises: &[&Detail]) -> Vec<Vote> {
 
 /// Names the slots of some votes: `512` or `512 to 514`.
 pub(super) fn slots(votes: &[Vote]) -> Option<String> {
-    let (first, last) = (votes.first()?.s, votes.last()?.s);
+    let first = votes.first()?.s;
+    let last = votes.last()?.s;
     Some(if first == last { first.to_string() } else { format!("{first} to {last}") })
 }
 

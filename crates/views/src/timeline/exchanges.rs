@@ -320,7 +320,8 @@ impl Exchange {
             let is_decision = Some(index) == decision;
             let is_final = is_decision || step.kind == Kind::LastChunk;
             let text = if is_decision { "all agree: commits".to_owned() } else { step.text.clone() };
-            let (shape, colour) = (if is_final { Shape::Chosen } else { Shape::Dot }, Colour::Group);
+            let shape = if is_final { Shape::Chosen } else { Shape::Dot };
+            let colour = Colour::Group;
             drawing.mark(at, Mark { row: to, shape, colour, text: text.clone(), ..Mark::default() });
             if let Some(from) = step.from {
                 // The log of the sender may not show what led to the message.

@@ -158,7 +158,8 @@ impl Write {
         };
         if self.was_queued {
             let at = drawing.drawing.at(self.begin, WAIT, 0);
-            let (colour, text) = (Colour::Client, format!("{} waits", title(&self.text)));
+            let colour = Colour::Client;
+            let text = format!("{} waits", title(&self.text));
             drawing.drawing.mark(at, Mark { colour, text, ..Mark::default() });
         }
         for (index, ask) in asked.iter().enumerate() {
@@ -295,6 +296,7 @@ pub(super) fn life(
     placed: Placed,
 ) -> Life {
     let Placed { width, marks, arrows, disks, outages, gaps, ticks } = placed;
-    let (why, slots) = (why.to_owned(), Vec::new());
+    let why = why.to_owned();
+    let slots = Vec::new();
     Life { id, kind, why, text, rows, slots, width, marks, arrows, disks, outages, gaps, ticks }
 }

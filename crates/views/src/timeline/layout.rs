@@ -152,7 +152,8 @@ impl Drawing {
         let mut before: Option<(At, u64, f64)> = None;
         let steps = self.steps();
         for (index, step) in steps.iter().enumerate() {
-            let (first, t) = (step[0], self.moments[&step[0]].0);
+            let first = step[0];
+            let t = self.moments[&step[0]].0;
             let mut x = 0.0f64;
             if let Some((earlier, earlier_t, earlier_x)) = before {
                 x = earlier_x + STEP;

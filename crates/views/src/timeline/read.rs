@@ -62,7 +62,9 @@ impl Reading {
             let text =
                 if *kind == ReadKind::Lease { "answers under its lease" } else { "confirmed, answers" };
             let at = drawing.at(Moment { n: u64::MAX, t: *took_us }, 0, leader);
-            let (shape, colour, text) = (Shape::Answer, Colour::Good, text.to_owned());
+            let shape = Shape::Answer;
+            let colour = Colour::Good;
+            let text = text.to_owned();
             drawing.mark(at, Mark { row: leader, shape, colour, text, ..Mark::default() });
         }
         let mut placed = drawing.place();

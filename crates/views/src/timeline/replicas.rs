@@ -113,7 +113,8 @@ impl<'a> Replicas<'a> {
     fn message(&mut self, sent: &'a Event, kind: ArrowKind) -> Option<&'a Event> {
         let What::Sent { peer, detail, .. } = &sent.what else { return None };
         let arrival = self.arrivals.get(&sent.n).copied();
-        let (from, to) = (self.row(&sent.at)?, self.row(peer)?);
+        let from = self.row(&sent.at)?;
+        let to = self.row(peer)?;
         let is_lost = arrival.is_none() && self.history.is_lost(sent.n);
         // The drawing shows when a node went down, so messages to it after that tell nothing new.
         let is_vain = is_lost && self.stopped.get(&to).is_some_and(|down| down.contains(&sent.n));
@@ -151,7 +152,8 @@ impl<'a> Replicas<'a> {
         };
         let synced = self.next(wrote.n, &wrote.at, waits)?;
         let row = self.row(&wrote.at)?;
-        let (from, to) = (self.at(wrote)?, self.at(synced)?);
+        let from = self.at(wrote)?;
+        let to = self.at(synced)?;
         self.drawing.disk(row, from, to);
         Some(synced)
     }

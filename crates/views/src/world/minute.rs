@@ -64,7 +64,8 @@ fn index(us: u64) -> usize {
 
 /// The highest latency with this index.
 fn highest(index: usize) -> u64 {
-    let (log, within) = (index as u64 / STEPS, index as u64 % STEPS);
+    let log = index as u64 / STEPS;
+    let within = index as u64 % STEPS;
     ((STEPS + within + 1) << (log - u64::from(STEPS.ilog2()))) - 1
 }
 

@@ -149,7 +149,9 @@ impl Cluster {
     /// A leader proposes requests. Returns when it knows that they are chosen, or `None` without a majority.
     pub(crate) fn propose(&mut self, t: u64, id: u32, requests: Vec<Request>) -> Option<u64> {
         let group = self.groups.get_mut(&id)?;
-        let (leader, slot, followers) = (group.leader, group.next, group.nodes.clone());
+        let leader = group.leader;
+        let slot = group.next;
+        let followers = group.nodes.clone();
         let b = format!("b{}.{}", group.ballot.0, group.ballot.1);
         group.next += 1;
         // A new leader proposes the last entry again.
@@ -164,7 +166,8 @@ impl Cluster {
             ..Detail::default()
         };
         let accept = detail("Accept", format!("{text} chosen_end=s{slot}"));
-        let (vote, accepted) = (detail("Accepted", text.clone()), detail("Accepted", String::new()));
+        let vote = detail("Accepted", text.clone());
+        let accepted = detail("Accepted", String::new());
         let sent = |peer: u32, detail: &Detail, synced| What::Sent {
             peer: node_name(peer),
             detail: detail.clone(),
@@ -226,7 +229,8 @@ impl Cluster {
         }
         for attempt in 1.. {
             let leader = self.groups.get(&group)?.leader;
-            let (node, client_id) = (node_name(leader), client_id(client));
+            let node = node_name(leader);
+            let client_id = client_id(client);
             let ask = What::Asked {
                 node,
                 key: None,
@@ -245,7 +249,9 @@ impl Cluster {
             let arrives = asked + self.way();
             if let Some(chosen) = self.propose(arrives, group, vec![request.clone()]) {
                 let end = chosen + self.way();
-                let (took_us, outcome, text) = (end - t, Outcome::Done, text.clone());
+                let took_us = end - t;
+                let outcome = Outcome::Done;
+                let text = text.clone();
                 let answer =
                     What::Answered { client: client_id, sequence, attempts: attempt, took_us, outcome, text };
                 self.own(end, client, Some(group), answer);
@@ -263,8 +269,10 @@ impl Cluster {
         let alive: Vec<u32> =
             group.nodes.iter().copied().filter(|node| !self.down.contains_key(node)).collect();
         let [voter, winner] = alive[..] else { return None };
-        let (old, all) = (group.leader, group.nodes.clone());
-        let (round, last) = (group.ballot.0 + 1, group.next - 1);
+        let old = group.leader;
+        let all = group.nodes.clone();
+        let round = group.ballot.0 + 1;
+        let last = group.next - 1;
         let b = format!("b{round}.{winner}");
         let mut t = since + 300 * MS + self.random(100 * MS);
         let detail = |kind: &str, text: String| Detail {
@@ -286,7 +294,8 @@ impl Cluster {
                 t += self.sync();
             }
             for peer in all.iter().filter(|node| **node != winner) {
-                let (peer, detail) = (node_name(*peer), detail(question, format!("chosen_end=s{last}")));
+                let peer = node_name(*peer);
+                let detail = detail(question, format!("chosen_end=s{last}"));
                 self.emit(t, winner, id, What::Sent { peer, detail, synced: is_durable });
             }
             t += self.way();
@@ -329,7 +338,8 @@ impl Cluster {
 
     /// Somebody runs a command in the page.
     pub(crate) fn ran(&mut self, t: u64, line: &str) {
-        let (line, output) = (line.to_owned(), String::new());
+        let line = line.to_owned();
+        let output = String::new();
         self.own(t, "cluster", None, What::Command { line, output, exit: 0 });
     }
 
@@ -339,7 +349,8 @@ impl Cluster {
         for group in self.groups.values_mut().filter(|group| group.nodes.contains(&node)) {
             group.applied.insert(node, vec![(t, group.next - 1)]);
         }
-        let (line, output) = (format!("fault start --node {node}"), format!("node {node} is ready\n"));
+        let line = format!("fault start --node {node}");
+        let output = format!("node {node} is ready\n");
         self.own(t, &node_name(node), None, What::Node { up: true, text: String::new() });
         self.own(t + MS, "cluster", None, What::Command { line, output, exit: 0 });
     }
@@ -349,7 +360,8 @@ impl Cluster {
     pub(crate) fn poll(&mut self, t: u64) {
         for id in self.groups.keys().copied().collect::<Vec<_>>() {
             for node in self.groups[&id].nodes.clone() {
-                let (read, delay) = (t + self.random(100 * MS), 2 * MS + self.random(10 * MS));
+                let read = t + self.random(100 * MS);
+                let delay = 2 * MS + self.random(10 * MS);
                 if self.down.get(&node).is_some_and(|since| read >= *since) {
                     continue;
                 }
@@ -425,7 +437,8 @@ impl Cluster {
     pub(crate) fn pay(&mut self, t: u64, client: &str) -> Option<u64> {
         let sequence = self.sequences.entry(client.to_owned()).or_default();
         *sequence += 1;
-        let (sequence, id) = (*sequence, client_id(client));
+        let sequence = *sequence;
+        let id = client_id(client);
         let txn = format!("c{}#{sequence}", &id[..8]);
         let step = |text: &str| {
             vec![Request { text: format!("txn {txn} try 47/{sequence}: {text}"), ..Request::default() }]

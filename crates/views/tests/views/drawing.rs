@@ -38,7 +38,8 @@ pub(crate) fn draw(life: &Life) -> Vec<String> {
     let names = life.rows.iter().map(|name| name.chars().count()).max().unwrap_or(0) + 2;
     let end = column(life.width);
     for (row, name) in life.rows.iter().enumerate() {
-        let (mut captions, mut line) = (Vec::new(), vec!['-'; end + 1]);
+        let mut captions = Vec::new();
+        let mut line = vec!['-'; end + 1];
         for span in life.outages.iter().filter(|span| span.row == row) {
             (column(span.from)..=column(span.to)).for_each(|at| line[at] = '.');
         }
@@ -51,7 +52,8 @@ pub(crate) fn draw(life: &Life) -> Vec<String> {
         marks.sort_by(|a, b| a.x.total_cmp(&b.x));
         for mark in marks {
             put(&mut line, column(mark.x), symbol(mark));
-            let (length, middle) = (mark.text.chars().count(), column(mark.x));
+            let length = mark.text.chars().count();
+            let middle = column(mark.x);
             // There is a little room behind the last mark.
             let first = (end + 3).saturating_sub(length).min(middle.saturating_sub(length / 2));
             put(&mut captions, first, &mark.text);
@@ -77,7 +79,8 @@ pub(crate) fn draw(life: &Life) -> Vec<String> {
     arrows.sort_by(|a, b| a.from.0.total_cmp(&b.from.0));
     for arrow in arrows {
         let lost = if arrow.lost { ", lost" } else { "" };
-        let (from, to) = (name(arrow.from.1), name(arrow.to.1));
+        let from = name(arrow.from.1);
+        let to = name(arrow.to.1);
         let x = format!("{:5.1} {:5.1}", arrow.from.0, arrow.to.0);
         lines.push(format!("{x}  {from} -> {to}  {}: {}{lost}", arrow.kind, arrow.text));
     }

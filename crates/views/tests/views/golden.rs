@@ -14,7 +14,8 @@ fn folder() -> PathBuf {
 
 /// Runs a file and returns it with the new output.
 fn replay(file: &str) -> String {
-    let (mut script, mut fresh) = (Script::default(), String::new());
+    let mut script = Script::default();
+    let mut fresh = String::new();
     for line in file.lines() {
         let output = match line.strip_prefix("> ") {
             Some(command) => script.run(command),
@@ -40,7 +41,8 @@ pub(crate) fn check(path: &Path, fresh: &str) {
         std::fs::write(path, fresh).expect("golden files can be written");
     } else if recorded != fresh {
         let same = recorded.lines().zip(fresh.lines()).take_while(|(a, b)| a == b).count();
-        let (before, after) = (recorded.lines().nth(same), fresh.lines().nth(same));
+        let before = recorded.lines().nth(same);
+        let after = fresh.lines().nth(same);
         panic!("{}, line {}:\n - {before:?}\n + {after:?}", path.display(), same + 1);
     }
 }

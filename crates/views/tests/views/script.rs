@@ -22,7 +22,8 @@ pub(crate) struct Script {
 
 impl Default for Script {
     fn default() -> Script {
-        let (merger, world) = (Merger::new(BEGAN), World::new(BEGAN));
+        let merger = Merger::new(BEGAN);
+        let world = World::new(BEGAN);
         Script { merger, world, now: 0, view: View::default() }
     }
 }
@@ -53,7 +54,8 @@ impl Script {
                 self.merger.own(now, node, group.parse().ok(), serde_json::from_str(rest).ok()?);
                 return Some(());
             }
-            let (group, node) = (group.parse().ok()?, node.strip_prefix('n')?.parse().ok()?);
+            let group = group.parse().ok()?;
+            let node = node.strip_prefix('n')?.parse().ok()?;
             if let Some(numbers) = rest.strip_prefix("replica ") {
                 self.merger.own(now, &format!("n{node}"), Some(group), What::Replica(replica(numbers)?));
             } else {
@@ -152,8 +154,9 @@ impl Script {
             let ids = picture.lights.iter().filter(|light| light.state == state).map(|light| light.id);
             ids.collect::<Vec<_>>().join(" ")
         };
-        let (holds, broken, elsewhere) =
-            (lights(LightState::Holds), lights(LightState::Broken), lights(LightState::Elsewhere));
+        let holds = lights(LightState::Holds);
+        let broken = lights(LightState::Broken);
+        let elsewhere = lights(LightState::Elsewhere);
         lines.push(format!("holds: {holds}; broken: {broken}; elsewhere: {elsewhere}"));
         lines
     }
@@ -230,11 +233,13 @@ fn of_client(name: &str, line: &str) -> Option<What> {
         };
         let (attempts, took_ms) = words.get(3)?.split_once(' ')?;
         let took_us = (took_ms.parse::<f64>().ok()? * 1000.0) as u64;
-        let (sequence, attempts) = (first.strip_prefix('#')?.parse().ok()?, attempts.parse().ok()?);
+        let sequence = first.strip_prefix('#')?.parse().ok()?;
+        let attempts = attempts.parse().ok()?;
         return Some(What::Answered { client, sequence, attempts, took_us, outcome, text: "ok".into() });
     }
     let (sequence, attempt) = second.strip_prefix('#')?.split_once('/').unwrap_or((&second[1..], "1"));
-    let (sequence, attempt) = (sequence.parse().ok()?, attempt.parse().ok()?);
+    let sequence = sequence.parse().ok()?;
+    let attempt = attempt.parse().ok()?;
     Some(What::Asked {
         node: first.into(),
         key: None,
@@ -250,7 +255,8 @@ fn replica(line: &str) -> Option<Replica> {
     let words: Vec<&str> = line.split(' ').collect();
     let [role, b, chosen, applied, slots] = words[..] else { return None };
     let number = |word: &str| word.split_once('=')?.1.parse::<u64>().ok();
-    let (chosen, applied) = (number(chosen)?, number(applied)?);
+    let chosen = number(chosen)?;
+    let applied = number(applied)?;
     let known = slots.trim_end_matches(['v', '.']).len() as u64;
     Some(Replica {
         role: role.into(),

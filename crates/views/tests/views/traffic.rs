@@ -18,7 +18,8 @@ const S: u64 = 1_000_000;
 
 /// The pictures that a viewer sees, ten per second.
 fn pictures(events: &[Event], view: &View, mut seen: impl FnMut(&Picture)) {
-    let (mut world, mut next) = (World::new(BEGAN), 0);
+    let mut world = World::new(BEGAN);
+    let mut next = 0;
     for event in events {
         while event.t > next {
             seen(&world.picture(view, next));
@@ -37,7 +38,8 @@ fn run(cluster: &mut Cluster, seconds: std::ops::Range<u64>, writes_per_second: 
         let client = cluster.random(4) as usize;
         let t = index * step + cluster.random(step);
         let group = cluster.random(u64::from(groups)) as u32 + 1;
-        let (name, key) = (format!("c{}", client + 1), format!("demo/k{}", index % 9 + 1));
+        let name = format!("c{}", client + 1);
+        let key = format!("demo/k{}", index % 9 + 1);
         if free[client] < t {
             free[client] = cluster.write(t, &name, &key, group).map_or(u64::MAX, |end| end + 10);
         }
@@ -94,7 +96,8 @@ fn healthy_writes_are_drawn_alike_and_nothing_is_broken() {
         if let Some(life) = &picture.life {
             assert_is_drawn_well(life);
             // A vote that arrives after the answer is left out.
-            assert!(life.marks.len() == 6 && (5..=6).contains(&life.arrows.len()), "{life:#?}");
+            assert_eq!(life.marks.len(), 6, "{life:#?}");
+            assert!((5..=6).contains(&life.arrows.len()), "{life:#?}");
             shown.push(life.id.clone());
         }
     });
@@ -107,7 +110,8 @@ fn healthy_writes_are_drawn_alike_and_nothing_is_broken() {
 fn killed_leaders_leave_good_drawings_and_no_broken_property() {
     for seed in 0..6 {
         let mut cluster = Cluster::new(seed, 3, 2);
-        let (victim, at) = (cluster.random(3) as u32 + 1, 3 * S + cluster.random(S));
+        let victim = cluster.random(3) as u32 + 1;
+        let at = 3 * S + cluster.random(S);
         cluster.kill(at, victim);
         run(&mut cluster, 0..6, 20, 2);
         let events = cluster.merged();
@@ -174,7 +178,8 @@ fn a_command_shows_its_write_among_many_others() {
 fn memory_stays_the_same_for_ever() {
     let mut cluster = Cluster::new(5, 9, 6);
     for index in 0..6000 {
-        let (client, group) = (format!("c{}", index % 200), index as u32 % 6 + 1);
+        let client = format!("c{}", index % 200);
+        let group = index as u32 % 6 + 1;
         cluster.write(index * 5 * MS, &client, &format!("k{index}"), group);
         cluster.ran(index * 5 * MS, &format!("get k{index}"));
     }
@@ -217,7 +222,9 @@ fn a_picture_of_a_large_cluster_can_be_sent_ten_times_a_second() {
 fn strange(cluster: &mut Cluster) -> What {
     let numbers = [0, 1, 2, 7, 1 << 40, u64::MAX - 1, u64::MAX];
     let mut number = || numbers[cluster.random(7) as usize];
-    let (a, b, c) = (number(), number(), number());
+    let a = number();
+    let b = number();
+    let c = number();
     let text = ["", "s18446744073709551615", "txn \"", "txn c#1 try 1/2: shard 7 is done", "é\"ü"];
     let text = text[(a % 5) as usize].to_owned();
     let ballot = format!("b{b}.{}", c as u32);
@@ -229,7 +236,8 @@ fn strange(cluster: &mut Cluster) -> What {
         text: text.clone(),
         ..Detail::default()
     };
-    let (client, peer) = ("é".repeat((a % 9) as usize), format!("n{}", b as u32));
+    let client = "é".repeat((a % 9) as usize);
+    let peer = format!("n{}", b as u32);
     let request = Request { client: client.clone(), sequence: b, text: text.clone(), step: None };
     match cluster.random(21) {
         0 => What::Sent { peer, detail, synced: true },
@@ -242,7 +250,8 @@ fn strange(cluster: &mut Cluster) -> What {
         7 => What::Chosen { s: a, text },
         8 => What::Asked { node: peer, key: None, client, sequence: b, attempt: c as u32, text },
         9 => {
-            let (attempts, outcome) = (c as u32, Outcome::Unknown);
+            let attempts = c as u32;
+            let outcome = Outcome::Unknown;
             What::Answered { client, sequence: b, attempts, took_us: a, outcome, text }
         }
         10 => What::Node { up: a % 2 == 0, text },
@@ -276,11 +285,13 @@ fn strange(cluster: &mut Cluster) -> What {
 fn any_recording_can_be_shown() {
     let mut random = Cluster::new(11, 3, 1);
     for _ in 0..30 {
-        let (mut world, mut t) = (World::new(random.random(2) * u64::MAX), 0u64);
+        let mut world = World::new(random.random(2) * u64::MAX);
+        let mut t = 0u64;
         for n in 1..=300 {
             t = t.saturating_add([0, 1, 1000, 500_000, 1 << 62][random.random(5) as usize]);
             let at = ["n1", "n2", "n4294967295", "c1", "cluster", "né"][random.random(6) as usize];
-            let (g, cause) = (Some(random.random(3) as u32), Some(random.random(n)));
+            let g = Some(random.random(3) as u32);
+            let cause = Some(random.random(n));
             world.apply(&Event { n, t, at: at.into(), g, what: strange(&mut random), cause });
             if n % 10 == 0 {
                 let picture = world.picture(&View { group: g, life: Choice::Auto }, t);

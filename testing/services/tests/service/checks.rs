@@ -27,7 +27,9 @@ fn a_queue_survives_2000_seeds_with_changes_of_members() {
 #[test]
 fn a_seed_repeats_its_simulation() {
     let [first, second] = [(); 2].map(|()| queue_check().seeds(5..6).run().unwrap());
-    assert!(first == second && first.member_changes > 0 && first.commands > 100, "{first:?} {second:?}");
+    assert_eq!(first, second, "{first:?} {second:?}");
+    assert!(first.member_changes > 0, "{first:?} {second:?}");
+    assert!(first.commands > 100, "{first:?} {second:?}");
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]

@@ -68,7 +68,8 @@ fn dev_keeps_its_data_on_new_ports_and_leaves_no_process() {
 fn settings_come_from_file_environment_and_flags_and_lack_the_keys_of_the_store() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let text = run(program("queue").args(["config", "default"])).1;
-    assert!(!text.contains("shard") && !text.contains("kvctl"), "{text}");
+    assert!(!text.contains("shard"), "{text}");
+    assert!(!text.contains("kvctl"), "{text}");
     fs::write(&file, &text).unwrap();
     expect(run(program("queue").args(["config", "check"]).arg(file.path())), 0, "ok");
     let start = |flags: &[&str]| {

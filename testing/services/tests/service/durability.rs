@@ -20,7 +20,9 @@ async fn each_of_10_000_jobs_comes_out_once_while_nodes_are_killed_and_replaced(
     // Each fault begins in the middle of its own share of the jobs.
     let (permits, (sender, mut popped)) = (Arc::new(Semaphore::new(0)), mpsc::unbounded_channel());
     for worker in 0..50 {
-        let (client, permits, sender) = (client.clone(), permits.clone(), sender.clone());
+        let client = client.clone();
+        let permits = permits.clone();
+        let sender = sender.clone();
         tokio::spawn(async move {
             for job in worker * 200..(worker + 1) * 200 {
                 permits.acquire().await.unwrap().forget();

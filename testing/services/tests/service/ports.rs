@@ -94,8 +94,8 @@ fn create_certificates(nodes: &Nodes) {
     for name in ["n1", "n2", "n3", "admin.users", "reader.users", "writer.users"] {
         let params =
             CertificateParams::new([host.to_owned(), format!("{name}.test.synod.internal")]).unwrap();
-        let (file, key) =
-            (nodes.dir.path().join(name), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
+        let file = nodes.dir.path().join(name);
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         fs::write(file.with_extension("pem"), params.signed_by(&key, &authority).unwrap().pem()).unwrap();
         fs::write(file.with_extension("key"), key.serialize_pem()).unwrap();
     }
@@ -139,7 +139,8 @@ fn a_node_registers_with_consul_under_the_name_of_its_service() {
         1,
         &format!("cluster_name = 'test'\nconsul.address = '{}'", agent.local_addr().unwrap()),
     );
-    let (mut connection, mut request) = (agent.accept().unwrap().0, String::new());
+    let mut connection = agent.accept().unwrap().0;
+    let mut request = String::new();
     while !request.ends_with('}') {
         let mut buffer = [0; 4096];
         match connection.read(&mut buffer).unwrap() {
@@ -147,8 +148,6 @@ fn a_node_registers_with_consul_under_the_name_of_its_service() {
             length => request += str::from_utf8(&buffer[..length]).unwrap(),
         }
     }
-    assert!(
-        request.contains(r#""ID":"counter-test-1""#) && request.contains(r#""Name":"counter""#),
-        "{request}"
-    );
+    assert!(request.contains(r#""ID":"counter-test-1""#), "{request}");
+    assert!(request.contains(r#""Name":"counter""#), "{request}");
 }

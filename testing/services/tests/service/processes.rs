@@ -27,7 +27,8 @@ pub(crate) fn run(command: &mut Command) -> (i32, String) {
 
 #[track_caller]
 pub(crate) fn expect((code, text): (i32, String), expected: i32, part: &str) {
-    assert!(code == expected && text.contains(part), "expected {expected} and {part:?}, got {code}: {text}");
+    assert_eq!(code, expected, "expected {expected} and {part:?}, got {code}: {text}");
+    assert!(text.contains(part), "expected {expected} and {part:?}, got {code}: {text}");
 }
 
 #[track_caller]
@@ -54,7 +55,8 @@ pub(crate) struct Nodes {
 
 impl Nodes {
     pub(crate) fn new(sample: &'static str, founders: u32, settings: &str) -> Nodes {
-        let (dir, ports) = (tempfile::tempdir().unwrap(), testcluster::internal::free_ports(15).unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let ports = testcluster::internal::free_ports(15).unwrap();
         Nodes { sample, dir, running: BTreeMap::new(), settings: settings.to_owned(), founders, ports }
     }
 

@@ -100,7 +100,8 @@ async fn a_version_becomes_active_with_the_last_member_and_can_be_rolled_back_be
 async fn a_client_leaves_a_paused_or_isolated_leader_within_seconds() {
     let (cluster, client) = start().await;
     for round in 1..=2 {
-        let (leader, began) = (cluster.leader().await.unwrap(), Instant::now());
+        let leader = cluster.leader().await.unwrap();
+        let began = Instant::now();
         if round == 1 {
             cluster.world().machine(leader).pause()
         } else {

@@ -96,5 +96,6 @@ fn the_check_names_the_command_whose_state_or_reply_cant_be_read() {
     assert!(message.starts_with(expected), "{message}");
     let message = violation(|| ListCommand::Copy);
     let expected = r#"the command "Copy" has a reply that is written, but can't be read"#;
-    assert!(message.starts_with(expected) && message.contains("127 levels"), "{message}");
+    assert!(message.starts_with(expected), "{message}");
+    assert!(message.contains("127 levels"), "{message}");
 }

@@ -40,7 +40,8 @@ fn took_effect(outcome: &Outcome, held: &[TxnOp], op: &TxnOp) -> Option<bool> {
 fn tallies(history: &History) -> BTreeMap<&[u8], KeyWrites<'_>> {
     let mut tallies: BTreeMap<&[u8], KeyWrites<'_>> = BTreeMap::new();
     for operation in &history.operations {
-        let (then, otherwise) = (&operation.txn.then, &operation.txn.otherwise);
+        let then = &operation.txn.then;
+        let otherwise = &operation.txn.otherwise;
         for op in then.iter().chain(otherwise) {
             // If both branches contain the operation, it is unknown which one ran.
             let both = then.contains(op) && otherwise.contains(op);

@@ -57,7 +57,8 @@ fn value(n: u32) -> Vec<u8> {
 
 /// Connects a client that soon gives up a write for which there is no space.
 async fn short_timeout(nodes: &Nodes) -> Client {
-    let (endpoints, timeout) = (nodes.endpoints(), Duration::from_secs(3));
+    let endpoints = nodes.endpoints();
+    let timeout = Duration::from_secs(3);
     Client::connect(ClientOptions { endpoints, timeout, ..ClientOptions::default() }).await.unwrap()
 }
 
@@ -78,7 +79,8 @@ fn a_full_disk_refuses_writes_and_goes_on_once_there_is_room() {
     let client = runtime.block_on(short_timeout(&nodes));
     let put = |n: u32| runtime.block_on(client.put(format!("large-{n}").as_bytes(), &value(n)));
     let mut ballast: Vec<Ballast> = nodes.ids().iter().map(|id| Ballast::leave(&nodes, *id, 0)).collect();
-    let (mut written, mut unsure) = (0, 0);
+    let mut written = 0;
+    let mut unsure = 0;
     let refused = loop {
         match put(written) {
             Ok(_) => written += 1,
@@ -133,7 +135,8 @@ fn a_volume_that_a_node_has_filled_takes_data_again_after_deletes() {
         }
         panic!("no end of room");
     };
-    let (mut first, mut end) = (0, fill(0));
+    let mut first = 0;
+    let mut end = fill(0);
     println!("{end} values of 100 kB in 48 MiB");
     assert!(end >= 100, "{end} values of 100 kB are too few for 48 MiB");
     nodes.kill(&nodes.ids());

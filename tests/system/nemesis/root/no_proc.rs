@@ -39,7 +39,8 @@ fn the_demo_starts_kills_restarts_and_pauses_nodes_and_stops() {
         "put a kept; fault kill --node 1; fault start --node 1; fault pause --node 2; fault resume --node 2; \
         fault stop --node 3; get a",
     );
-    assert!(output.status.success() && text.lines().any(|line| line == "kept"), "{text}");
+    assert!(output.status.success(), "{text}");
+    assert!(text.lines().any(|line| line == "kept"), "{text}");
     assert_ended(&text, "(pid ", 5);
 }
 

@@ -49,7 +49,8 @@ impl Net {
             ip(&format!("link set {}{end} up", net.name))?;
         }
         for id in 1..=NODES {
-            let (space, cable) = (net.space(id), net.cable(id));
+            let space = net.space(id);
+            let cable = net.cable(id);
             ip(&format!("netns add {space}"))?;
             ip(&format!("link add {cable} type veth peer name eth0 netns {space}"))?;
             ip(&format!("link set {cable} master {} up", net.name))?;
@@ -99,7 +100,8 @@ impl Net {
     /// Selects packets by the low bits of their IP identification. It grows by one with each packet of a
     /// connection, and a retransmitted packet has a new one.
     fn spoil_by_number(&self, id: u32) -> Result<(), String> {
-        let (cable, hole) = (self.cable(id), format!("{}h", self.name));
+        let cable = self.cable(id);
+        let hole = format!("{}h", self.name);
         tc(&format!("qdisc add dev {cable} clsact"))?;
         for (direction, number) in [("ingress", 5), ("egress", 11)] {
             let lost = format!("u32 match u16 {number} 15 at 4 action mirred egress redirect dev {hole}");

@@ -221,7 +221,8 @@ impl Context {
         };
         let json = json!({ "primary": to.to_string(), "was_primary": was_primary, "synced_ms": synced_ms, "other_answers": failover.obstacle.is_none() });
         if was_primary && matches!(failover.obstacle, Some(Error::Call(..))) {
-            let (other, name) = (to.other(), &self.console.config.name);
+            let other = to.other();
+            let name = &self.console.config.name;
             self.console.say(&format!(
                 "warning: if {to} has missed a failover to {other}, {other} takes over when it is back; to keep \
                  the data of {to}, run `kvmirror failover {name} --to {to} --accept-loss` then, before `rejoin`"

@@ -163,7 +163,8 @@ impl Environment for Console {
             Event::Round { from, totals, took } => {
                 state.is_switching = false;
                 if state.is_news(from.to_string()) {
-                    let (keys, sent) = (plural(totals.keys, "key"), output::human_bytes(totals.bytes));
+                    let keys = plural(totals.keys, "key");
+                    let sent = output::human_bytes(totals.bytes);
                     self.write(&format!(
                         "{from} -> {}: {keys}; sent {sent} in {}",
                         from.other(),

@@ -153,7 +153,8 @@ fn main() -> ExitCode {
 
 async fn until_stopped(cli: &Cli) -> Result<(), Failure> {
     let listen = |kind| signal(kind).map_err(|error| Failure::local("cannot handle signals", &error));
-    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
     // A switchover must not end with the operator's connection.
     let _ignored = listen(SignalKind::hangup())?;
     let mut stopped = async || {

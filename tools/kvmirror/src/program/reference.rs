@@ -21,7 +21,8 @@ fn every_command_and_flag_has_an_entry() {
 
 #[test]
 fn every_metric_has_an_entry() {
-    let (metrics, mut page) = (Metrics::default(), String::new());
+    let metrics = Metrics::default();
+    let mut page = String::new();
     metrics.record(&Event::Synced(1));
     prometheus_client::encoding::text::encode(&mut page, &metrics.registry(1)).unwrap();
     let names = page

@@ -31,7 +31,8 @@ struct ClusterStatus {
 pub(crate) async fn show(context: &mut Context, lag_max: Option<Duration>) -> Result<(), Failure> {
     let [source, target] = context.mirror.survey(Goal::Settle).await;
     let view = View { ids: [source.id, target.id], shards: [source.shards, target.shards], is_saved: false };
-    let (errors, now_ms) = ([source.error, target.error], context.console.now_ms());
+    let errors = [source.error, target.error];
+    let now_ms = context.console.now_ms();
     let clusters = Side::BOTH.map(|side| status_of(&view, side, errors[side as usize].as_ref(), now_ms));
     let mut table = output::table(["cluster", "role", "timeline", "keys", "lag", "id"]);
     for (side, cluster) in Side::BOTH.into_iter().zip(&clusters) {

@@ -254,7 +254,8 @@ mod tests {
         assert_eq!([get("a"), get("api-key"), get("b")], [None, Some("Basic YQ=="), Some(",")]);
         for wrong in ["a=1,secret", "a=1,b=secret%0A", "a=1,secret key=="] {
             let report = refusal("c:1", &[("~HEADERS", wrong)]);
-            assert!(report.contains("OTLP_HEADERS: entry 2") && !report.contains("secret"), "{report}");
+            assert!(report.contains("OTLP_HEADERS: entry 2"), "{report}");
+            assert!(!report.contains("secret"), "{report}");
         }
     }
 

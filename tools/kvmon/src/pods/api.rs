@@ -61,7 +61,8 @@ impl Api {
         path: &str,
         body: Body,
     ) -> Result<Option<Value>, BoxError> {
-        let (namespace, token) = (self.read("namespace")?, self.read("token")?);
+        let namespace = self.read("namespace")?;
+        let token = self.read("token")?;
         let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
         let request = Request::builder()
             .method(method)

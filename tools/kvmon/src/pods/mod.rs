@@ -108,7 +108,8 @@ impl Updater {
 
     async fn advance(&mut self) -> Result<Step, BoxError> {
         let set = self.api.stateful_set(&self.stateful_set).await?;
-        let (spec, status) = (&set["spec"], &set["status"]);
+        let spec = &set["spec"];
+        let status = &set["status"];
         let replicas = spec["replicas"].as_u64().unwrap_or(0);
         let has_surplus = status["replicas"].as_u64().unwrap_or(0) > replicas;
         if has_surplus || status["observedGeneration"] != set["metadata"]["generation"] {
@@ -168,7 +169,8 @@ mod tests {
     fn each_period_of_readiness_needs_its_own_time_to_catch_up() {
         let api = Api { host: String::new(), port: 0, account: PathBuf::new() };
         let mut updater = Updater { api, stateful_set: String::new(), ready_since: BTreeMap::new() };
-        let (set, start) = (json!({ "spec": { "minReadySeconds": 30 } }), Instant::now());
+        let set = json!({ "spec": { "minReadySeconds": 30 } });
+        let start = Instant::now();
         let mut state = |seconds, status: &str, transition: &str| {
             let ready = json!({ "type": "Ready", "status": status, "lastTransitionTime": transition });
             let pod = json!({ "metadata": { "uid": "u" }, "status": { "conditions": [ready] } });

@@ -100,7 +100,8 @@ impl Probe {
     }
 
     async fn resolve(&self) {
-        let (mut timer, mut log) = (every(RESOLVE_INTERVAL), FailureLog::default());
+        let mut timer = every(RESOLVE_INTERVAL);
+        let mut log = FailureLog::default();
         loop {
             timer.tick().await;
             let found = lookup_host(&self.target.address).await.map_err(|error| error.to_string());
@@ -135,7 +136,8 @@ impl Probe {
             Series::new(&self.metrics.probes, [&labels[..], &[label("result", result)]].concat())
         });
         let times = Series::new(&self.metrics.probe_seconds, labels);
-        let (mut timer, mut health) = (every(Duration::from_secs(interval_s)), HealthCheck::default());
+        let mut timer = every(Duration::from_secs(interval_s));
+        let mut health = HealthCheck::default();
         loop {
             timer.tick().await;
             let Ok(address) = timeout(RESOLVE_INTERVAL, self.address()).await else {

@@ -60,7 +60,8 @@ impl Counts {
         value.try_get_u8().ok().filter(|format| *format == FORMAT)?;
         while let Ok(is_pattern) = value.try_get_u8() {
             let counts = if is_pattern == 1 { &mut self.patterns } else { &mut self.channels };
-            let (name, count) = (take_bytes(&mut value)?, u32::try_from(take_number(&mut value)?).ok()?);
+            let name = take_bytes(&mut value)?;
+            let count = u32::try_from(take_number(&mut value)?).ok()?;
             *counts.entry(name).or_default() += count as usize;
         }
         Some(())

@@ -152,7 +152,8 @@ impl Collection {
         let has_pages = items.height() > 0 || index.height() > 0;
         let (id, next_page) = if has_pages { (id, next_page) } else { (Id::random(Format::Plain), 0) };
         let home = Arc::new(Home { key, id, pager });
-        let (items, index) = (Tree::new(home.clone(), items), Tree::new(home, index));
+        let items = Tree::new(home.clone(), items);
+        let index = Tree::new(home, index);
         Ok(Collection {
             kind,
             items,

@@ -71,7 +71,8 @@ impl Store {
         let Some(head) = Head::parse(&self.head) else { return assert!(self.pages.is_empty()) };
         let mut assembly = Assembly::new(&head);
         for (key, page) in &self.pages {
-            assert!(!assembly.is_whole() && assembly.add(PageKey::parse(key).unwrap().number, page));
+            assert!(!assembly.is_whole());
+            assert!(assembly.add(PageKey::parse(key).unwrap().number, page));
         }
         assert!(assembly.is_whole());
     }

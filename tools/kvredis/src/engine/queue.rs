@@ -142,16 +142,17 @@ mod tests {
         for batch in ["bc", "D", "e"] {
             assert_eq!(release(&mut queue, &[1]), [batch]);
         }
-        assert!(release(&mut queue, &[1]).is_empty() && !queue.is_busy(&[1]));
+        assert!(release(&mut queue, &[1]).is_empty());
+        assert!(!queue.is_busy(&[1]));
     }
 
     #[test]
     fn a_running_batch_absorbs_jobs_until_one_needs_another_key() {
         let mut queue = Queue::new();
         let mut batch = queue.push(Batch::new('a', vec![1], 0, false)).unwrap();
-        assert!(
-            !push(&mut queue, 'b', &[1]) && !push(&mut queue, 'c', &[1, 2]) && !push(&mut queue, 'd', &[1])
-        );
+        assert!(!push(&mut queue, 'b', &[1]));
+        assert!(!push(&mut queue, 'c', &[1, 2]));
+        assert!(!push(&mut queue, 'd', &[1]));
         assert!(queue.absorb(&mut batch, |_| true));
         assert_eq!(batch.jobs, ['a', 'b']);
         assert_eq!(release(&mut queue, &[1]), ["cd"]);
@@ -160,9 +161,9 @@ mod tests {
     #[test]
     fn a_job_on_two_hot_keys_is_not_overtaken() {
         let mut queue = Queue::new();
-        assert!(
-            push(&mut queue, 'a', &[1]) && push(&mut queue, 'b', &[2]) && !push(&mut queue, 'c', &[1, 2])
-        );
+        assert!(push(&mut queue, 'a', &[1]));
+        assert!(push(&mut queue, 'b', &[2]));
+        assert!(!push(&mut queue, 'c', &[1, 2]));
         assert!(release(&mut queue, &[1]).is_empty());
         assert!(!push(&mut queue, 'd', &[1]));
         assert_eq!(release(&mut queue, &[2]), ["cd"]);

@@ -8,7 +8,9 @@ use super::*;
 
 /// Feeds the input in pieces of this size.
 fn parse(input: &[u8], piece: usize, is_guest: bool) -> (Vec<Vec<Bytes>>, Option<ParseError>) {
-    let (mut parser, mut buffer, mut commands) = (Parser::default(), BytesMut::new(), Vec::new());
+    let mut parser = Parser::default();
+    let mut buffer = BytesMut::new();
+    let mut commands = Vec::new();
     for piece in input.chunks(piece) {
         buffer.extend_from_slice(piece);
         loop {

@@ -144,7 +144,9 @@ impl Fields<'_> {
 }
 
 fn pack(lua: &Lua, (format, values): (LuaString, MultiValue)) -> mlua::Result<LuaString> {
-    let (format, mut values, mut out) = (format.as_bytes(), values.into_iter(), Vec::new());
+    let format = format.as_bytes();
+    let mut values = values.into_iter();
+    let mut out = Vec::new();
     let mut fields = Fields::of(&format);
     while let Some(field) = fields.next(lua)? {
         out.resize(out.len() + field.padding(out.len()), 0);
@@ -174,12 +176,14 @@ fn unpack(
     lua: &Lua,
     (format, data, start): (LuaString, LuaString, Option<usize>),
 ) -> mlua::Result<MultiValue> {
-    let (format, data) = (format.as_bytes(), data.as_bytes());
+    let format = format.as_bytes();
+    let data = data.as_bytes();
     let too_short = || Error::runtime("data string too short");
     let position =
         start.unwrap_or(1).checked_sub(1).ok_or_else(|| Error::runtime("offset must be 1 or greater"))?;
     let mut position = Some(position).filter(|position| *position <= data.len()).ok_or_else(too_short)?;
-    let (mut fields, mut values) = (Fields::of(&format), Vec::new());
+    let mut fields = Fields::of(&format);
+    let mut values = Vec::new();
     while let Some(field) = fields.next(lua)? {
         position += field.padding(position);
         let rest = data.get(position..).ok_or_else(too_short)?;
@@ -209,7 +213,8 @@ fn unpack(
 }
 
 fn size(lua: &Lua, format: LuaString) -> mlua::Result<usize> {
-    let (format, mut size) = (format.as_bytes(), 0);
+    let format = format.as_bytes();
+    let mut size = 0;
     let mut fields = Fields::of(&format);
     while let Some(field) = fields.next(lua)? {
         if matches!((field.kind, field.size), (Kind::Text, _) | (Kind::Characters, 0)) {

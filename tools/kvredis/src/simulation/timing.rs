@@ -247,7 +247,8 @@ async fn an_element_returns_only_if_its_worker_leaves_without_a_word() {
 async fn a_subscriber_outlasts_an_outage_instead_of_getting_an_error() {
     let cluster = start_cluster(1).await;
     let mut gateway = TestGateway::start(&cluster, "");
-    let (mut subscriber, mut publisher) = (gateway.connect(), gateway.connect());
+    let mut subscriber = gateway.connect();
+    let mut publisher = gateway.connect();
     subscriber.until("PING", Reply::status("PONG")).await;
     let outage = [cluster.crash(1).await.unwrap(), cluster.crash(2).await.unwrap()];
     subscriber.send("SUBSCRIBE news").await;

@@ -67,13 +67,15 @@ impl Sweeper {
 
     pub(crate) async fn run(mut self) {
         loop {
-            let (began, demand) = (Instant::now(), self.demand.clone());
+            let began = Instant::now();
+            let demand = self.demand.clone();
             demand.on_begin();
             self.sweep_with_any_login().await;
             let is_in_vain = !mem::take(&mut self.pass.has_deleted);
             let rest =
                 if is_in_vain { (began.elapsed() * REST_FACTOR).min(REST_MAX) } else { Duration::ZERO };
-            let (rests_until, next) = (Instant::now() + rest, Instant::now() + self.interval);
+            let rests_until = Instant::now() + rest;
+            let next = Instant::now() + self.interval;
             demand.on_end(rests_until);
             sleep_until(rests_until.min(next)).await;
             self.pass.is_urgent = timeout_at(next, demand.woken()).await.is_ok();

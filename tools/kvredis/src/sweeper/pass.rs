@@ -90,7 +90,8 @@ impl Pass {
             if PageKey::parse(key).is_some() {
                 suspects.receipts.entry(key.clone()).or_insert_with(Instant::now);
             } else if let Some((database, _)) = layout::parse_key(&user.root, key) {
-                let (counts, ttl) = (&mut self.census.databases[usize::from(database)], scan.take_ttl(key));
+                let counts = &mut self.census.databases[usize::from(database)];
+                let ttl = scan.take_ttl(key);
                 counts.keys += 1;
                 counts.expiring += u64::from(ttl.is_some());
                 counts.ttl_ms = counts.ttl_ms.saturating_add(ttl.map_or(0, |ttl| ttl.as_millis() as u64));
@@ -137,7 +138,9 @@ impl Pass {
         keys: &'k [Vec<u8>],
         summarize: impl Fn(&[u8], KeyState) -> T,
     ) -> Result<BTreeMap<&'k [u8], T>, Error> {
-        let (mut rest, mut count, mut found) = (keys, keys.len(), BTreeMap::new());
+        let mut rest = keys;
+        let mut count = keys.len();
+        let mut found = BTreeMap::new();
         while !rest.is_empty() {
             let (part, later) = rest.split_at(count.min(rest.len()));
             match self.paced(user.client.read_keys(part, Consistency::Linearizable)).await {

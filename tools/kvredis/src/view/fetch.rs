@@ -151,7 +151,8 @@ impl View {
             return self.assume_absent(keys);
         }
         self.fetches += 1;
-        let (user, is_first) = (self.user.clone(), self.fetched.is_empty());
+        let user = self.user.clone();
+        let is_first = self.fetched.is_empty();
         let mut reader = Reader::new(&user, &keys).with(self.consistency());
         loop {
             reader.wants_values = reader.unread() > guesses || self.fetched_bytes < guessed_bytes_max;

@@ -255,7 +255,8 @@ impl Placed {
 
     /// Writes the pages of a collection under unused numbers. A failure has no effect that a client could see.
     async fn stage(&mut self, view: &View, collection: &Collection) -> Result<(), Abort> {
-        let (key, user) = (collection.key(), &view.user);
+        let key = collection.key();
+        let user = &view.user;
         let (id, first_page) = collection.place_for_stage();
         let Encoded { head, pages, mut replaced, .. } = collection.encode_staged(id, first_page);
         replaced.extend(view.changes.freed_pages(key, id));
@@ -346,7 +347,8 @@ impl Drop for Placed {
 
 impl Candidate<'_> {
     fn of<'a>(view: &View, collection: &'a Collection) -> Candidate<'a> {
-        let (key, id) = (collection.key(), collection.id());
+        let key = collection.key();
+        let id = collection.id();
         let encoded = collection.encode();
         let freed = Vec::from_iter(view.changes.freed_pages(key, id).map(|number| page_key(key, id, number)));
         let puts = Load::of_puts(&encoded.pages);

@@ -45,7 +45,8 @@ fn assert_says(texts: &Value, phrase: &str) {
 /// Random loads and restarts. Returns the samples of two collectors; only the first sees the end of each boot.
 fn random_run(random: &mut StdRng) -> [Vec<Sample>; 2] {
     let mut cluster = Cluster::new(4, 4);
-    let (mut first, mut second) = (vec![cluster.pass(0, 0)], Vec::new());
+    let mut first = vec![cluster.pass(0, 0)];
+    let mut second = Vec::new();
     for _ in 0..10 {
         for index in (0..4).filter(|_| random.random_bool(0.2)) {
             cluster.restart(index);
@@ -62,7 +63,8 @@ fn copies_their_order_and_a_second_collector_change_no_total() {
     for seed in 0..20 {
         let random = &mut StdRng::seed_from_u64(seed);
         let [first, mut second] = random_run(random);
-        let (expected, dir) = (report(&first), tempfile::tempdir().unwrap());
+        let expected = report(&first);
+        let dir = tempfile::tempdir().unwrap();
         for sample in first.iter().cycle().take(random.random_range(11..30)) {
             fs::write(dir.path().join(format!("{}.sample", random.random::<u64>())), sample.to_file().1)
                 .unwrap();
@@ -110,7 +112,8 @@ fn printed_costs_add_up_to_the_price_of_the_nodes() {
 
 #[test]
 fn a_damaged_file_lowers_the_coverage_but_not_the_load() {
-    let (samples, dir) = (Cluster::new(3, 4).run(10, 60), tempfile::tempdir().unwrap());
+    let samples = Cluster::new(3, 4).run(10, 60);
+    let dir = tempfile::tempdir().unwrap();
     store(dir.path(), &samples);
     for name in [&samples[4].to_file().0, "notes.txt", ".being-written"] {
         fs::write(dir.path().join(name), "synod").unwrap();
@@ -287,7 +290,8 @@ fn the_page_shows_the_use_of_each_limit() {
         node.tenants[1].write_rate = Some(100);
     }
     let page = page(&mut cluster);
-    assert!(page.contains("120 of 240 (50&nbsp;%)") && page.contains("30 of 100 (30&nbsp;%)"), "{page}");
+    assert!(page.contains("120 of 240 (50&nbsp;%)"), "{page}");
+    assert!(page.contains("30 of 100 (30&nbsp;%)"), "{page}");
 }
 
 #[test]
@@ -320,7 +324,8 @@ fn keys_zones_and_currencies_stay_text() {
         r#"shard 0 takes 100 % of all writes, 16 times the mean; its hottest key is "<script>\x1b[2J""#
     );
     let page = usage::page::render(&report);
-    assert!(page.contains(r"&lt;script&gt;\x1b") && !report.summary().contains('\x1b'));
+    assert!(page.contains(r"&lt;script&gt;\x1b"));
+    assert!(!report.summary().contains('\x1b'));
     for forbidden in ["<script", "\x1b", "\u{202e}", "src=", "href=", "url(", "NaN"] {
         assert!(!page.contains(forbidden), "{forbidden:?}");
     }

@@ -123,7 +123,8 @@ async fn write(
     loop {
         attempt += 1;
         let (snapshot, header, mut writer) = if let Some((snapshot, header)) = reopened.take() {
-            let (snapshot, writer) = (held.insert(snapshot), partial.resume().await?);
+            let snapshot = held.insert(snapshot);
+            let writer = partial.resume().await?;
             let keys = plural(writer.position().keys(), "key");
             message(format!("continuing the backup of {} after {keys}", date(&header)));
             (snapshot, header, writer)
@@ -135,7 +136,8 @@ async fn write(
         };
         match copy(snapshot, &mut writer, partial, rate, &context.tally).await {
             Ok(()) => {
-                let (keys, bytes) = (writer.position().keys(), writer.bytes());
+                let keys = writer.position().keys();
+                let bytes = writer.bytes();
                 return Ok(Contents { header, keys, bytes, copy: None });
             }
             Err(failure) if failure.is_snapshot_gone() && attempt < SNAPSHOTS_MAX => {
@@ -171,7 +173,8 @@ async fn copy(
 ) -> Result<(), Failure> {
     let progress = progress("writing", "{human_pos}/{human_len} keys", snapshot.keys());
     let progress = progress.with_position(writer.position().keys());
-    let (mut backup, mut pace) = (snapshot.backup(writer.position().clone()), Pace::new(rate));
+    let mut backup = snapshot.backup(writer.position().clone());
+    let mut pace = Pace::new(rate);
     while let Some(part) = backup.next_part().await? {
         let before = writer.bytes();
         writer.write(&part).map_err(|e| partial.abandon(&e))?;

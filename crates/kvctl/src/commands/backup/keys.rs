@@ -62,7 +62,8 @@ pub(super) async fn restore(
     };
     let mut distant_heads = Vec::new();
     let mut unmatched = selection.prefix.clone();
-    let (mut count, mut missing) = (0, exact.clone());
+    let mut count = 0;
+    let mut missing = exact.clone();
     let counted = check(path, |part| {
         for entry in part.entries.iter().filter(|entry| is_selected(&entry.key)) {
             count += 1;
@@ -82,7 +83,8 @@ pub(super) async fn restore(
     }
     if !selection.dry_run {
         let mut source = Source::reopen(path, &contents).await?;
-        let (client, mut pace) = (context.client().await?, Pace::new(rate));
+        let client = context.client().await?;
+        let mut pace = Pace::new(rate);
         let mut pipeline = Pipeline::new(AT_ONCE);
         context.tally.begin(Work::Restoring);
         let mut collections = Collections::default();
@@ -150,7 +152,8 @@ async fn write_all(
     tally: &Tally,
 ) -> Result<(), Failure> {
     let size = |entry: &Record| Size { keys: 1, bytes: entry.key.len() + entry.value.len() };
-    let (mut waiting, mut result) = (entries.into_iter().peekable(), Ok(()));
+    let mut waiting = entries.into_iter().peekable();
+    let mut result = Ok(());
     loop {
         // After a failure, the writes in flight still end, so that their keys are counted.
         let wanted = waiting.peek().filter(|_| result.is_ok()).map(size);

@@ -156,7 +156,8 @@ impl Partial {
         }
         let stays = self.has_its_name();
         if stays {
-            let (path, size) = (shown(&self.path), human_bytes(self.bytes()));
+            let path = shown(&self.path);
+            let size = human_bytes(self.bytes());
             message(format!("{path} ({size}) is kept; repeat the command within a minute to continue it"));
         }
         stays
@@ -200,7 +201,8 @@ struct Rewriter<'a> {
 
 impl Read for Rewriter<'_> {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
-        let (before, read) = (self.offset, self.file.read_at(to, self.offset)?);
+        let before = self.offset;
+        let read = self.file.read_at(to, self.offset)?;
         self.file.write_all_at(&to[..read], before)?;
         self.offset += read as u64;
         sync_if_due(self.file, before, self.offset)?;
@@ -252,7 +254,8 @@ mod tests {
                 fs::hard_link(&path, directory.path().join("link")).unwrap();
             }
             let partial = Partial::open(&target).unwrap();
-            assert!(partial.bytes() == 0 && partial.is_private());
+            assert_eq!(partial.bytes(), 0);
+            assert!(partial.is_private());
             let mut bytes = Vec::new();
             opened_earlier.read_to_end(&mut bytes).unwrap();
             assert_eq!(bytes, BACKUP);

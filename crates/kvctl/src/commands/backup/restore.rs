@@ -117,7 +117,8 @@ async fn assign_shards(header: &BackupHeader, client: &Client) -> Result<u64, Fa
     for (shard, group) in (0..).zip(&header.owners) {
         by_group.entry(group.0).or_default().push(shard);
     }
-    let (shardmaster, mut moves) = (client.shardmaster(), 0);
+    let shardmaster = client.shardmaster();
+    let mut moves = 0;
     for group in shardmaster.query(0).await?.groups {
         let stays = [GroupState::Joining, GroupState::Active].iter().any(|state| state.word() == group.state);
         if stays && let Some(shards) = by_group.get(&group.id) {

@@ -90,7 +90,8 @@ impl<'a> Source<'a> {
 
     /// Returns the next part with its size in bytes, or `None` at the end.
     pub(super) async fn next_part(&mut self) -> Result<Option<(BackupPart, u64)>, Failure> {
-        let (reader, before) = (self.reader.clone(), self.reader.lock().bytes());
+        let reader = self.reader.clone();
+        let before = self.reader.lock().bytes();
         self.progress.set_position(before);
         let part = in_background(move || reader.lock().next_part()).await;
         let part = part.map_err(|error| unreadable(self.path, &error))?;
@@ -102,7 +103,8 @@ impl<'a> Source<'a> {
             visit(&part);
         }
         let reader = self.reader.lock();
-        let (header, keys) = (reader.header().clone(), reader.position().keys());
+        let header = reader.header().clone();
+        let keys = reader.position().keys();
         Ok(Contents { header, keys, bytes: reader.bytes(), copy: None })
     }
 }

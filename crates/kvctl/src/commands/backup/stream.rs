@@ -40,10 +40,12 @@ pub(super) async fn write(
     let header = snapshot.header(now_s());
     let mut writer = BackupWriter::new(Vec::new(), &header).map_err(failed)?;
     let progress = progress("writing", "{human_pos}/{human_len} keys", snapshot.keys());
-    let (mut backup, mut pace) = (snapshot.backup(writer.position().clone()), Pace::new(rate));
+    let mut backup = snapshot.backup(writer.position().clone());
+    let mut pace = Pace::new(rate);
     while let Some(part) = backup.next_part().await? {
         writer.write(&part).map_err(failed)?;
-        let (to, bytes) = (to.clone(), std::mem::take(writer.get_mut()));
+        let to = to.clone();
+        let bytes = std::mem::take(writer.get_mut());
         let length = bytes.len() as u64;
         in_background(move || (&*to).write_all(&bytes)).await.map_err(failed)?;
         progress.set_position(writer.position().keys());

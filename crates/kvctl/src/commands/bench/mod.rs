@@ -219,7 +219,10 @@ async fn fill(args: &BenchArgs, keys: Keys, clients: &[Client], value: &Arc<[u8]
     let mut writers = JoinSet::new();
     let count = u64::from(args.clients);
     for (first, client) in (0..count).zip(clients.iter().cycle()) {
-        let (client, value, last, ttl) = (client.clone(), Arc::clone(value), args.keys, args.ttl);
+        let client = client.clone();
+        let value = Arc::clone(value);
+        let last = args.keys;
+        let ttl = args.ttl;
         let mine = (first..last).step_by(usize::try_from(count).unwrap_or(usize::MAX));
         writers.spawn(async move {
             for number in mine {
@@ -353,7 +356,10 @@ impl Stats {
         let ops = self.latency_us.len();
         let per_s = if seconds > 0.0 { (ops as f64 / seconds).round() } else { 0.0 };
         let at = |quantile| self.latency_us.value_at_quantile(quantile);
-        let (p50, p99, p999, max) = (at(0.5), at(0.99), at(0.999), self.latency_us.max());
+        let p50 = at(0.5);
+        let p99 = at(0.99);
+        let p999 = at(0.999);
+        let max = self.latency_us.max();
         if context.is_json() {
             let mut result = json!({
                 "ops_per_s": per_s,

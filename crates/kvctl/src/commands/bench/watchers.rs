@@ -26,7 +26,8 @@ impl Watchers {
         for keys in keys.chunks(PER_CLIENT) {
             let client = Client::connect(context.client_options()?).await?;
             let open = |key: &Vec<u8>| {
-                let (client, key) = (client.clone(), WatchedKeys::Key(key.clone()));
+                let client = client.clone();
+                let key = WatchedKeys::Key(key.clone());
                 async move { client.watch(key, WatchOptions::default()).await }
             };
             for watch in keys.iter().map(open).collect::<JoinSet<_>>().join_all().await {

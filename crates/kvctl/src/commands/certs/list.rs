@@ -24,7 +24,9 @@ struct Row {
 }
 
 pub(super) fn run(directory: &Path, format: Format) -> Result<(), Failure> {
-    let (mut rows, mut warnings, now_s) = (Vec::new(), Vec::new(), now().as_secs());
+    let mut rows = Vec::new();
+    let mut warnings = Vec::new();
+    let now_s = now().as_secs();
     for path in paths(directory)? {
         let file = files::shown(&path);
         match read_certificate(&path) {

@@ -95,7 +95,8 @@ pub(crate) fn run(command: &CertsCommand, format: Format) -> Result<(), Failure>
     };
     if format == Format::Json {
         let file = |Issued { name, cert, key, created, warnings }: &Issued| {
-            let (cert, key) = (cert.to_string_lossy(), key.to_string_lossy());
+            let cert = cert.to_string_lossy();
+            let key = key.to_string_lossy();
             json!({ "name": name, "cert": cert, "key": key, "created": created, "warnings": warnings })
         };
         return output::object(json!({ "certificates": issued.iter().map(file).collect::<Vec<_>>() }));

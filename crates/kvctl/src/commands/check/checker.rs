@@ -133,7 +133,8 @@ pub(super) mod tests {
     #[tokio::test]
     async fn a_violation_is_reported_at_once_and_kept() {
         let checker = Checker::start();
-        let (sender, found) = (checker.sender(), checker.found());
+        let sender = checker.sender();
+        let found = checker.found();
         sender.send(History::default()).await.unwrap();
         sender.send(stale_read()).await.unwrap();
         found.notified().await;

@@ -62,7 +62,8 @@ impl Mover {
         let Some(keys) = shared.rounds[team].newest() else { return Ok(()) };
         let key = &keys.names[self.random.random_range(0..keys.names.len())];
         let Some(place) = self.client.routing().await.locate(key) else { return Ok(()) };
-        let (shard, from) = (u32::from(place.shard.0), place.group.0);
+        let shard = u32::from(place.shard.0);
+        let from = place.group.0;
         let others: Vec<u32> = self.groups.iter().copied().filter(|group| *group != from).collect();
         let to = others[self.random.random_range(0..others.len())];
         // Record the shard before the request, because the response may be lost.

@@ -252,7 +252,8 @@ mod tests {
     #[test]
     fn only_so_many_rounds_are_held() {
         let rounds = rounds();
-        let (mut looked_at, mut names) = (Vec::new(), BTreeSet::new());
+        let mut looked_at = Vec::new();
+        let mut names = BTreeSet::new();
         for _ in 0..OPERATIONS * (HELD_MAX + 3) {
             let keys = rounds.call();
             names.extend(keys.names.clone());

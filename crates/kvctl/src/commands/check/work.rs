@@ -142,7 +142,8 @@ impl Caller {
                 Err(_) => return Some(closed),
             }
         };
-        let (returned, outcome) = (self.shared.now(), Outcome::Replied(reply));
+        let returned = self.shared.now();
+        let outcome = Outcome::Replied(reply);
         let operation = Operation { client: self.who, invoked, returned, txn: look, outcome };
         closed.history.operations.push(operation);
         self.hand_in(closed).await;
@@ -200,7 +201,8 @@ impl Caller {
                 alone(TxnOp::Incr { key: one(random, KeyKind::Counter), by })
             }
             15..=16 => {
-                let (two, amount) = (of(random, KeyKind::Counter, 2), random.random_range(1..=9));
+                let two = of(random, KeyKind::Counter, 2);
+                let amount = random.random_range(1..=9);
                 Transaction::new().incr(&two[0], -amount).incr(&two[1], amount).into()
             }
             17 => {
@@ -213,7 +215,8 @@ impl Caller {
                 some.fold(Transaction::new(), Transaction::get).into()
             }
             _ => {
-                let (register, list) = (one(random, KeyKind::Register), one(random, KeyKind::List));
+                let register = one(random, KeyKind::Register);
+                let list = one(random, KeyKind::List);
                 let begun = match memory.last(&register) {
                     Some(seen) => Transaction::new().when_value(&register, seen),
                     None => Transaction::new().when_absent(&register),

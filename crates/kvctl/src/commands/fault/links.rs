@@ -219,7 +219,8 @@ mod tests {
     #[test]
     fn a_partition_leaves_the_unnamed_alone() {
         let faults = after(5, &[LinkFault::Partition(parts("1,2|3,4").unwrap())]);
-        assert!(is_reachable(&faults, 1, 2) && is_reachable(&faults, 3, 4));
+        assert!(is_reachable(&faults, 1, 2));
+        assert!(is_reachable(&faults, 3, 4));
         for (a, b) in [(1, 3), (3, 1), (2, 4), (4, 2)] {
             assert!(!is_reachable(&faults, a, b));
         }
@@ -229,7 +230,8 @@ mod tests {
     #[test]
     fn isolation_cuts_both_ways_at_both_ends() {
         let faults = after(3, &[LinkFault::Isolate(2)]);
-        assert!(is_reachable(&faults, 1, 3) && is_reachable(&faults, 3, 1));
+        assert!(is_reachable(&faults, 1, 3));
+        assert!(is_reachable(&faults, 3, 1));
         for end in [&faults[0], &faults[2]] {
             assert_eq!((end.deaf_to.as_slice(), end.mute_to.as_slice()), (&[2][..], &[2][..]));
         }
@@ -239,7 +241,9 @@ mod tests {
     #[test]
     fn oneway_loses_one_direction() {
         let faults = after(3, &[LinkFault::Oneway { from: 1, to: 2 }]);
-        assert!(!is_reachable(&faults, 1, 2) && is_reachable(&faults, 2, 1) && is_reachable(&faults, 1, 3));
+        assert!(!is_reachable(&faults, 1, 2));
+        assert!(is_reachable(&faults, 2, 1));
+        assert!(is_reachable(&faults, 1, 3));
     }
 
     #[test]
@@ -252,6 +256,7 @@ mod tests {
         assert_eq!(describe(&after(3, &[slow(50), slow(0)])[0]), "ok");
 
         let healed = after(3, &[LinkFault::Isolate(3), LinkFault::Loss(10), LinkFault::Heal]);
-        assert!(healed.iter().all(are_intact) && !are_intact(&faults[1]));
+        assert!(healed.iter().all(are_intact));
+        assert!(!are_intact(&faults[1]));
     }
 }

@@ -35,11 +35,14 @@ pub(super) fn own_name() -> Vec<u8> {
 pub(super) async fn run(prefix: &[u8], context: &Context) -> Result<(), Failure> {
     let options = ScanOptions { consistency: context.consistency(), ..ScanOptions::default() };
     let mut scan = context.client().await?.scan(prefix, options).with_ttls();
-    let (mut objects, mut lines) = (Vec::new(), Vec::new());
+    let mut objects = Vec::new();
+    let mut lines = Vec::new();
     while let Some(page) = patiently(async || Ok(scan.next_page().await?)).await? {
         for Pair { key, value, version } in page {
             let Some(ttl) = scan.take_ttl(&key).filter(|_| is_holder(&value)) else { continue };
-            let (name, holder, ttl_ms) = (json_bytes(&key), json_bytes(&value), ttl.as_millis());
+            let name = json_bytes(&key);
+            let holder = json_bytes(&value);
+            let ttl_ms = ttl.as_millis();
             objects.push(json!({ "name": name, "token": version, "holder": holder, "ttl_ms": ttl_ms }));
             escape(&key, &mut lines);
             lines.extend(format!("\t{version}\t").bytes());
@@ -71,7 +74,9 @@ mod tests {
 
     #[test]
     fn a_lock_is_recognized_by_its_value() {
-        assert!(is_holder(&own_name()) && is_holder(b""));
-        assert!(!is_holder(b"ann") && !is_holder(b"process orders on Monday"));
+        assert!(is_holder(&own_name()));
+        assert!(is_holder(b""));
+        assert!(!is_holder(b"ann"));
+        assert!(!is_holder(b"process orders on Monday"));
     }
 }

@@ -256,7 +256,8 @@ impl<'a> Holder<'a> {
 
     /// Prints the token, and holds the claim until a signal arrives.
     async fn hold(&mut self, claim: Claim) -> Result<(), Failure> {
-        let (name, token) = (quoted(self.name), claim.token());
+        let name = quoted(self.name);
+        let token = claim.token();
         let printed = if self.context.is_json() {
             output::object(json!({ "name": json_bytes(self.name), "token": token }))
         } else {
@@ -396,6 +397,7 @@ mod tests {
     #[test]
     fn a_lock_outlives_errors_of_clocks() {
         assert_eq!(ttl("9s"), Ok(TTL_MIN));
-        assert!(ttl("8.9s").is_err() && ttl("12").is_err());
+        assert!(ttl("8.9s").is_err());
+        assert!(ttl("12").is_err());
     }
 }

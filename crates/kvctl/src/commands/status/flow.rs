@@ -46,7 +46,8 @@ fn replica_warnings(node: u32, replica: &ReplicaStatus) -> Vec<String> {
         warnings.push(format!("writes to {group} are limited to {rate}/s until n{} {end}", slowdown.node));
     }
     if replica.queue_wait_ms >= LONG_QUEUE_MS {
-        let (writes, ms) = (plural(replica.queued_requests, "write"), replica.queue_wait_ms);
+        let writes = plural(replica.queued_requests, "write");
+        let ms = replica.queue_wait_ms;
         warnings.push(format!("{group} has a long queue on n{node}: {writes}, waiting for up to {ms} ms"));
     }
     warnings

@@ -340,7 +340,8 @@ mod tests {
     #[test]
     fn the_newest_role_in_a_mirror_is_shown() {
         let mut picture = picture();
-        assert!(picture.json()["mirror"].is_null() && !picture.text().contains("mirror"));
+        assert!(picture.json()["mirror"].is_null());
+        assert!(!picture.text().contains("mirror"));
         for (status, (term, primary)) in picture.answers.iter_mut().flatten().zip([(2, false), (1, true)]) {
             status.mirror = Some(MirrorRole { term, primary, ..MirrorRole::default() });
         }

@@ -66,7 +66,8 @@ impl ClusterStatus {
             let voters = &replicas.get(&leader)?.voters;
             let failed: Vec<String> =
                 voters.iter().filter_map(|node| self.impairment(*node, replicas.get(node), leader)).collect();
-            let (working, majority) = (voters.len() - failed.len(), voters.len() / 2 + 1);
+            let working = voters.len() - failed.len();
+            let majority = voters.len() / 2 + 1;
             let why = if failed.is_empty() {
                 format!("it has only {}", plural(voters.len() as u64, "replica"))
             } else {

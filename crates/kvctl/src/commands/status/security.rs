@@ -47,7 +47,8 @@ pub(super) fn warnings(answers: &Answers) -> Vec<String> {
     if let Some(((low, behind), (high, ahead))) = modes().min().zip(modes().max())
         && high as i32 - low as i32 > 1
     {
-        let (low, high) = (name(low), name(high));
+        let low = name(low);
+        let high = name(high);
         warnings.push(format!("n{behind} and n{ahead} can't connect: tls.peers is {low} and {high}"));
     }
     warnings

@@ -66,7 +66,8 @@ impl ClusterStatus {
         if let Some(way_back) = self.releases().way_back().filter(|_| !self.is_demo) {
             let _ = writeln!(text, "\n{way_back}");
         }
-        let (outages, warnings) = (self.outages(), self.warnings());
+        let outages = self.outages();
+        let warnings = self.warnings();
         if outages.is_empty() && warnings.is_empty() {
             let _ = writeln!(text, "\n{}", painted("no problems found", Color::Green));
             return text;

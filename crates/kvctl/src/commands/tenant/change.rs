@@ -196,7 +196,8 @@ async fn exceeded_limits(changes: &Changes<'_>, context: &Context) -> Vec<String
             KINDS.into_iter().zip(limits::of(tenant)).zip([stored.keys, stored.bytes])
         {
             if let Some(limit) = limit.filter(|limit| used > *limit) {
-                let (used, limit) = (show(used), show(limit));
+                let used = show(used);
+                let limit = show(limit);
                 warnings.push(format!("tenant {name:?} is above its limit ({key}: {used} of {limit}); nothing is deleted, but it can't grow"));
             }
         }

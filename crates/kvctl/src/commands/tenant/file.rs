@@ -142,7 +142,8 @@ mod tests {
                 .unwrap();
         let text = write(&table);
         for read in (0..text.len()).filter_map(|end| parse(&text[..end]).ok()) {
-            assert!(!read.is_empty() && table.starts_with(&read), "{read:?}");
+            assert!(!read.is_empty(), "{read:?}");
+            assert!(table.starts_with(&read), "{read:?}");
         }
         assert_eq!(parse(&write(&[])).unwrap(), []);
     }
@@ -163,7 +164,8 @@ mod tests {
         ] {
             let error =
                 parse(&format!("[tenants.shop]\nprefix = 'shop/'\n{rest}\n")).unwrap_err().to_string();
-            assert!(error.starts_with("line 3: ") && error.contains(message), "{rest}: {error}");
+            assert!(error.starts_with("line 3: "), "{rest}: {error}");
+            assert!(error.contains(message), "{rest}: {error}");
         }
     }
 }

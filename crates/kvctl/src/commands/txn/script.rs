@@ -462,7 +462,8 @@ mod tests {
         ] {
             let failure = parse(&format!("get first\n{line}")).await.unwrap_err();
             let report = failure.report();
-            assert!(report.starts_with("error[USAGE]: line 2: ") && report.contains(part), "{report}");
+            assert!(report.starts_with("error[USAGE]: line 2: "), "{report}");
+            assert!(report.contains(part), "{report}");
             assert_eq!(failure.exit(), Exit::Usage);
         }
     }

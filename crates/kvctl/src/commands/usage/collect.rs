@@ -109,7 +109,10 @@ impl Collector {
             let usage = node.usage(request).await?.into_inner();
             Ok(node.get_routing(RoutingRequest {}).await?.map(|routing| (usage, routing.shards)))
         });
-        let (mut answered, mut silent, mut failures, mut shards) = (Vec::new(), Vec::new(), Vec::new(), 0);
+        let mut answered = Vec::new();
+        let mut silent = Vec::new();
+        let mut failures = Vec::new();
+        let mut shards = 0;
         for (node, answer) in self.nodes.iter().zip(answers.await) {
             let failure = match answer {
                 Ok((usage, _)) if usage.cluster.is_empty() => {

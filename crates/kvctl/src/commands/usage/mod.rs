@@ -128,7 +128,8 @@ async fn read_samples(dir: &Path, args: &ReportArgs) -> Result<Totals, Failure> 
         cluster: args.cluster.clone().unwrap_or_default(),
     };
     let bar = progress("reading samples");
-    let (path, weak) = (dir.to_owned(), bar.downgrade());
+    let path = dir.to_owned();
+    let weak = bar.downgrade();
     let show = move |done: usize, total: usize| {
         if let Some(bar) = weak.upgrade() {
             bar.set_position((100 * done / total) as u64);

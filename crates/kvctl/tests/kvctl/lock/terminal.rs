@@ -26,7 +26,8 @@ impl Terminal {
         signals::restore_for_children();
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("job"), job).unwrap();
-        let (program, endpoints) = (env!("CARGO_BIN_EXE_kvctl"), cluster.endpoints().join(","));
+        let program = env!("CARGO_BIN_EXE_kvctl");
+        let endpoints = cluster.endpoints().join(",");
         let mut script = Command::new("script");
         script.args(["-qec", "exec bash --norc --noediting -i", "/dev/null"]).current_dir(directory.path());
         script.env("LOCK", format!("{program} -e {endpoints} lock a --ttl 10m -- sh job"));
@@ -146,7 +147,8 @@ fn a_pager_can_use_the_terminal_even_after_the_command_has() {
         let job = terminal.job();
         terminal.press("q\n");
         assert_eq!(terminal.line("key"), "q");
-        assert!(state(job).is_some() && !terminal.file("screen").contains("Stopped"));
+        assert!(state(job).is_some());
+        assert!(!terminal.file("screen").contains("Stopped"));
         terminal.press("\x03");
         await_end(job);
     }
@@ -158,7 +160,8 @@ fn ctrl_z_stops_the_job_and_it_resumes_only_while_the_lock_is_held() {
     let job = "trap 'echo >> resumed' CONT; sleep 300 & echo $$ > pid; while :; do wait; done";
     let mut terminal = Terminal::open(&cluster, job);
     terminal.press("$LOCK & echo $! > kvctl; read go; fg\n");
-    let (job, kvctl) = (terminal.job(), terminal.line("kvctl").parse().unwrap());
+    let job = terminal.job();
+    let kvctl = terminal.line("kvctl").parse().unwrap();
     terminal.press("go\n");
     // A slow kvctl is in the foreground by the time that it learns of the start, and lends the terminal.
     until("fg has run", || Terminal::is_foreground(kvctl) || Terminal::is_foreground(job));

@@ -108,7 +108,8 @@ fn send_all(
 ) -> mpsc::Receiver<(GroupRef, Result<Reply, GroupClientError>)> {
     let (sender, replies) = mpsc::channel(commands.len().max(1));
     for (at, command) in commands {
-        let (own, sender) = (client.clone(), sender.clone());
+        let own = client.clone();
+        let sender = sender.clone();
         client.context.env.spawn(async move {
             let reply = own.command(at, GroupCommand::ClusterSnapshot(command)).await;
             // The attempt may have failed already.

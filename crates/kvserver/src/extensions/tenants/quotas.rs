@@ -41,7 +41,8 @@ const STORAGE_TIMEOUT: Duration = Duration::from_millis(1200);
 pub(crate) async fn run(client: Arc<GroupClient>) {
     let context = &client.context;
     let mut updates = context.node.updates();
-    let (mut own, mut failing_since) = (None, None);
+    let mut own = None;
+    let mut failing_since = None;
     loop {
         updates.mark_unchanged();
         if !has_work(&client).await {
@@ -56,7 +57,8 @@ pub(crate) async fn run(client: Arc<GroupClient>) {
             let id = context.env.rng().random();
             (id, Coordinator::new(id, context.directory.shards()))
         });
-        let (began, role) = (Instant::now(), context.mirror_role.get());
+        let began = Instant::now();
+        let role = context.mirror_role.get();
         coordinator.set_has_old_node(context.too_old_for(Formats::ROUND_GRANTS, None).is_some());
         let result = round(&client, *id, coordinator).await;
         failing_since = failing_since.or(Some(began)).filter(|_| result.is_none());

@@ -219,7 +219,9 @@ mod tests {
 
     #[test]
     fn only_the_oldest_changes_go_and_only_above_the_budget() {
-        let (mut marks, began, mut floor) = (Marks::default(), Instant::now(), 0);
+        let mut marks = Marks::default();
+        let began = Instant::now();
+        let mut floor = 0;
         for end in 1..200 {
             floor = check(&mut marks, floor..end, began + Duration::from_secs(end)).unwrap_or(floor);
             assert!((end.min(7)..=8).contains(&(end - floor)), "{floor}..{end}");
@@ -228,7 +230,8 @@ mod tests {
 
     #[test]
     fn a_change_outlasts_two_polls_of_a_node_without_a_replica() {
-        let (mut marks, began) = (Marks::default(), Instant::now());
+        let mut marks = Marks::default();
+        let began = Instant::now();
         for polls in 0..=2 {
             assert_eq!(check(&mut marks, 0..64, began + feeds::TICK * polls), None);
         }
@@ -237,7 +240,8 @@ mod tests {
     #[test]
     fn watchers_get_time_to_read_a_change_that_exceeds_the_budget() {
         for (end, age) in [(9, AGE_MIN), (64, URGENT_AGE_MIN)] {
-            let (mut marks, began) = (Marks::default(), Instant::now());
+            let mut marks = Marks::default();
+            let began = Instant::now();
             let mut after = |time| check(&mut marks, 0..end, began + time);
             assert_eq!([Duration::ZERO, age / 2, age].map(&mut after), [None, None, Some(end)]);
             assert_eq!([age + RESEND / 2, age + RESEND].map(after), [None, Some(end)], "the trim was lost");

@@ -289,7 +289,8 @@ impl Feeds {
 
     /// Returns the client addresses of all nodes. If they have changed, all watchers are woken to send them.
     pub(crate) fn nodes(&self) -> Arc<[String]> {
-        let (table, state) = (self.context.directory.table(), &mut *self.state.lock());
+        let table = self.context.directory.table();
+        let state = &mut *self.state.lock();
         if state.table_version < Some(table.version) {
             state.table_version = Some(table.version);
             let addresses = table.nodes.values().map(|node| node.client.clone());
@@ -370,7 +371,8 @@ impl Feeds {
     }
 
     fn check_leaders(&self) {
-        let (leaders, now) = (self.context.node.leaders(), Instant::now());
+        let leaders = self.context.node.leaders();
+        let now = Instant::now();
         let State { leaderless, silent, watchers, woken, .. } = &mut *self.state.lock();
         leaderless.retain(|group, _| leaders.contains(&(*group, None)));
         for (group, _) in leaders.into_iter().filter(|(_, leader)| leader.is_none()) {
@@ -416,7 +418,8 @@ impl Feeds {
             tracing::debug!(target: "kvserver::clients::feeds", %owner, %error, "shards aren't watched yet");
             return;
         }
-        let (state, now) = (&mut *self.state.lock(), Instant::now());
+        let state = &mut *self.state.lock();
+        let now = Instant::now();
         for shard in shards {
             if let Some(feed) = state.shards.get_mut(&shard) {
                 feed.recorded = Some(now);
@@ -462,7 +465,8 @@ impl Feeds {
         items: Vec<T>,
         shard_of: impl Fn(&T) -> ShardId,
     ) -> BTreeMap<GroupRef, Vec<T>> {
-        let (table, state) = (self.context.directory.table(), self.state.lock());
+        let table = self.context.directory.table();
+        let state = self.state.lock();
         let mut by_owner: BTreeMap<GroupRef, Vec<T>> = BTreeMap::new();
         for item in items {
             let shard = shard_of(&item);

@@ -97,14 +97,16 @@ pub(crate) fn begin(
     backlog: &Arc<Backlog>,
     request: Request<v1::WatchRequest>,
 ) -> Result<Responses, Status> {
-    let (connection, limit) = (connection_of(&request), limit_of(request.get_ref(), request.metadata()));
+    let connection = connection_of(&request);
+    let limit = limit_of(request.get_ref(), request.metadata());
     let (_, extensions, request) = request.into_parts();
     let v1::WatchRequest { keys, cursor, with_state, previous, max_response_bytes } = request;
     let keys = keys_of(keys)?;
     require(&extensions, Right::Read(keys.bytes()), "watch")?;
     let from = cursor_of(&cursor, &keys)?;
     let context = feeds.context.clone();
-    let (shards, cluster) = (context.directory.shards(), context.node.cluster());
+    let shards = context.directory.shards();
+    let cluster = context.node.cluster();
     let Some(cluster) = cluster.filter(|_| shards > 0) else {
         return Err(status_of(&refusal_of(&Rejected::UnknownCluster)));
     };
@@ -310,7 +312,8 @@ impl Watcher {
     }
 
     fn check_position(&mut self) {
-        let (shards, seen) = (self.subscription.shards().collect(), self.subscription.seen());
+        let shards = self.subscription.shards().collect();
+        let seen = self.subscription.seen();
         self.position_check = Box::pin(resync_is_due(self.locator(), shards, seen));
     }
 
@@ -377,7 +380,9 @@ impl Watcher {
         for (shard, version) in positions.complete()? {
             self.subscription.begin_at(shard, version);
         }
-        let (after, pages, has_looked) = (None, BTreeMap::new(), true);
+        let after = None;
+        let pages = BTreeMap::new();
+        let has_looked = true;
         self.resync = Some(Resync { unread: shards, after, pages, has_looked });
         Ok(vec![marker(v1::WatchKind::Resync)])
     }
@@ -459,7 +464,8 @@ fn event_of(change: Change) -> v1::WatchEvent {
 
 fn event_of_pair(pair: Pair) -> v1::WatchEvent {
     let Pair { key, value, version } = pair;
-    let (kind, previous) = (v1::WatchKind::Exists.into(), None);
+    let kind = v1::WatchKind::Exists.into();
+    let previous = None;
     v1::WatchEvent { kind, key: key.into(), value: value.into(), version, previous }
 }
 

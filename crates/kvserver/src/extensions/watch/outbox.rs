@@ -86,7 +86,9 @@ impl Outbox {
             self.open.piece = rest.split_to(rest.len().min(PIECE_BYTES));
             self.seal();
         }
-        let (kind, key, version) = (v1::WatchKind::Large.into(), event.key.clone(), event.version);
+        let kind = v1::WatchKind::Large.into();
+        let key = event.key.clone();
+        let version = event.version;
         v1::WatchEvent { kind, key, version, ..v1::WatchEvent::default() }
     }
 
@@ -133,7 +135,8 @@ mod tests {
         let mut responses = responses(events, RESPONSE_BYTES);
         assert!(responses.iter().all(|response| message_bytes(response) <= RESPONSE_BYTES));
         assert_eq!(Cursor::decode(&responses.pop().unwrap().cursor), Some(at(99)));
-        let (mut pieces, mut version) = (Vec::new(), 0);
+        let mut pieces = Vec::new();
+        let mut version = 0;
         for response in responses {
             pieces.extend_from_slice(&response.piece);
             for event in response.events {

@@ -68,7 +68,8 @@ impl Locator {
         let by_owner = self.feeds.by_owner(shards, |shard| *shard);
         let (sender, mut results) = mpsc::channel(by_owner.len().max(1));
         for shards in by_owner.into_values() {
-            let (locator, sender) = (self.clone(), sender.clone());
+            let locator = self.clone();
+            let sender = sender.clone();
             self.feeds.context.env.spawn(async move {
                 let result = tokio::select! {
                     biased;
@@ -109,7 +110,9 @@ impl Locator {
 
     /// Finds the versions of shards that belong to one group, and follows those that have moved.
     async fn locate_in_group(&self, mut shards: Vec<ShardId>) -> Result<BTreeMap<ShardId, u64>, Failure> {
-        let (began, mut pause, mut versions) = (Instant::now(), RETRY_MIN, BTreeMap::new());
+        let began = Instant::now();
+        let mut pause = RETRY_MIN;
+        let mut versions = BTreeMap::new();
         let mut settled = BTreeSet::new();
         loop {
             for (owner, shards) in self.feeds.by_owner(shards.clone(), |shard| *shard) {
@@ -143,7 +146,8 @@ impl Locator {
         versions: &mut BTreeMap<ShardId, u64>,
     ) -> Result<Option<ShardId>, Failure> {
         let shards = shards.into_iter().map(|shard| (shard, None)).collect();
-        let (keys, previous) = (self.keys.clone(), self.previous);
+        let keys = self.keys.clone();
+        let previous = self.previous;
         let query = Query::Changes { shards, keys, previous, keys_only: None };
         let Answer::Changes(by_shard) = self.ask(owner, query).await? else {
             return Err(Failure::Refused(not_ready()));
@@ -170,7 +174,8 @@ impl Locator {
     /// its participants write their keys afterwards.
     async fn await_transactions(&self, owner: GroupRef) -> Result<(), Failure> {
         let mut pending = self.prepared(owner).await?;
-        let (began, mut pause) = (Instant::now(), RETRY_MIN);
+        let began = Instant::now();
+        let mut pause = RETRY_MIN;
         while !pending.as_ref().is_some_and(BTreeSet::is_empty) && began.elapsed() < TXN_TIMEOUT {
             sleep(pause).await;
             pause = (pause * 2).min(RETRY_MAX);

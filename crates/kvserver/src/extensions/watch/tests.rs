@@ -36,7 +36,8 @@ struct World {
 }
 
 fn apply(store: &mut Store, entry: &[u8]) -> kvstore::command::Reply {
-    let (mut batch, mut replies) = (BatchBuilder::default(), Vec::new());
+    let mut batch = BatchBuilder::default();
+    let mut replies = Vec::new();
     batch.push(entry);
     batch.need(Formats::NEWEST);
     store.apply(Slot(0), &batch.finish(LogTime(1)), &mut replies);
@@ -49,7 +50,8 @@ impl World {
         let genesis = Genesis::spread(Limits::default(), SHARDS, &groups).unwrap();
         let stores = groups.map(|group| (group, genesis.store(group)));
         let stores = Arc::new(Mutex::new(BTreeMap::from(stores)));
-        let (node, answering) = (Arc::new(FakeNode::default()), stores.clone());
+        let node = Arc::new(FakeNode::default());
+        let answering = stores.clone();
         *node.respond.lock() = Some(Box::new(move |(group, call, _)| {
             let mut stores = answering.lock();
             let store = stores.get_mut(group).unwrap();
@@ -74,7 +76,8 @@ impl World {
     fn write(&mut self, op: Op) {
         self.sequence += 1;
         let shard = shard_of(op.key().unwrap(), SHARDS);
-        let (sequence, ack_through) = (Sequence(self.sequence), Sequence(self.sequence - 1));
+        let sequence = Sequence(self.sequence);
+        let ack_through = Sequence(self.sequence - 1);
         let request = Request { client: ClientId(7), sequence, ack_through, sent_at: LogTime(1), shard, op };
         let group = self.feeds.context.directory.group_of(shard).unwrap();
         apply(self.stores.lock().get_mut(&group).unwrap(), &codec::encode(&request));
@@ -112,7 +115,8 @@ struct Known {
 impl Known {
     fn take(&mut self, response: v1::WatchResponse) {
         for event in response.events {
-            let (key, kind) = (event.key.to_vec(), event.kind());
+            let key = event.key.to_vec();
+            let kind = event.kind();
             match kind {
                 v1::WatchKind::Resync => {
                     *self = Known { resyncs: self.resyncs + 1, ..Known::default() };
@@ -172,7 +176,8 @@ async fn a_client_that_reads_late_misses_nothing() {
     let mut world = World::new();
     let mut responses = world.watch(prefix("a/")).await;
     let first = next(&mut responses).await;
-    assert!(first.events.is_empty() && !first.cursor.is_empty(), "the watch has begun");
+    assert!(first.events.is_empty(), "the watch has begun");
+    assert!(!first.cursor.is_empty(), "the watch has begun");
     for n in 0..500 {
         world.put(&format!("a/{}", n % 50), &n.to_string());
         world.put(&format!("b/{}", n % 50), "other");
@@ -181,7 +186,8 @@ async fn a_client_that_reads_late_misses_nothing() {
             tokio::time::sleep(Duration::from_millis(3)).await;
         }
     }
-    let (mut known, mut count) = (Known::default(), 0);
+    let mut known = Known::default();
+    let mut count = 0;
     while count < 500 {
         let response = next(&mut responses).await;
         count += response.events.len();
@@ -298,7 +304,8 @@ async fn after_a_resync_the_client_knows_what_exists() {
         world.put(&format!("other {n}"), "old");
     }
     let mut responses = world.watch(v1::WatchRequest { with_state: true, ..prefix("") }).await;
-    let (mut known, mut n) = (Known::default(), 0);
+    let mut known = Known::default();
+    let mut n = 0;
     while !known.is_synced {
         for _ in 0..20 {
             n += 1;
@@ -358,7 +365,8 @@ async fn a_resync_takes_no_page_from_before_the_watch_began() {
     let empty = world.stores.lock().clone();
     world.put("a", "old");
     // A replica that has just joined, and has no state yet, answers the first read of a page.
-    let (respond, empty) = (world.node.respond.lock().take().unwrap(), Mutex::new(Some(empty)));
+    let respond = world.node.respond.lock().take().unwrap();
+    let empty = Mutex::new(Some(empty));
     *world.node.respond.lock() = Some(Box::new(move |numbered| match &numbered.1 {
         Call::Read { query: machine::Query::Large(query @ Query::State { .. }), .. }
             if let Some(empty) = empty.lock().take() =>
@@ -390,7 +398,8 @@ async fn a_resync_that_breaks_begins_again_from_the_last_cursor() {
     for n in 0..20 {
         world.put(&format!("k{n}"), "v");
     }
-    let (mut known, mut cursor) = (Known::default(), Bytes::new());
+    let mut known = Known::default();
+    let mut cursor = Bytes::new();
     let mut responses = world.watch(v1::WatchRequest { with_state: true, ..prefix("") }).await;
     while known.keys.is_empty() {
         let response = next(&mut responses).await;
@@ -444,12 +453,14 @@ async fn one_watch_too_many_is_refused_with_the_limit() {
         |n: usize| world.feeds.subscribe(WatchedKeys::Key(n.to_string().into()), false, &BTreeMap::new());
     let _all: Vec<Subscription> = (0..WATCHERS_MAX).map(|n| subscribe(n).unwrap()).collect();
     let refused = begin(&world.feeds, &world.backlog, tonic::Request::new(prefix(""))).err().unwrap();
-    assert!(refused.code() == Code::Unavailable && refused.message().contains("16384 watches"), "{refused}");
+    assert_eq!(refused.code(), Code::Unavailable, "{refused}");
+    assert!(refused.message().contains("16384 watches"), "{refused}");
 }
 
 /// Lets the replicas on the node answer from a state that stays behind, as those of followers may.
 fn lag(world: &World) {
-    let (respond, old) = (world.node.respond.lock().take().unwrap(), world.stores.lock().clone());
+    let respond = world.node.respond.lock().take().unwrap();
+    let old = world.stores.lock().clone();
     *world.node.respond.lock() = Some(Box::new(move |numbered| match &numbered.1 {
         Call::Read {
             query: machine::Query::Store(query) | machine::Query::Large(query),
@@ -461,7 +472,8 @@ fn lag(world: &World) {
 
 /// Returns the events of a watch until it ends, and its status.
 async fn until_end(mut responses: Responses) -> (Vec<v1::WatchKind>, Status) {
-    let (began, mut kinds) = (Instant::now(), Vec::new());
+    let began = Instant::now();
+    let mut kinds = Vec::new();
     loop {
         assert!(began.elapsed() < Duration::from_secs(20), "the watch goes on after {kinds:?}");
         match responses.next().await.unwrap() {

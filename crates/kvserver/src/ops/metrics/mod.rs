@@ -85,6 +85,7 @@ mod tests {
         ];
         lines.iter().for_each(|line| assert!(text.contains(line), "{line} isn't in\n{text}"));
         let without = encode(None).await;
-        assert!(without.contains("synod_calls_total 3") && !without.contains("replica_applied_end"));
+        assert!(without.contains("synod_calls_total 3"));
+        assert!(!without.contains("replica_applied_end"));
     }
 }

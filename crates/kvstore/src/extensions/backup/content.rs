@@ -191,7 +191,9 @@ mod tests {
         /// Each event is a restore of the first backup, or a failover that skips a timeline or not.
         #[test]
         fn versions_grow_through_failovers_and_restores(events in prop::collection::vec((0..3_u64, 2..200_u64), 1..100)) {
-            let (mut now_s, mut timeline, mut used) = (NOW_S, 0, 9);
+            let mut now_s = NOW_S;
+            let mut timeline = 0;
+            let mut used = 9;
             for (timelines, pause_s) in events {
                 now_s += pause_s;
                 let first = match timelines {

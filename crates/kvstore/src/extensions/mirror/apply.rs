@@ -28,7 +28,9 @@ pub(crate) fn apply(store: &mut Store, command: MirrorCommand, step: &mut Step<'
     if !is_few || log_time.0 > COUNT_MAX || !actions.iter().all(|(id, action)| fits(store, *id, action)) {
         return None;
     }
-    let (mut shards, mut replaced, led_ms) = (Vec::new(), Vec::new(), store.led_time.ms);
+    let mut shards = Vec::new();
+    let mut replaced = Vec::new();
+    let led_ms = store.led_time.ms;
     for (id, action) in actions {
         let Some(copy) = store.owned_copy(id) else { continue };
         // Otherwise one round after another could keep the move from ending.
@@ -71,7 +73,8 @@ fn is_accepted(state: &MirrorState, peer: u128, ballot: u64, action: &Action) ->
 }
 
 fn act(copy: &mut ShardCopy, ballot: u64, action: Action, led_ms: u64, step: &mut Step<'_>) {
-    let (mut state, mut staged) = (copy.mirror_state(), copy.staged().cloned());
+    let mut state = copy.mirror_state();
+    let mut staged = copy.staged().cloned();
     if ballot > state.ballot {
         state.ballot = ballot;
         state.heartbeat = 0;

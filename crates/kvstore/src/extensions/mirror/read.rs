@@ -64,7 +64,8 @@ pub(crate) fn read_live(store: &Store, query: &MirrorQuery) -> Option<MirrorAnsw
 }
 
 pub(super) fn report(store: &Store, copy: &ShardCopy) -> ShardReport {
-    let (shard, data) = (&copy.shard, copy.shard.data());
+    let shard = &copy.shard;
+    let data = copy.shard.data();
     let contents = Contents {
         revision: data.revision,
         hash: shard.records_hash(),

@@ -95,7 +95,8 @@ fn serve(copy: &mut ShardCopy, state: &mut MirrorState, led_ms: u64) {
 
 fn promote(copy: &mut ShardCopy, state: &mut MirrorState, era: Era, first_revision: u64, led_ms: u64) {
     let shard = Arc::make_mut(&mut copy.shard);
-    let (revision, is_fork) = (shard.data().revision, era.timeline != state.data_timeline);
+    let revision = shard.data().revision;
+    let is_fork = era.timeline != state.data_timeline;
     if is_fork && !mutants::is_on(Mutant::NoRevisionJump) {
         // Versions and fencing tokens of lost writes must not come again (P13), and old cursors must resync (P11).
         shard.set_scalars(revision.max(first_revision), shard.sessions().sweep, shard.txns().tickets());

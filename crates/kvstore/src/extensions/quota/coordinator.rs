@@ -139,7 +139,8 @@ impl Coordinator {
     /// Ends a round whose reads are complete.
     pub fn finish(&mut self) -> Outcome {
         assert!(self.pending().is_none(), "P16: room is granted only after all groups were read");
-        let (counters, usage) = (mem::take(&mut self.counters), mem::take(&mut self.usage));
+        let counters = mem::take(&mut self.counters);
+        let usage = mem::take(&mut self.usage);
         let rounds = mem::take(&mut self.rounds);
         let is_stable = counters.values().zip(usage.values()).all(|(first, second)| {
             first.shards.iter().copied().eq(second.shards.iter().map(|(shard, epoch, _)| (*shard, *epoch)))

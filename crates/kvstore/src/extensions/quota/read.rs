@@ -15,7 +15,8 @@ const PENDING_BYTES_MAX: usize = 256 << 10;
 /// The accounts, and the committed writes that other groups may still install.
 pub(crate) fn counters(store: &Store) -> Counters {
     let accounts = store.quotas.as_ref().clone();
-    let (mut listed, mut bytes) = (Vec::new(), 0);
+    let mut listed = Vec::new();
+    let mut bytes = 0;
     let mut unlisted = vec![Usage::default(); accounts.accounts.len()];
     for (_, record) in store.owned_copies().flat_map(|copy| copy.shard.txns().records()) {
         let RecordState::Decided { pending } = &record.state else { continue };

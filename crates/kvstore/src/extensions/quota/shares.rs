@@ -53,7 +53,8 @@ fn divide(total: u64, favoured: &[bool]) -> Vec<u64> {
     let mut shares = vec![floor; favoured.len()];
     let takers: Vec<usize> =
         (0..favoured.len()).filter(|group| favoured[*group] || !favoured.contains(&true)).collect();
-    let (rest, count) = (total - floor * groups, takers.len() as u64);
+    let rest = total - floor * groups;
+    let count = takers.len() as u64;
     for (group, rank) in takers.into_iter().zip(0..) {
         shares[group] += rest / count + u64::from(rank < rest % count);
     }

@@ -245,7 +245,8 @@ impl Changelog {
             *self = Changelog::new(self.shard, version.saturating_sub(1));
             self.set_scalars(until_ms, None);
         }
-        let (hash, bytes) = (change.hash(self.shard, version), change.bytes());
+        let hash = change.hash(self.shard, version);
+        let bytes = change.bytes();
         self.digest.add(hash, bytes);
         self.digest.changelog_bytes += bytes as u64;
         if let Some(full) = self.open.push(change, hash) {
@@ -390,7 +391,8 @@ mod tests {
         changelog.forget(0, before.changelog_bytes / 2);
         let after = changelog.digest();
         assert_eq!(changelog.floor(), 50);
-        assert!(after.changelog_bytes <= before.changelog_bytes / 2 && after.bytes == after.changelog_bytes);
+        assert!(after.changelog_bytes <= before.changelog_bytes / 2);
+        assert_eq!(after.bytes, after.changelog_bytes);
         changelog.forget(0, u64::MAX);
         assert_eq!((changelog.floor(), changelog.digest().changelog_bytes), (100, 0));
     }

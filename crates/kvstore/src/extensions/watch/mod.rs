@@ -95,7 +95,8 @@ pub(crate) fn changes(
         changelogs().for_each(Changelog::prefetch);
         changelogs().for_each(Changelog::prefetch_newest);
     }
-    let (mut all, mut room) = (Vec::with_capacity(shards.len()), Some(CHANGES_BYTES_MAX));
+    let mut all = Vec::with_capacity(shards.len());
+    let mut room = Some(CHANGES_BYTES_MAX);
     for (id, after) in shards {
         let result = match store.shard(*id) {
             Ok(shard) => changes_of(shard, *after, previous, |version| {

@@ -198,7 +198,8 @@ fn fuzz_genesis() {
         let genesis = Genesis::decode(bytes);
         if let Ok(genesis) = &genesis {
             assert_eq!(Genesis::decode(&genesis.encode()).as_ref(), Ok(genesis));
-            assert!(genesis.limits().validate().is_ok() && genesis.shards() > 0);
+            assert!(genesis.limits().validate().is_ok());
+            assert!(genesis.shards() > 0);
         }
         Verdict::of(&genesis)
     });
@@ -270,7 +271,8 @@ fn fuzz_forged_snapshots() {
         for (time, entry) in (0..).zip(&entries) {
             apply_bytes(&mut store, &batch_of(time, std::slice::from_ref(entry)));
         }
-        let (duties, copies) = (store.duties(), store.copies());
+        let duties = store.duties();
+        let copies = store.copies();
         for shard in copies.iter().map(|copy| copy.shard) {
             let query = Query::Scan {
                 shards: vec![ShardCursor { shard, after: None }],

@@ -87,7 +87,8 @@ pub(crate) fn requests() -> Vec<Request> {
 
 /// One entry of each kind of command between groups.
 pub(crate) fn entries() -> Vec<Vec<u8>> {
-    let (shard, epoch) = (ShardId(0), Epoch(2));
+    let shard = ShardId(0);
+    let epoch = Epoch(2);
     let orders = [
         Order::Greet,
         Order::Stage { shard, epoch, from: group(1) },
@@ -176,7 +177,8 @@ fn of_mirror(action: Action) -> Vec<u8> {
 pub(crate) fn secondary() -> Store {
     let pair = RoleChange::Pair(Pair { id: 7, peer: 7, side: Side::Target }, Era::default().next());
     let items = vec![Item::Key { key: key(0, 0), value: Some((1, b"v".to_vec())) }];
-    let (mut store, mut batch) = (store(limits()), BatchBuilder::default());
+    let mut store = store(limits());
+    let mut batch = BatchBuilder::default();
     for action in
         [Action::Change(0, pair), Action::Stage(mirror::Part { round: 1, index: 0, items, end: None }.into())]
     {
@@ -208,7 +210,8 @@ pub(crate) fn groups() -> Vec<Store> {
             codec::encode(&request(9, sequence, ack(sequence), 1, put)),
         );
     }
-    let (shard, epoch) = (ShardId(0), Epoch(2));
+    let shard = ShardId(0);
+    let epoch = Epoch(2);
     let stage = HandoffCommand::Order(Order::Stage { shard, epoch, from: group(0) });
     log(&mut stores[1], between_groups(stage));
     for duty in stores[1].duties() {

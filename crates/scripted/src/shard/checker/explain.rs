@@ -125,8 +125,11 @@ impl ShardChecker {
         name: &[u8],
         found: Option<&Pair>,
     ) -> Violation {
-        let (at, shown, writer) = (group(at), key(name), self.writer(name));
-        let (found, due) = (found.map(|pair| &pair.value), self.reference.value(name));
+        let at = group(at);
+        let shown = key(name);
+        let writer = self.writer(name);
+        let found = found.map(|pair| &pair.value);
+        let due = self.reference.value(name);
         let differs = format!("But at {at}, {shown} is {} instead of {}", value(found), value(due));
         let lock = store.txns().into_iter().find(|txn| txn.keys.iter().any(|key| key == name));
         let caption = if found == due {
@@ -166,7 +169,8 @@ impl ShardChecker {
 
     /// The copy that has arrived at a group doesn't match the checksum of the frozen one in `source`.
     pub(super) fn wrong_copy(&self, to: GroupRef, copy: &CopyStatus, source: Option<&Store>) -> Violation {
-        let (shard, to) = (copy.shard, group(to));
+        let shard = copy.shard;
+        let to = group(to);
         let violation = |property, fault: &str, harm: &str| {
             let text = format!(
                 "{to} has received {shard} {fault}. It notices a wrong checksum, and rejects the copy."
@@ -256,7 +260,8 @@ impl ShardChecker {
         let lacks = |table: u8| store.pages().all(|page| page.key.get(3) != Some(&table));
         let lock = store.txns().into_iter().find(|txn| !txn.keys.is_empty() && lacks(LOCKS_TABLE));
         let (earlier, missing, harm) = if let Some(lock) = lock {
-            let (owner, keys) = (client(lock.attempt.age.client), listed(lock.keys.iter().map(|it| key(it))));
+            let owner = client(lock.attempt.age.client);
+            let keys = listed(lock.keys.iter().map(|it| key(it)));
             let missing = format!("the lock that a transaction of {owner} has on {keys}");
             (None, missing, "other clients could change a key in the middle of that transaction")
         } else if store.sessions() > 0 && lacks(SESSIONS_TABLE) {

@@ -46,7 +46,8 @@ impl Executed {
     }
 
     pub(super) fn statement(&self) -> Statement {
-        let (asked, reply) = (asked(&self.request), reply(&self.request.op, &self.reply));
+        let asked = asked(&self.request);
+        let reply = reply(&self.request.op, &self.reply);
         let text = if self.is_answered {
             format!("{asked}, and was told {reply}.")
         } else {

@@ -7,7 +7,8 @@ use crate::prng::Prng;
 /// Generates a step of a narrow script, in which two shards go back and forth between two groups while old
 /// messages of their earlier moves arrive.
 fn step(prng: &mut Prng) -> String {
-    let (shard, group) = (prng.below(2), prng.below(2) + 1);
+    let shard = prng.below(2);
+    let group = prng.below(2) + 1;
     match prng.below(20) {
         0..=3 => format!("move {shard} to {group}"),
         4..=9 => "round".to_string(),

@@ -18,7 +18,8 @@ fn ask(prng: &mut Prng) -> String {
     let one = prng.below(SHARDS);
     let two = prng.below(SHARDS);
     let three = prng.below(SHARDS);
-    let (client, amount) = (prng.below(4) + 1, prng.below(9) + 1);
+    let client = prng.below(4) + 1;
+    let amount = prng.below(9) + 1;
     match prng.below(20) {
         0..=2 => format!("txn c{client}: incr {one}/a -{amount}, incr {two}/a {amount}"),
         3..=4 => format!(
@@ -53,7 +54,8 @@ fn batch(prng: &mut Prng) -> String {
 /// Generates a single step of a transaction. In scripts of such steps few messages are repeated, so that a
 /// lost or misdirected one matters.
 fn step(prng: &mut Prng) -> String {
-    let (shard, group) = (prng.below(SHARDS), prng.below(3) + 1);
+    let shard = prng.below(SHARDS);
+    let group = prng.below(3) + 1;
     match prng.below(10) {
         0..=1 => format!("redirect Decide to g{group}"),
         2 => format!("drop Decide {shard}"),

@@ -72,7 +72,8 @@ impl World {
         let verdict = match party {
             Party::Master => {
                 self.given.clear();
-                let (limits, group) = (self.master.limits().clone(), GroupId(1));
+                let limits = self.master.limits().clone();
+                let group = GroupId(1);
                 let owners = vec![group; usize::from(shards)];
                 let empty = Master::with_limits(limits, shards, &[group], &founders(), owners);
                 let derived = |master: &Master| (master.duties(), master.state_bytes());

@@ -38,7 +38,8 @@ impl World {
     ) -> Result<(), String> {
         let at = self.asked(shard, at)?;
         let Some(group) = self.groups.get(&at) else { return Ok(()) };
-        let (shards, keys) = (vec![(shard, Some(after))], WatchedKeys::Prefix(Vec::new()));
+        let shards = vec![(shard, Some(after))];
+        let keys = WatchedKeys::Prefix(Vec::new());
         let query = Query::Changes { shards, keys, previous: false, keys_only: None };
         let (store, name) = if of_follower {
             (group.follower.as_ref().ok_or(NO_FOLLOWER)?.store(), text::group(at) + " follower")
@@ -108,7 +109,8 @@ impl World {
     ) -> Result<(), String> {
         let follower =
             self.groups.get_mut(&at).and_then(|group| group.follower.as_mut()).ok_or(NO_FOLLOWER)?;
-        let (verdict, end) = (step(follower), follower.applied_end());
+        let verdict = step(follower);
+        let end = follower.applied_end();
         self.note(format!("{} follower applied_end={end}", text::group(at)));
         self.record_verdict(verdict.map_err(|it| it.at(text::group(at), "its replicas differ")));
         Ok(())

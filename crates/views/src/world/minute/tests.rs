@@ -31,7 +31,8 @@ fn a_minute_later_everything_is_forgotten_but_lost_writes() {
     assert_eq!((shown.marks.len(), shown.marks[0].ago_ms), (1, 29_600));
     let shown = minute.picture(61_000_000, 1);
     assert_eq!((shown.errors, shown.missing, shown.twice, shown.longest_us), (0, 1, 3, 0));
-    assert!(shown.marks.is_empty() && shown.writes.iter().all(Option::is_none));
+    assert!(shown.marks.is_empty());
+    assert!(shown.writes.iter().all(Option::is_none));
     for t in 0..1000 {
         minute.load(t * 400_000, &load(1), true);
         minute.answered(t * 400_000, t);
@@ -51,7 +52,8 @@ fn the_percentile_is_exact_to_a_tenth() {
     assert!((1500..=1650).contains(&p99), "{p99}");
     for us in [0, 7, 8, 100, 12_345, 1 << 39] {
         let highest = highest(index(us));
-        assert!(highest >= us && highest <= us.max(8) + us / 8, "{us}: {highest}");
+        assert!(highest >= us, "{us}: {highest}");
+        assert!(highest <= us.max(8) + us / 8, "{us}: {highest}");
     }
     minute.answered(5, u64::MAX);
 }

@@ -25,13 +25,16 @@ fn names(dir: &Path) -> Vec<String> {
 #[test]
 #[ignore = "root: needs strace"]
 fn failed_calls_are_reported_and_missing_ones_are_tolerated() {
-    let (mut demo, dir) = (Demo::start(&["--nodes", "1", "--shards", "4"]), tempfile::tempdir().unwrap());
-    let (dir, endpoints) = (dir.path(), demo.endpoints().join(","));
+    let mut demo = Demo::start(&["--nodes", "1", "--shards", "4"]);
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let endpoints = demo.endpoints().join(",");
     let check = |fault: &str, command: &str, code: i32, message: &str, files: &[&str]| {
         let arguments: Vec<&str> =
             ["-e", &endpoints, "--timeout", "30s"].into_iter().chain(command.split(' ')).collect();
         let (ended, stderr) = run_with(fault, dir, "kvctl", &arguments);
-        assert!(ended.unwrap_or(-1) == code && stderr.contains(message), "{fault}: {ended:?} {stderr}");
+        assert_eq!(ended.unwrap_or(-1), code, "{fault}: {ended:?} {stderr}");
+        assert!(stderr.contains(message), "{fault}: {ended:?} {stderr}");
         assert_eq!(names(dir), files, "{fault}");
     };
     demo.ok(&["put", "a", "1"]);
@@ -60,5 +63,6 @@ fn failed_calls_are_reported_and_missing_ones_are_tolerated() {
     let config = demo.dir().join("n1/node.toml");
     let arguments = ["--config", config.to_str().unwrap(), "--data_dir", "data"];
     let (ended, stderr) = run_with("flock:error=ENOLCK", dir, "kvserver", &arguments);
-    assert!(ended != Some(0) && stderr.contains("has no locks"), "{stderr}");
+    assert!(ended != Some(0), "{stderr}");
+    assert!(stderr.contains("has no locks"), "{stderr}");
 }

@@ -146,7 +146,8 @@ impl Subscription {
         if !wait.is_zero() && self.began.elapsed() >= STUCK {
             self.check_leaders()?;
         }
-        let (mut until, mut pause) = (None, RETRY_MIN);
+        let mut until = None;
+        let mut pause = RETRY_MIN;
         loop {
             self.take_marks();
             if !self.places.values().any(Place::is_due) {
@@ -298,7 +299,8 @@ impl Subscription {
         self.turn = self.turn.wrapping_add(1);
         let first = self.turn % shards.len().max(1);
         shards.rotate_left(first);
-        let (mut found, mut stuck) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut stuck = None;
         let count = shards.len();
         let by_owner = self.feeds.by_owner(shards, |(shard, _)| *shard);
         if by_owner.values().map(Vec::len).sum::<usize>() < count {
