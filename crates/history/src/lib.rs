@@ -33,8 +33,9 @@ mod window;
 /// Default step limit of [`check`]. A search that reaches it takes some minutes, and 2 GB of memory if nearly
 /// all steps fail.
 pub const STEPS: u64 = 10_000_000;
-/// A guess may use one in this many of the remaining steps.
-const GUESS_SHARE: u64 = 10;
+/// Maximum share of the remaining steps that the guesses for a part may use, in percent. With dozens of unknown outcomes,
+/// a guess finds an order far sooner than the complete search, but only the complete search can show a violation.
+const GUESS_PERCENT: u64 = 40;
 /// Number of operations with an unknown outcome whose subsets a search can try without a guess.
 const FEW_UNKNOWN: usize = 16;
 
@@ -199,7 +200,7 @@ pub fn check_within(history: &History, steps: u64) -> Verdict {
     let mut figures = Figures { parts: parts.len(), ..Figures::default() };
     for part in &parts {
         figures.operations += part.ops.len();
-        let (is_ordered, used) = try_guess(part, (steps - figures.steps) / GUESS_SHARE);
+        let (is_ordered, used) = try_guess(part, (steps - figures.steps) / 100 * GUESS_PERCENT);
         figures.steps += used;
         if is_ordered {
             continue;

@@ -171,7 +171,9 @@ impl<'p, 'a> Search<'p, 'a> {
     /// soon or never, so if the usual search takes too long, further ones leave the older operations out.
     pub(super) fn guess(part: &'p Part<'a>, steps_left: &mut u64) -> Option<Search<'p, 'a>> {
         for lifetime in [usize::MAX].into_iter().chain(LIFETIMES) {
-            let mut search = Search { lifetime, ..Search::guided(part, *steps_left / 2) };
+            // Without a limit on the lifetime, a search usually ends soon or not at all.
+            let steps_max = if lifetime == usize::MAX { *steps_left / 8 } else { *steps_left / 2 };
+            let mut search = Search { lifetime, ..Search::guided(part, steps_max) };
             let end = search.run();
             *steps_left -= search.steps;
             match end {
