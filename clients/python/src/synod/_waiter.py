@@ -155,5 +155,7 @@ def _encode(name: bytes, waited_s: float, ticket: bytes) -> bytes:
 def _decode(response: bytes) -> tuple[bool, bytes]:
     """Returns whether a `WaitResponse` is a turn, and its encoded ticket."""
     message = BoolValue.FromString(response)
-    tickets = (field.data for field in UnknownFieldSet(message) if field.field_number == _TICKET_FIELD)
+    unknown = UnknownFieldSet(message)
+    fields = (unknown[index] for index in range(len(unknown)))
+    tickets = (field.data for field in fields if field.field_number == _TICKET_FIELD)
     return message.value, next(tickets, b"")
