@@ -67,7 +67,7 @@ pub struct Compare<C = Condition> {
     pub condition: C,
 }
 
-/// What a transaction says about one key, apart from its operations.
+/// A compare, an expiry or a marker for one key of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Clause<'a> {
     /// The branch `then` runs only if this holds for the key.
@@ -95,13 +95,13 @@ pub enum Predicate<'a> {
     Deadline(Option<u64>),
 }
 
-/// Says when a key expires after one of the branches. An absent key stays absent. If a branch has several changes for
+/// Sets the expiry of a key after one of the branches. An absent key stays absent. If a branch has several changes for
 /// one key, the last one counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExpiryChange {
     /// The change has an effect only if this branch runs.
     pub branch: Branch,
-    /// When the key expires then.
+    /// The key's expiry after that branch.
     pub expiry: Expiry,
 }
 
@@ -114,7 +114,7 @@ pub enum Branch {
     Otherwise,
 }
 
-/// When a key expires after a transaction. This is a duration, because each group counts its own time.
+/// The expiry of a key after a transaction. This is a duration, because each group counts its own time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Expiry {
     /// It doesn't.
@@ -138,7 +138,7 @@ pub enum FirstCondition {
 
 /// A type that the list of a [`Txn`] can hold.
 pub trait AsClause {
-    /// What it means.
+    /// Converts the item to its clause.
     fn as_clause(&self) -> Clause<'_>;
 }
 

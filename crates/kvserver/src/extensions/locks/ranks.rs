@@ -22,7 +22,7 @@ pub(super) struct Rank {
     number: i64,
 }
 
-/// What a joining waiter reports about its wait so far.
+/// The waiting time and the last ticket that a joining waiter reports.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Seniority {
     pub(super) waited: Duration,
