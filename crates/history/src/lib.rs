@@ -33,9 +33,12 @@ mod window;
 /// Default step limit of [`check`]. A search that reaches it takes some minutes, and 2 GB of memory if nearly
 /// all steps fail.
 pub const STEPS: u64 = 10_000_000;
-/// Maximum share of the remaining steps that the guesses for a part may use, in percent. With dozens of unknown outcomes,
-/// a guess finds an order far sooner than the complete search, but only the complete search can show a violation.
-const GUESS_PERCENT: u64 = 40;
+/// Maximum share of the remaining steps that the guesses for a part may take, in percent. It is small, because only the
+/// complete search can show a violation.
+const GUESS_PERCENT: u64 = 10;
+/// Number of steps that all guesses together get on top of the limit, in percent of it. With dozens of unknown outcomes,
+/// a guess finds an order far sooner than the complete search.
+const EXTRA_GUESS_PERCENT: u64 = 30;
 /// Number of operations with an unknown outcome whose subsets a search can try without a guess.
 const FEW_UNKNOWN: usize = 16;
 
@@ -177,7 +180,7 @@ impl fmt::Display for Window {
     }
 }
 
-/// Checks a history with at most [`STEPS`] steps.
+/// Checks a history with a limit of [`STEPS`] steps.
 pub fn check(history: &History) -> Verdict {
     check_within(history, STEPS)
 }
@@ -194,23 +197,29 @@ pub fn judge_within(history: &History, steps: u64) -> Verdict {
     check_within(history, steps)
 }
 
-/// Checks a history with at most `steps` steps over all parts.
+/// Checks a history with a limit of `steps` steps over all parts. Guesses may add 30 % to that.
 pub fn check_within(history: &History, steps: u64) -> Verdict {
     let parts = part::split(history);
     let mut figures = Figures { parts: parts.len(), ..Figures::default() };
+    let mut limit = steps;
+    let mut extra_left = steps / 100 * EXTRA_GUESS_PERCENT;
     for part in &parts {
         figures.operations += part.ops.len();
-        let (is_ordered, used) = try_guess(part, (steps - figures.steps) / 100 * GUESS_PERCENT);
+        let (is_ordered, used) = try_guess(part, (limit - figures.steps) / 100 * GUESS_PERCENT + extra_left);
         figures.steps += used;
+        // Guesses spend the extra steps first, which raises the limit by as many.
+        let extra_used = used.min(extra_left);
+        extra_left -= extra_used;
+        limit = limit.saturating_add(extra_used);
         if is_ordered {
             continue;
         }
-        let mut search = search::Search::guided(part, steps - figures.steps);
+        let mut search = search::Search::guided(part, limit - figures.steps);
         let mut end = search.run();
         figures.steps += search.steps();
         if end == search::End::Stuck && search.is_guided() {
             // Only a search without guides finds the place of the violation.
-            search = search::Search::new(part, steps - figures.steps);
+            search = search::Search::new(part, limit - figures.steps);
             end = search.run();
             figures.steps += search.steps();
         }

@@ -345,3 +345,12 @@ fn a_search_that_takes_too_long_is_no_success() {
     assert!(matches!(verdict, Verdict::Undecided(Figures { steps: 50, .. })), "{verdict:?}");
     assert!(verdict.ordered().is_err_and(|words| words.contains("50 steps")));
 }
+
+#[test]
+fn failed_guesses_leave_the_complete_search_most_of_its_limit() {
+    let shape = Shape { kind: Kind::Lists, operations: 3000, clients: 5, keys: 1, values: 0, unknown: 20 };
+    let drawn = drawn::history(&mut Prng::new(1), shape);
+    // The guesses use up their 300 extra steps, and so take at most 100 of the 1,000.
+    let verdict = check_within(&drawn, 1000);
+    assert!(matches!(verdict, Verdict::Undecided(Figures { steps: 1300, .. })), "{verdict:?}");
+}
