@@ -119,10 +119,10 @@ pub(crate) enum Command {
     #[command(after_help = "Examples:\n  kvctl incr visits\n  kvctl incr stock -5\n  \
         kvctl incr requests/ann --ttl 1m      counts in a window of one minute")]
     Incr(IncrArgs),
-    /// Set the time to live of a key; its value and version stay the same
+    /// Set a key's time to live (TTL); its value and version stay the same
     #[command(after_help = "Example:\n  kvctl expire session/42 10m")]
     Expire(ExpireArgs),
-    /// Remove the time to live of a key, so that it never expires
+    /// Remove a key's TTL, so that the key never expires
     #[command(after_help = "Example:\n  kvctl persist session/42")]
     Persist(KeyArgs),
     /// Show when a key expires
@@ -235,7 +235,7 @@ pub(crate) enum Command {
     /// Measure throughput and latency
     #[command(after_help = "Examples:\n  kvctl bench --workload put --clients 256 --seconds 20\n  \
         kvctl -o json bench --workload mixed --read-ratio 0.9\n  \
-        kvctl bench --workload txn --txn-keys 4 --across\n\nIf any operation fails, the exit code is that of the first error.")]
+        kvctl bench --workload txn --txn-keys 4 --across\n\nIf any operation fails, the first error determines the exit code.")]
     Bench(BenchArgs),
     /// Run operations on the cluster and check their results
     #[command(subcommand, after_help = crate::commands::check::HELP)]
@@ -261,7 +261,7 @@ pub(crate) enum Command {
     /// Create tokens for users
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Show the user that the nodes take this client for, and its roles
+    /// Show as which user the nodes authenticate this client, and that user's roles
     #[command(after_help = "Example:\n  kvctl --token-file shop.token whoami")]
     Whoami,
     /// Print the completion script for a shell

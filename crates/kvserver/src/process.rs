@@ -21,7 +21,7 @@ struct Args {
     /// The configuration file; see `kvserver config default`.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// End, as on SIGTERM, when standard input ends: for processes that start this one.
+    /// Stop as on SIGTERM when standard input ends, so that the node doesn't outlive its parent.
     #[arg(long)]
     exit_with_stdin: bool,
     #[command(subcommand)]

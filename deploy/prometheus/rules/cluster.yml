@@ -28,7 +28,7 @@ groups:
         expr: (synod_state_bytes - synod_state_reclaimable_bytes) / synod_state_limit_bytes
         labels: {resource: memory}
 
-      # A node keeps room for its next checkpoint.
+      # A node keeps disk space free for its next checkpoint.
       - record: synod:capacity_used:ratio
         expr: 1 - (synod_disk_free_bytes - 9 / 8 * sum without (group) (synod_replica_state_bytes)) / synod_disk_size_bytes
         labels: {resource: disk}
@@ -78,7 +78,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Node {{ $labels.node }} has no room for more data ({{ $labels.kind }})."
+          summary: "Node {{ $labels.node }} is full, and refuses more data ({{ $labels.kind }})."
           runbook: docs/reference/alerts.md#synodwritesrefused
 
       # The target gives the alert its zone. If no replica of the shardmaster lists the nodes, all targets count.

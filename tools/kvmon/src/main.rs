@@ -31,7 +31,7 @@ use tokio::signal::unix::{SignalKind, signal};
 #[command(
     name = "kvmon",
     version,
-    after_help = "The global options, KVCTL_* variables, kvctl.toml and exit codes are those of kvctl."
+    after_help = "It has the same global options, KVCTL_* variables, kvctl.toml and exit codes as kvctl."
 )]
 struct Cli {
     #[command(flatten)]

@@ -32,7 +32,7 @@ const MEMORY_MIN: u64 = 64 << 20;
 #[command(
     name = "kvredis",
     version,
-    after_help = "The global options, KVCTL_* variables, kvctl.toml and exit codes are those of kvctl.\n\n\
+    after_help = "It has the same global options, KVCTL_* variables, kvctl.toml and exit codes as kvctl.\n\n\
                   Example:\n  kvredis -e n1:7101,n2:7101 --metrics 127.0.0.1:7601"
 )]
 pub(crate) struct Cli {

@@ -78,7 +78,7 @@ impl Collector for Metrics {
         )?;
         page.metric(
             "kvredis_evicted_keys",
-            "Keys that were deleted to make room",
+            "Keys that were evicted because the cluster or a tenant was full",
             Counter(stats.evicted_keys),
         )?;
         page.metric("kvredis_sweeps", "Complete passes of the sweeper", Counter(stats.sweeps))?;

@@ -66,7 +66,7 @@ pub const HELP: &str = r#"Examples:
 
 If two records have the same key, the later one wins. A CSV file needs two
 columns, or a header that names the columns `key` and `value`. The Redis example
-copies strings, without their times to live.
+copies strings, without their TTLs.
 
 After an interruption or a malformed line, run the same command again. It
 continues where it stopped and applies each record once. The progress is in

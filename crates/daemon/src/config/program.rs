@@ -55,7 +55,7 @@ impl Program {
                 "Address to listen on for HTTP (calls, metrics, health). Default: this node's `http` in `[[nodes]]`."
             }
             "limits.state" => {
-                "Maximum size of the serialized state. Above it, only commands that free space are accepted. `0B` stands for a quarter of the available memory."
+                "Maximum size of the serialized state. Above it, only commands that free space are accepted. `0B` stands for 25 % of the available memory."
             }
             "consul.address" => {
                 "Plain HTTP port of the local Consul agent. If set, the node registers there under the name of the service. Needs `cluster_name`."

@@ -41,7 +41,7 @@ fn counters<'a>(
         ("quorum_reads", "Reads confirmed by a round of heartbeats", &node.quorum_reads),
         (
             "stale_reads",
-            "Stale reads, including those with which the node follows the state of its cluster",
+            "Stale reads, including the node's own reads of the cluster's state",
             &node.stale_reads,
         ),
         ("refused", "Calls refused by the node", &node.refused),
@@ -66,7 +66,7 @@ fn counters<'a>(
         ("connections_silent", "Connections closed because the client sent nothing", &closed.silent),
         (
             "connections_idle",
-            "Connections closed because other clients needed their place or memory",
+            "Connections closed to admit another client, or to free memory for another client",
             &closed.idle,
         ),
     ]

@@ -36,7 +36,7 @@ pub fn write(
     is_ready: bool,
 ) -> fmt::Result {
     let build = vec![label("version", env!("CARGO_PKG_VERSION")), label("formats", Formats::NEWEST.0)];
-    let help = "Always 1; the labels are the release, and the newest log entry format that it reads";
+    let help = "Always 1; the labels are the release, and the newest format version that it reads";
     page.family("build_info", help, [(build, Gauge(true))])?;
     page.metric("ready", "Whether /readyz succeeds", Gauge(is_ready))?;
     page.metric("memory_bytes", "Resident memory of the process", Gauge(process::memory_bytes()))?;

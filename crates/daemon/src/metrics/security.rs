@@ -30,7 +30,7 @@ pub(super) fn write(page: &mut Page<'_>, security: &Security) -> fmt::Result {
     });
     page.family(
         "certificate_lifetime_seconds",
-        "Lifetime of the certificate of a file that expires first",
+        "Total lifetime of the certificate that expires first in each file",
         lifetimes,
     )?;
     let file =

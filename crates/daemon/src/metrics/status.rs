@@ -30,18 +30,22 @@ const REPLICA_GAUGES: &[(&str, &str, OfReplica)] = &[
     ("replica_diverged", "Whether this replica has stopped, because a majority has another state", |r| {
         u64::from(r.is_outvoted())
     }),
-    ("replica_disputed", "Whether this replica differs from another one, and no majority decides", |r| {
-        u64::from(matches!(r.divergence, Some(Divergence::Disputed { .. })))
-    }),
+    (
+        "replica_disputed",
+        "Whether this replica's state differs from another's, and no state has a majority",
+        |r| u64::from(matches!(r.divergence, Some(Divergence::Disputed { .. }))),
+    ),
     ("queued_requests", "Writes that wait to be proposed", |r| r.queued_requests as u64),
-    ("writes_slowed", "Whether this leader delays writes for a catch-up, or because memory is scarce", |r| {
-        u64::from(r.slowdown.is_some())
-    }),
+    (
+        "writes_slowed",
+        "Whether this leader delays writes so that a replica can catch up, or because memory is scarce",
+        |r| u64::from(r.slowdown.is_some()),
+    ),
     ("group_voters", "Voters of the group, as far as this replica knows", |r| r.voters.len() as u64),
 ];
 
 pub(super) fn write(page: &mut Page<'_>, status: &NodeStatus) -> fmt::Result {
-    let help = "Whether the node votes and has room for more data; it may still lack a leader";
+    let help = "Whether the node votes, and neither its memory nor its disk is full; its groups may still lack a leader";
     page.metric("node_ok", help, Gauge(status.health == Health::Ok))?;
     let conditions =
         CONDITIONS.map(|(kind, health)| (vec![label("kind", kind)], Gauge(status.health == health)));
@@ -68,7 +72,8 @@ fn write_capacity(page: &mut Page<'_>, status: &NodeStatus) -> fmt::Result {
     let Some(limit) = status.state_bytes_max else { return Ok(()) };
     let total = |bytes: OfReplica| Gauge(status.replicas.iter().map(bytes).sum::<u64>());
     page.metric("state_bytes", "Size of the data of all replicas on this node", total(|r| r.state_bytes))?;
-    let help = "The part of the data that is kept for watches, and shrinks to make room";
+    let help =
+        "Size of the changes kept for watches, which the node trims when memory or disk space is scarce";
     page.metric("state_reclaimable_bytes", help, total(|r| r.reclaimable_bytes))?;
     page.metric(
         "state_limit_bytes",

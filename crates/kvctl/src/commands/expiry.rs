@@ -18,7 +18,7 @@ pub(crate) struct ExpireArgs {
     /// Key to expire
     #[arg(allow_negative_numbers = true)]
     key: Key,
-    /// Time to live, such as 30s, 1h30m or 7d
+    /// Time until the key expires, such as 30s, 1h30m or 7d
     #[arg(value_name = "TIME", value_parser = ttl)]
     ttl: Duration,
 }

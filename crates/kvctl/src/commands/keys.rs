@@ -63,7 +63,7 @@ pub(crate) struct PutArgs {
 pub(crate) struct AppendArgs {
     #[command(flatten)]
     write: WriteArgs,
-    /// Time until the key expires, such as 1h; a key that already expires keeps its time
+    /// Time until the key expires, such as 1h; a key that already has a TTL keeps it
     #[arg(long, value_name = "TIME", value_parser = expiry::ttl)]
     ttl: Option<Duration>,
 }
@@ -77,7 +77,7 @@ pub(crate) struct DelArgs {
     /// Delete all keys that begin with KEY
     #[arg(long)]
     prefix: bool,
-    /// Delete every key in the cluster, including those of held locks; on a terminal, it asks first
+    /// Delete every key in the cluster, even the keys of held locks; on a terminal, kvctl asks first
     #[arg(long, conflicts_with_all = ["keys", "prefix"])]
     all: bool,
     /// Don't ask before deleting every key
@@ -121,7 +121,7 @@ pub(crate) struct IncrArgs {
     /// Number to add; may be negative
     #[arg(value_name = "N", default_value_t = 1, allow_negative_numbers = true, value_parser = integer)]
     by: i64,
-    /// Time until the key expires, such as 1m; a key that already expires keeps its time
+    /// Time until the key expires, such as 1m; a key that already has a TTL keeps it
     #[arg(long, value_name = "TIME", value_parser = expiry::ttl)]
     ttl: Option<Duration>,
 }

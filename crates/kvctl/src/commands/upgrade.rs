@@ -15,19 +15,20 @@ use crate::output;
 /// The subcommands of `upgrade`.
 #[derive(clap::Subcommand, Clone, Copy, Debug)]
 pub(crate) enum UpgradeCommand {
-    /// Show the release of each node, and whether the cluster can go back to the previous one
+    /// Show the release of each node, and whether you can still downgrade to the previous one
     #[command(after_help = "Example:\n  kvctl upgrade status")]
     Status,
-    /// Keep the formats in use, so that every node can go back to the previous release
+    /// Stay on the format version in use, so that you can still downgrade every node
     #[command(
         after_help = "Example:\n  kvctl upgrade hold\n\nRun it after the first node is upgraded, and before the last. The \
-        hold survives restarts. Features that need new formats wait for `kvctl upgrade finish`."
+        hold survives restarts. Features that need a newer format version wait for `kvctl upgrade finish`."
     )]
     Hold,
-    /// End a hold, so that the cluster may use the formats of the new release
+    /// End a hold, so that the cluster may use the new release's format version
     #[command(
-        after_help = "Example:\n  kvctl upgrade finish\n\nThe new formats begin once all nodes are upgraded and the cluster \
-        needs them. From then on, a release with older formats refuses the data directories."
+        after_help = "Example:\n  kvctl upgrade finish\n\nOnce all nodes are upgraded, the cluster switches to \
+        the new format version as soon as it needs it. From then on, a release that can't read that version \
+        refuses to start on the data directories."
     )]
     Finish,
 }

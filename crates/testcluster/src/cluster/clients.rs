@@ -59,7 +59,7 @@ impl ClientLinks<'_> {
         self.faults.delay_requests(delay).map_err(unusable)
     }
 
-    /// Breaks the connections of all clients to the running nodes, once. They can connect again at once.
+    /// Breaks the connections of all clients to the running nodes, once. They can reconnect immediately.
     ///
     /// # Errors
     /// [`Error::Client`] or [`Error::Node`] if a running node doesn't answer.

@@ -115,10 +115,10 @@ enum Command {
     Remove {
         #[command(flatten)]
         file: File,
-        /// Go on although one cluster doesn't answer; it must never start again
+        /// Continue even if one cluster doesn't answer; you must never start that cluster again
         #[arg(long)]
         peer_is_gone: bool,
-        /// Go on although `rejoin` hasn't saved the lost writes of a failover
+        /// Continue even if `rejoin` hasn't saved the lost writes of a failover
         #[arg(long)]
         accept_loss: bool,
     },

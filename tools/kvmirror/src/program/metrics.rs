@@ -46,7 +46,7 @@ impl Metrics {
     pub(crate) fn registry(&self, now_ms: u64) -> Registry {
         let mut registry = monitoring::process::registry();
         let own = registry.sub_registry_with_prefix("synod_mirror");
-        own.register("active", "Whether this process takes the rounds", self.active.clone());
+        own.register("active", "Whether this process runs the rounds", self.active.clone());
         own.register("rounds", "Installed rounds", self.rounds.clone());
         own.register("round_seconds", "Duration of these rounds", self.round_seconds.clone());
         own.register("records", "Records and changes in these rounds", self.records.clone());

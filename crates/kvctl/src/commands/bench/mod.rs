@@ -95,7 +95,7 @@ pub(crate) struct BenchArgs {
     /// Write every key once before the measurement of `put` or `append`
     #[arg(long)]
     fill: bool,
-    /// Time to live of the keys that are put, such as 10m
+    /// Time until the keys that are put expire, such as 10m
     #[arg(long, value_name = "TIME", value_parser = crate::commands::expiry::ttl)]
     ttl: Option<Duration>,
     /// Number of watchers during the measurement; each watches one of the keys

@@ -30,7 +30,7 @@ pub(crate) enum CertsCommand {
         /// Directory of the certificates and keys
         #[arg(long, value_name = "DIR", default_value = "certs")]
         dir: PathBuf,
-        /// An additional name or IP address of all nodes, such as that of a load balancer; may be repeated, and is
+        /// An additional name or IP address of all nodes, such as a load balancer's address; may be repeated, and is
         /// remembered in DIR/hosts.txt
         #[arg(long, value_name = "HOST", value_parser = host)]
         host: Vec<String>,

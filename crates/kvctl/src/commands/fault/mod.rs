@@ -131,10 +131,10 @@ enum FaultCommand {
         #[arg(value_name = "MS", value_parser = delay_ms)]
         delay_ms: u32,
     },
-    /// Break the connections of all clients once; they can connect again at once
+    /// Break the connections of all clients once; they can reconnect immediately
     #[command(after_help = "Example:\n  kvctl fault disconnect")]
     Disconnect,
-    /// Restore all links, also those of clients; nodes that are down or paused stay so
+    /// Restore all links, between nodes and to clients; this doesn't start or resume any node
     #[command(after_help = "Example:\n  kvctl fault heal")]
     Heal,
     /// Show the processes of the nodes and the faults of their links

@@ -8,7 +8,8 @@ use crate::admin::names::{self, NodeList, NodeName};
 /// The nodes to start or to resume.
 #[derive(clap::Args, Debug)]
 pub(super) struct RecoveryArgs {
-    /// One or more nodes, such as n1, or all; leader and follower name the only node that needs this
+    /// One or more nodes, such as n1, or all; if only one node is down (start) or paused (resume), leader and
+    /// follower both name it
     #[arg(value_name = "NODE", required_unless_present = "named", value_parser = selection)]
     listed: Vec<Selection>,
     /// Same as NODE

@@ -40,23 +40,24 @@ Examples:
   kvctl lock maintenance                     holds the lock until Ctrl-C
   kvctl lock list                            shows the locks that are held
 
-COMMAND gets SIGTERM when the lock can't be renewed for half of its time to
-live, and is killed before another client can get the lock. SYNOD_TOKEN is a
-number that grows with each holder. A write that checks it has no effect if the
-lock is lost:
+If kvctl can't renew the lock for half of the TTL (6s by default), it sends
+SIGTERM to COMMAND. It kills COMMAND before another client can get the lock.
+SYNOD_TOKEN is a number that grows with each holder. A write that checks this
+number has no effect once the lock is lost:
   kvctl txn -c \"version nightly = $SYNOD_TOKEN; put report done\"
 
-The exit code is that of COMMAND, 4 if another client has the lock, 1 if the
-lock was lost, or 126 if COMMAND can't be executed.";
+kvctl exits with COMMAND's exit code. It exits with 4 if another client has the
+lock, with 1 if the lock was lost, and with 126 if COMMAND can't be executed.";
 
 pub(crate) const ELECT_HELP: &str = "\
 Examples:
   kvctl elect scheduler 10.0.0.7:8080 -- ./scheduler
   kvctl get scheduler                        the value of the leader
 
-COMMAND runs while this process leads. If it no longer leads, COMMAND is ended
-as by `kvctl lock`, and runs again after the next victory. SYNOD_TOKEN is a
-number that grows with each leader. The exit code is that of COMMAND.";
+COMMAND runs while this process leads. If the process loses the leadership, it
+ends COMMAND as `kvctl lock` does, and starts it again when it wins again.
+SYNOD_TOKEN is a number that grows with each leader. kvctl exits with COMMAND's
+exit code.";
 
 /// Arguments of `lock`.
 #[derive(clap::Args, Debug)]
@@ -96,7 +97,7 @@ pub(crate) struct ElectArgs {
 /// The command to run, and for how long the claim outlives it.
 #[derive(clap::Args, Debug)]
 struct WorkArgs {
-    /// How long others wait if this process vanishes, at least 9s
+    /// How long other clients must wait if this process dies; at least 9s
     #[arg(long, value_name = "TIME", default_value = "12s", value_parser = ttl)]
     ttl: Duration,
     /// Program to run, and its arguments

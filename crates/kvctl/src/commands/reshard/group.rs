@@ -16,8 +16,9 @@ pub(crate) enum GroupCommand {
     /// Create groups on the nodes that store the least, and give them their share of the shards
     #[command(
         after_help = "Examples:\n  kvctl group add --wait\n  kvctl group add --count 2 --dry-run\n\nA new group has as \
-        many replicas as the others. It adds room only if it gets nodes of its own; `kvctl status` says when it would. \
-        Each call adds further groups, so after Ctrl-C, wait with `kvctl migration watch`."
+        many replicas as the others. The cluster can hold more data only if the group gets nodes of its own; \
+        `kvctl status` says when nodes are free. Each call adds further groups, so after Ctrl-C, wait with \
+        `kvctl migration watch`."
     )]
     Add {
         /// Number of groups

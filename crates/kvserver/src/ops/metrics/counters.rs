@@ -28,7 +28,11 @@ pub(super) fn write(page: &mut Page<'_>, stats: &Stats) -> fmt::Result {
     });
     page.family("client_calls", "Calls of clients, by operation and result", calls)?;
     let times = Operation::ALL.map(|op| (vec![label("op", op.name())], histogram(stats.calls.times(op))));
-    page.family("call_seconds", "Time until an executed call of a client had its answer", times)
+    page.family(
+        "call_seconds",
+        "Time that the node took to answer a client's call, for executed calls",
+        times,
+    )
 }
 
 fn counters(port: &Traffic) -> [(&'static str, &'static str, &AtomicU64); 14] {
