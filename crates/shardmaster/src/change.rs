@@ -1,6 +1,6 @@
 //! The commands that change the desired assignment: Join, Leave, Move, Swap. Each is checked against the
-//! latest ShardMap (rule B6). It either creates the next ShardMap, or is rejected without effect, or has
-//! nothing to change.
+//! latest ShardMap (the [rule](crate#rules) "latest map"). It either creates the next ShardMap, or is rejected
+//! without effect, or has nothing to change.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
-//! The orders that the shardmaster's leader sends to groups. They are computed from applied state alone (rule
-//! B1), so a new leader computes the same ones. An order is repeated until the corresponding report has been
-//! applied.
+//! The orders that the shardmaster's leader sends to groups. They are computed from applied state alone (the
+//! [rule](crate#rules) "derived duties"), so a new leader computes the same ones. An order is repeated until the
+//! corresponding report has been applied.
 
 use bincode::{Decode, Encode};
 use paxos::mutants::{self, Mutant};

@@ -6,7 +6,7 @@ use paxos::ids::{Incarnation, NodeId};
 use crate::ids::GroupRef;
 
 /// A replica of a group: the node, and the incarnation that its data directory had when the group was
-/// created. A node with another data directory isn't this member (rule A7).
+/// created. A node with another data directory isn't this member (the [rule](crate#rules) "full identity").
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Member {
     /// The node.

@@ -1,4 +1,5 @@
 //! Invariants of the state, and of its changes over time. Tests, models and `restore` check them.
+//! A message begins with the name of the [rule](crate#rules) that is broken, if the invariant belongs to one.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +34,7 @@ impl Master {
         let desired: Vec<GroupId> = self.rows.iter().map(|row| row.desired).collect();
         let latest = self.history.map(self.history.latest());
         holds(latest.is_some_and(|map| map.desired == desired), || {
-            "B6: the latest ShardMap is what is desired".to_string()
+            "latest map: the latest ShardMap is what is desired".to_string()
         })?;
         let in_order = (1..).zip(self.history.records()).all(|(n, record)| record.change.config.0 == n);
         holds(in_order, || "ShardMaps are numbered without a gap".to_string())?;
@@ -49,7 +50,7 @@ impl Master {
         let takes = self.groups.get(&row.desired).is_some_and(|group| group.state.takes_shards());
         holds(takes, || format!("{shard} is desired at a group that takes no shards"))?;
         holds(owner.epoch > Epoch(0) && owner.epoch < row.next_epoch && row.next_epoch.0 < EPOCH_MAX, || {
-            format!("A2: {shard} has epoch {}, the next is {}", owner.epoch, row.next_epoch)
+            format!("unique epochs: {shard} has epoch {}, the next is {}", owner.epoch, row.next_epoch)
         })
     }
 
@@ -67,7 +68,7 @@ impl Master {
                     .values()
                     .all(|moving| moving.from != group.group_ref && moving.to != group.group_ref)
                 && self.remnants.values().all(|remnant| remnant.group_ref != group.group_ref));
-        holds(idle, || format!("A7: {} retires with a copy", group.group_ref))
+        holds(idle, || format!("full identity: {} retires with a copy", group.group_ref))
     }
 
     fn check_moves(&self) -> Result<(), String> {
@@ -78,17 +79,19 @@ impl Master {
             holds(*shard == moving.shard && moving.from != moving.to, || {
                 format!("{shard}: a move to itself")
             })?;
-            holds(moving.from == row.owner.group, || format!("B5: {shard} moves from who doesn't serve it"))?;
+            holds(moving.from == row.owner.group, || {
+                format!("one move: {shard} moves from who doesn't serve it")
+            })?;
             holds(moving.epoch > row.owner.epoch && moving.epoch < row.next_epoch, || {
-                format!("A2: {shard} moves at {}", moving.epoch)
+                format!("unique epochs: {shard} moves at {}", moving.epoch)
             })?;
             holds(self.lives(moving.to), || format!("{shard} moves to {}, which is gone", moving.to))?;
             holds(!self.remnants.contains_key(&(*shard, moving.to)), || {
-                format!("B5: {shard} moves to {}, which holds an older copy", moving.to)
+                format!("one move: {shard} moves to {}, which holds an older copy", moving.to)
             })?;
         }
         holds(pairs.values().all(|moves| *moves <= self.limits.moves_per_pair), || {
-            "B5: moves per pair are bounded".to_string()
+            "one move: moves per pair are bounded".to_string()
         })
     }
 
@@ -104,7 +107,9 @@ impl Master {
             holds(*group_ref != row.owner.group, || {
                 format!("{shard} is to be dropped by {group_ref}, which serves it")
             })?;
-            holds(remnant.epoch < row.next_epoch, || format!("A2: a remnant of {shard} of the future"))?;
+            holds(remnant.epoch < row.next_epoch, || {
+                format!("unique epochs: a remnant of {shard} of the future")
+            })?;
         }
         Ok(())
     }
@@ -119,10 +124,10 @@ impl Master {
     /// The violated rule, as text.
     pub fn check_since(&self, earlier: &Master) -> Result<(), String> {
         for ((shard, now), (_, before)) in self.shard_rows().zip(earlier.shard_rows()) {
-            holds(now.next_epoch >= before.next_epoch, || format!("A2: {shard}'s epochs grow"))?;
+            holds(now.next_epoch >= before.next_epoch, || format!("unique epochs: {shard}'s epochs grow"))?;
             let same = now.owner == before.owner;
             holds(same || now.owner.epoch > before.owner.epoch, || {
-                format!("A2: {shard}'s owner is a new one")
+                format!("unique epochs: {shard}'s owner is a new one")
             })?;
         }
         for (shard, moving) in &self.moves {
@@ -130,7 +135,7 @@ impl Master {
             let same =
                 |m: &crate::moves::Move| (m.epoch, m.from, m.to) == (moving.epoch, moving.from, moving.to);
             let is_new = earlier.row(*shard).is_some_and(|row| moving.epoch >= row.next_epoch);
-            holds(before.is_some_and(same) || is_new, || format!("B5: {shard}'s move was retargeted"))?;
+            holds(before.is_some_and(same) || is_new, || format!("one move: {shard}'s move was retargeted"))?;
         }
         holds(self.routing_version >= earlier.routing_version, || "routing versions grow".to_string())?;
         holds(self.history.latest() >= earlier.history.latest(), || "ShardMaps are kept".to_string())?;
@@ -168,18 +173,24 @@ mod tests {
     #[test]
     fn a_broken_state_is_noticed() {
         let of_two = |master: &Master| master.groups[&GroupId(2)].group_ref;
-        assert_eq!(broken(|m| m.rows[1].next_epoch = Epoch(1)), "A2: shard 1 has epoch e1, the next is e1");
-        assert_eq!(broken(|m| m.rows[1].desired = GroupId(1)), "B6: the latest ShardMap is what is desired");
+        assert_eq!(
+            broken(|m| m.rows[1].next_epoch = Epoch(1)),
+            "unique epochs: shard 1 has epoch e1, the next is e1"
+        );
+        assert_eq!(
+            broken(|m| m.rows[1].desired = GroupId(1)),
+            "latest map: the latest ShardMap is what is desired"
+        );
         assert_eq!(
             broken(|m| m.rows[0].owner.group.group = GroupId(3)),
             "shard 0 is served by g3.1, which is gone"
         );
-        assert_eq!(broken(|m| m.rows[0].next_epoch = Epoch(2)), "A2: shard 0 moves at e2");
+        assert_eq!(broken(|m| m.rows[0].next_epoch = Epoch(2)), "unique epochs: shard 0 moves at e2");
         assert_eq!(
             broken(|m| m.rows[0].owner.group = of_two(m)),
-            "B5: shard 0 moves from who doesn't serve it"
+            "one move: shard 0 moves from who doesn't serve it"
         );
-        assert_eq!(broken(|m| m.limits.moves_per_pair = 0), "B5: moves per pair are bounded");
+        assert_eq!(broken(|m| m.limits.moves_per_pair = 0), "one move: moves per pair are bounded");
         let retire = |m: &mut Master| {
             let _ = m.groups.entry(GroupId(2)).and_modify(|group| group.state = GroupState::Retiring);
         };
@@ -190,20 +201,20 @@ mod tests {
             let remnant = OrphanedCopy { shard, group_ref, epoch: Epoch(1), kind: RemnantKind::Frozen };
             m.remnants.insert((shard, group_ref), remnant);
         };
-        assert_eq!(broken(leave_copy), "B5: shard 0 moves to g2.1, which holds an older copy");
+        assert_eq!(broken(leave_copy), "one move: shard 0 moves to g2.1, which holds an older copy");
     }
 
     #[test]
     fn a_broken_step_is_noticed() {
-        assert_eq!(broken_since(|m| m.rows[0].next_epoch = Epoch(2)), "A2: shard 0's epochs grow");
+        assert_eq!(broken_since(|m| m.rows[0].next_epoch = Epoch(2)), "unique epochs: shard 0's epochs grow");
         assert_eq!(
             broken_since(|m| m.rows[0].owner.group.group = GroupId(2)),
-            "A2: shard 0's owner is a new one"
+            "unique epochs: shard 0's owner is a new one"
         );
         assert_eq!(broken_since(|m| m.routing_version = 0), "routing versions grow");
         let retarget = |m: &mut Master| {
             let _ = m.moves.entry(ShardId(0)).and_modify(|moving| moving.to = moving.from);
         };
-        assert_eq!(broken_since(retarget), "B5: shard 0's move was retargeted");
+        assert_eq!(broken_since(retarget), "one move: shard 0's move was retargeted");
     }
 }

@@ -16,8 +16,8 @@ pub struct Limits {
     pub address_bytes_max: u64,
     /// Maximum number of moves in progress from one group to another. There is no limit for all moves
     /// together or per group: moves that wait for groups without a leader could use it up and block the
-    /// others (rule B5). A group therefore takes part in at most twice this number of moves for each other
-    /// group.
+    /// others (the [rule](crate#rules) "one move"). A group therefore takes part in at most twice this number
+    /// of moves for each other group.
     pub moves_per_pair: u64,
     /// Maximum number of changes that are stored with their replies, so that a retry is answered and not
     /// executed again.

@@ -1,6 +1,6 @@
 //! Automatic rebalancing: proposes changes when the numbers of shards or the loads of the groups are uneven.
 //! The plan is a pure function of measurements and runs outside of `apply`. Its result is an ordinary command
-//! (rule B6).
+//! (the [rule](crate#rules) "latest map").
 //!
 //! Nothing is proposed while the cluster is unhealthy, and only one small change is made at a time. When
 //! balancing by load, the busiest group makes the exchange with another group that brings the two loads

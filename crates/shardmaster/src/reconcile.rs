@@ -1,4 +1,5 @@
-//! Reconciles the actual with the desired group of each shard (rules A2, B5; P8).
+//! Reconciles the actual with the desired group of each shard (P8, and the [rules](crate#rules) "unique epochs" and
+//! "one move").
 //!
 //! After each command the two are compared. A shard has at most one move in progress. Only a report of its
 //! destination changes the actual owner. A report has no effect if it names another epoch, comes from a group
@@ -139,12 +140,12 @@ impl Master {
     /// before that copy is dropped.
     fn leave_behind(&mut self, remnant: OrphanedCopy) {
         let before = self.remnants.insert((remnant.shard, remnant.group_ref), remnant);
-        assert!(before.is_none(), "A2: a group holds one copy of a shard that it is to drop");
+        assert!(before.is_none(), "unique epochs: a group holds one copy of a shard that it is to drop");
     }
 
     fn set_owner(&mut self, shard: ShardId, owner: Owner) {
         if let Some(row) = self.rows.get_mut(usize::from(shard.0)) {
-            assert!(row.owner.epoch < owner.epoch, "A2: the epoch of a shard's owner grows");
+            assert!(row.owner.epoch < owner.epoch, "unique epochs: the epoch of a shard's owner grows");
             row.owner = owner;
             self.routing_version += 1;
         }

@@ -1,9 +1,11 @@
 //! The client's side of exactly-once writes: sequence numbers, acknowledgements, and a window of writes per
 //! shard.
 //!
-//! Sequence numbers are unique over all shards, but `ack_through` is per home shard (rule B7 of the glossary), so
-//! that one stuck shard doesn't fill the session tables of the others. An abandoned write counts as answered. Otherwise
-//! `ack_through` could never advance past it.
+//! Sequence numbers are unique over all shards, but `ack_through` is per home shard. This is the rule
+//! **acknowledge per shard**. With a single `ack_through`, a write to a shard without a majority would block all later
+//! acknowledgements, and the session tables of all other shards would fill up.
+//!
+//! An abandoned write counts as answered. Otherwise `ack_through` could never advance past it.
 //!
 //! A lock has a session of its own, with one write at a time. So its renewals never wait for room in a window, and the
 //! shard knows the session from the write that took the lock.
