@@ -305,7 +305,7 @@ mod tests {
         connections.enter().unwrap().connection
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_connection_that_was_idle_the_longest_makes_room() {
         let connections = Connections::new(3, 1 << 20);
         let busy = enter(&connections);
@@ -329,7 +329,7 @@ mod tests {
         assert!(enter(&connections).over().is_none());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn few_are_turned_away_at_a_time() {
         let connections = Connections::new(1, 1 << 20);
         let _only = enter(&connections);
@@ -342,7 +342,7 @@ mod tests {
         assert!(connections.enter().is_some());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn who_takes_nothing_while_answers_wait_is_closed() {
         let connections = Connections::new(3, 1 << 20);
         let idle = enter(&connections);

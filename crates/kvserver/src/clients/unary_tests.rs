@@ -125,28 +125,28 @@ async fn a_follower_without_time_to_try_the_leader_doesnt_call_it_unreachable() 
     assert!(status.message().contains("n3 leads the group, but hasn't answered in time"), "{status}");
 }
 
-#[test]
-fn unavailable_is_only_what_no_try_can_have_executed() {
+#[tokio::test(start_paused = true)]
+async fn unavailable_is_only_what_no_try_can_have_executed() {
     let tries = Mutex::new(0);
     let kv = service(move |_| {
         *tries.lock() += 1;
         // The first try was proposed before the leader lost its leadership.
         refused(3, *tries.lock() == 1)
     });
-    let status = run(kv.put(hurried(put(None)))).unwrap_err();
+    let status = kv.put(hurried(put(None))).await.unwrap_err();
     assert_eq!((status.code(), outcome(&status)), (Code::Unknown, "unknown"));
 }
 
-#[test]
-fn what_a_grpc_library_sent_before_may_have_been_executed() {
-    let again = |session: Option<v1::Session>| {
+#[tokio::test(start_paused = true)]
+async fn what_a_grpc_library_sent_before_may_have_been_executed() {
+    let again = async |session: Option<v1::Session>| {
         let mut request = hurried(put(session));
         request.metadata_mut().insert("grpc-previous-rpc-attempts", "1".parse().unwrap());
-        let status = run(service(|_| refused(3, false)).put(request)).unwrap_err();
+        let status = service(|_| refused(3, false)).put(request).await.unwrap_err();
         (status.code(), outcome(&status).to_string())
     };
-    assert_eq!(again(None), (Code::Unavailable, "unknown".to_string()), "its retries go on");
-    assert_eq!(again(Some(session(&[1; 16]))), (Code::Unavailable, "not executed".to_string()));
+    assert_eq!(again(None).await, (Code::Unavailable, "unknown".to_string()), "its retries go on");
+    assert_eq!(again(Some(session(&[1; 16]))).await, (Code::Unavailable, "not executed".to_string()));
 }
 
 #[test]

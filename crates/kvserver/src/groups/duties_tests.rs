@@ -76,6 +76,8 @@ impl Rig {
 
     /// Reads the duties of all groups, even if they aren't scheduled to be read now.
     async fn poll(&self) {
+        // The clock is paused, and a poll tells the duties that it has seen from earlier ones by their time.
+        self.pass(Duration::from_micros(1));
         self.duties.poll(&mut HashMap::new()).await;
     }
 
@@ -124,7 +126,7 @@ async fn a_duty_goes_out_at_once_and_what_its_answer_says_into_the_own_log() {
     assert_eq!(rig.take_logged(), [(OTHER, prepare(1)), (HOME, vote)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_pending_duty_is_sent_again_but_not_while_it_may_be_in_the_own_log() {
     let rig = rig(|_, command| matches!(command, TxnCommand::Decide { .. }).then_some(TxnAnswer::Done));
     let decide = TxnCommand::Decide { attempt: attempt(1), shard: THERE, decision: Decision::Abort };
@@ -148,7 +150,7 @@ async fn a_pending_duty_is_sent_again_but_not_while_it_may_be_in_the_own_log() {
     assert!(rig.duties.tasks.lock().is_empty(), "nothing is remembered of what isn't owed");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_question_waits_and_who_has_to_wait_is_not_asked_at_once() {
     let rig = rig(|_, command| match command {
         TxnCommand::Prepare { .. } => Some(TxnAnswer::Waiting),
@@ -170,7 +172,7 @@ async fn a_question_waits_and_who_has_to_wait_is_not_asked_at_once() {
     assert_eq!(rig.take_logged(), [(HOME, vote)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_attempt_without_votes_is_given_up_in_the_own_log() {
     let rig = rig(|_, _| None);
     let second = TxnCommand::Prepare { attempt: attempt(1), shard: ShardId(201), keys: Vec::new() };
@@ -191,7 +193,7 @@ async fn an_attempt_without_votes_is_given_up_in_the_own_log() {
     assert!(rig.take_logged().contains(&expire()), "it got lost");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_large_transaction_has_more_time_for_its_votes() {
     let rig = rig(|_, _| None);
     let keys = (0..10_000_u32).map(|key| (key.to_be_bytes().to_vec(), kvstore::txn::Access::WRITE)).collect();
@@ -206,7 +208,7 @@ async fn a_large_transaction_has_more_time_for_its_votes() {
     assert!(has_expired());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_abort_that_cannot_be_delivered_is_forgotten() {
     let rig = rig(|_, _| None);
     let abort = TxnCommand::Decide { attempt: attempt(1), shard: THERE, decision: Decision::Abort };
@@ -229,7 +231,7 @@ async fn an_abort_that_cannot_be_delivered_is_forgotten() {
     assert_eq!(acked(rig.take_logged()), [forgotten], "a commit is told for ever");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nobody_waits_for_a_group_that_does_not_answer() {
     let rig = rig(|_, _| None);
     let abort = TxnCommand::Decide { attempt: attempt(2), shard: THERE, decision: Decision::Abort };
@@ -273,7 +275,7 @@ async fn nobody_waits_for_a_group_that_does_not_answer() {
     assert_eq!(groups.unreachable(&both), None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_refused_prepare_ends_the_attempt_and_a_shard_on_its_way_is_asked_again() {
     let rig = rig(|_, command| match command {
         TxnCommand::Prepare { attempt, .. } if attempt.number == 1 => {
@@ -291,7 +293,7 @@ async fn a_refused_prepare_ends_the_attempt_and_a_shard_on_its_way_is_asked_agai
     assert_eq!(rig.take_logged(), [(OTHER, prepare(2))]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_does_not_lead_does_nothing_and_remembers_nothing() {
     let rig = rig(|_, _| None);
     *rig.pending.lock() = vec![(HOME, duty(prepare(1)))];
@@ -304,7 +306,7 @@ async fn who_does_not_lead_does_nothing_and_remembers_nothing() {
     assert!(rig.duties.tasks.lock().is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_group_with_duties_is_polled_when_a_resend_is_due() {
     let rig = rig(|_, command| match command {
         TxnCommand::Prepare { attempt, .. } => (attempt.number == 1).then(|| TxnAnswer::Granted(grant())),

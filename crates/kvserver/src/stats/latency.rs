@@ -41,8 +41,8 @@ impl Latencies {
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_percentile_is_that_of_the_samples() {
+    #[tokio::test(start_paused = true)]
+    async fn the_percentile_is_that_of_the_samples() {
         let latencies = Latencies::default();
         assert_eq!(latencies.p99_us(), 0);
         for us in 1..=200 {
