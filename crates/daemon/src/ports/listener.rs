@@ -275,6 +275,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
+    use crate::ports::connections::UnderWay;
 
     async fn port(connections: usize) -> (PortListener, SocketAddr, Arc<PortContext>) {
         let context = Arc::new(PortContext::new(Arc::default(), Arc::default(), connections, 1 << 20));
@@ -288,6 +289,8 @@ mod tests {
         let (port, address, context) = port(1).await;
         let mut first = TcpStream::connect(address).await.unwrap();
         let guarded = port.next().await;
+        // Without a call, the connection would become idle after a second, and make room.
+        let _call = UnderWay::new(guarded.place.connection.clone());
         let mut second = TcpStream::connect(address).await.unwrap();
         let over = tokio::time::timeout(Duration::from_millis(100), port.next()).await;
         assert!(over.is_err(), "no second place");
