@@ -68,10 +68,13 @@ fn a_transfer_waits_for_the_election_of_a_leader() {
     let first = nodes.endpoint(1);
     let transfer = ["member", "transfer-leader", "--group", "1", "--to", "1"];
 
-    let refused = kvctl_alone(&[&["--timeout", "1s", "-e", &first][..], &transfer].concat());
-    let text = String::from_utf8(refused.stderr).unwrap();
-    assert_eq!(refused.status.code(), Some(5), "{text}");
-    assert!(text.contains("error[NO_LEADER]: group 1 has no leader (1 of 3 nodes reachable)"), "{text}");
+    // On a busy machine, node 1 may not answer in time.
+    until("the refusal names the group without a leader", TIMEOUT, || {
+        let refused = kvctl_alone(&[&["--timeout", "1s", "-e", &first][..], &transfer].concat());
+        let text = String::from_utf8(refused.stderr).unwrap();
+        assert_eq!(refused.status.code(), Some(5), "{text}");
+        text.contains("error[NO_LEADER]: group 1 has no leader (1 of 3 nodes reachable)").then_some(())
+    });
 
     let waiting = std::thread::spawn(move || kvctl(&endpoints, &transfer));
     std::thread::sleep(Duration::from_millis(1_500));

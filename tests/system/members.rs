@@ -29,12 +29,21 @@ fn await_replicas(nodes: &Nodes, id: u32, count: usize) {
     until(&what, TIMEOUT, || (nodes.status(id)?.replicas.len() == count).then_some(()));
 }
 
-/// Runs a command that must fail with this exit code, and returns what it says.
-fn refused(nodes: &Nodes, code: i32, command: &[&str]) -> String {
-    let output = kvctl_alone(&[&["-e", &nodes.endpoints().join(","), "--timeout", "4s"], command].concat());
-    let text = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(code), "{command:?}: {text}");
-    text
+/// Runs a command that must fail with this exit code and reason. A temporary refusal lasts for the whole timeout, so
+/// the first timeout is short. On a busy machine, it may expire before the refusal arrives.
+fn assert_refused(nodes: &Nodes, command: &[&str], code: i32, reason: &str) {
+    let endpoints = nodes.endpoints().join(",");
+    let mut messages = Vec::new();
+    for timeout in ["4s", "16s", "60s"] {
+        let output = kvctl_alone(&[&["-e", &endpoints, "--timeout", timeout], command].concat());
+        let text = tests::stderr(&output);
+        if output.status.code() == Some(code) && text.contains(reason) {
+            return;
+        }
+        assert!(matches!(output.status.code(), Some(5 | 6)), "{command:?} didn't time out: {text}");
+        messages.push(text);
+    }
+    panic!("{command:?} never ended with {code} and {reason:?}: {messages:?}");
 }
 
 /// Checks that a node accepts the first watch of all keys.
@@ -58,7 +67,7 @@ fn one_command_replaces_a_node_that_lost_its_disk() {
     let old = lost.to_string();
     let spare = 4;
     let replace = ["node", "replace", &old, "--with", "4"];
-    assert!(refused(&nodes, 4, &replace).contains("node 4 hasn't registered"));
+    assert_refused(&nodes, &replace, 4, "node 4 hasn't registered");
     nodes.kill(&[lost]);
     std::fs::remove_dir_all(nodes.node(lost).data()).unwrap();
     assert_eq!(nodes.add_registered_node(), spare);
@@ -114,8 +123,8 @@ fn a_cluster_of_one_node_grows_to_three_and_changes_all_of_them() {
 
     nodes.kill(&[3]);
     nodes.await_serving(TIMEOUT);
-    let text = refused(&nodes, 5, &["member", "remove", "--group", "1", "2"]);
-    assert!(text.contains("group 1 would have no majority: n3 doesn't answer"), "{text}");
+    let reason = "group 1 would have no majority: n3 doesn't answer";
+    assert_refused(&nodes, &["member", "remove", "--group", "1", "2"], 5, reason);
     nodes.start_node(3);
 
     // The first node leaves while it runs, and drops its replicas.
@@ -150,5 +159,5 @@ fn a_new_node_takes_keys_that_expire_although_it_never_heard_a_node_that_is_down
     assert!(removed.contains("group 1: members n1 n2 n3 -> n1 n2 n4"), "{removed}");
     assert!(removed.ends_with("done\n"), "{removed}");
     assert!(run(&nodes, "node remove 3").ends_with("the change was already made\n"));
-    assert!(refused(&nodes, 4, &["node", "remove", "2"]).contains("no node can take the place of n2"));
+    assert_refused(&nodes, &["node", "remove", "2"], 4, "no node can take the place of n2");
 }
