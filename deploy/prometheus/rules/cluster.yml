@@ -78,7 +78,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Node {{ $labels.node }} is full, and refuses more data ({{ $labels.kind }})."
+          summary: "Node {{ $labels.node }} is full or nearly full ({{ $labels.kind }})."
           runbook: docs/reference/alerts.md#synodwritesrefused
 
       # The target gives the alert its zone. If no replica of the shardmaster lists the nodes, all targets count.

@@ -350,7 +350,7 @@ impl Capacity {
         }
         let limit = self.options.bounds.state_bytes_max().filter(|_| self.memory.is_full())?;
         let description = format!(
-            "memory is full: the state has {} of {} MiB (limits.state); writes that add data are refused",
+            "memory is full: the state has {} of {} MiB (limits.state); writes that would exceed the limit are refused",
             self.memory.data_bytes >> 20,
             limit >> 20
         );
