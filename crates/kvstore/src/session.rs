@@ -36,7 +36,8 @@ pub(crate) const SWEEP_STEPS: usize = 2;
 /// Maximum number of passes over a table in the lifetime of a session, unless the table is full. A pass checks every row,
 /// so it waits until it can drop many. `apply` uses the value, so it is the same in all releases.
 const PASSES_PER_TTL: u64 = 20;
-/// Maximum memory of a reply that isn't worth an acknowledgement of its own, in bytes. All replies without values fit.
+/// Maximum memory of a reply that isn't worth an acknowledgement of its own, in bytes. Replies without values fit,
+/// unless they have several hundred results.
 const SMALL_REPLY_BYTES_MAX: usize = 12 << 10;
 const ROW_BYTES: usize = (size_of::<ClientId>() + size_of::<Arc<Row>>()) * 4 / 3 + size_of::<Row>() + 48;
 

@@ -14,8 +14,8 @@ use crate::pressure::Pressures;
 
 /// Minimum number of new pages that wake the sweeper: a few megabytes.
 const NEW_PAGES_MIN: usize = if cfg!(test) { 50 } else { 500 };
-/// Number of keys that a pass may scan for each new page. So garbage stays near a tenth of the keys, and scanning costs
-/// less than the writes that cause it.
+/// Number of keys that a pass may scan for each new page. So scanning costs less than the writes that cause it.
+/// The count begins anew in each interval, even if a large root skips its scan: slower garbage waits for the schedule.
 const KEYS_PER_NEW_PAGE: usize = 10;
 /// Time for which a write is tried again after pages were deleted. Followers and tenants learn of room a little later.
 const ROOM_DELAY: Duration = Duration::from_secs(2);

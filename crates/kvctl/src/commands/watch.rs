@@ -158,7 +158,7 @@ impl Outage {
     }
 }
 
-/// Whether waiting helps. It doesn't for a watch that is too slow for its keys, or that exceeds the limit of watches.
+/// Whether waiting helps. It doesn't for a watch that is too slow for its keys.
 fn is_temporary(error: &client::Error) -> bool {
     error.is_throttled() || error.is_temporary() && error.kind != ErrorKind::Busy
 }

@@ -159,7 +159,7 @@ impl<S: StateMachine> Node<S> {
             inbox.run(move |node| node.on_checkpointed(&ends, segment, outcome));
         };
         if let Err(error) = self.env().spawn_background_thread("checkpoint", work) {
-            tracing::error!(%error, "failed to start a thread for a checkpoint");
+            tracing::error!(%error, "abandoned a checkpoint, because its thread didn't start");
             self.end_checkpoint(None);
         }
     }
