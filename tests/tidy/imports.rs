@@ -14,7 +14,6 @@ const OTHER_CRATES: &[&str] = &[
     "crates/cmdline",
     "crates/connections",
     "crates/kvctl",
-    "crates/launcher",
     "crates/live-console",
     "crates/monitoring",
     "crates/runtime",

@@ -10,11 +10,11 @@ use client::{Access, BorrowedSession, Client, ClientOptions, Consistency};
 use cmdline::failure::{Exit, Failure};
 use cmdline::output::Format;
 use cmdline::settings::{Endpoints, ReadConsistency, Settings};
-use launcher::cluster::{DemoDirectory, ParentDeathPipe};
-use launcher::shutdown::{self, ShutdownSignals};
 use parking_lot::Mutex;
 
+use crate::launcher::cluster::{DemoDirectory, ParentDeathPipe};
 use crate::route::Relay;
+use crate::shutdown::{self, ShutdownSignals};
 use crate::tally::Tally;
 
 /// A connection that later commands can reuse, with the endpoints, timeout and credentials that it was

@@ -7,7 +7,6 @@ use std::time::Duration;
 use client::{Access, Authorized};
 use cmdline::failure::{Exit, Failure, NO_CLUSTER_HINT};
 use cmdline::settings::Endpoints;
-use launcher::cluster::DemoDirectory;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
@@ -25,6 +24,7 @@ use wire::v2::KnownNode;
 use wire::v2::admin_client::AdminClient as AdminV2;
 
 use crate::context::Context;
+use crate::launcher::cluster::DemoDirectory;
 use crate::route::{self, Relay};
 use crate::states::role_of;
 

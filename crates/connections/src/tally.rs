@@ -84,7 +84,7 @@ impl Tally {
 
 #[cfg(test)]
 mod tests {
-    use launcher::shutdown::stopped;
+    use crate::shutdown::stopped;
 
     use super::*;
 

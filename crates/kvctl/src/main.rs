@@ -1,7 +1,7 @@
 //! `kvctl`, the command line client of Synod.
 //!
-//! `cli` defines the command line and `commands` runs it. The packages `connections`, `bulk`, `launcher` and
-//! `live-console` do the larger jobs. Settings, output and errors come from the package `cmdline`.
+//! `cli` defines the command line and `commands` runs it. The packages `connections`, `bulk` and `live-console`
+//! do the larger jobs. Settings, output and errors come from the package `cmdline`.
 
 mod admin;
 mod authority;
@@ -21,7 +21,7 @@ use std::process::ExitCode;
 use clap::Parser as _;
 use cmdline::{failure, files, output, settings};
 use connections::context::{Connected, Context};
-use launcher::shutdown;
+use connections::shutdown;
 
 use cli::{Cli, Command, help};
 use failure::Failure;

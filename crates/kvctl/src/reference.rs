@@ -19,7 +19,7 @@ const SETTINGS: Page = Page("kvctl-toml.md");
 const ERRORS: Page = Page("errors.md");
 
 fn sources() -> Vec<String> {
-    let packages = ["kvctl", "cmdline", "connections", "bulk", "launcher", "live-console"];
+    let packages = ["kvctl", "cmdline", "connections", "bulk", "live-console"];
     packages.map(|name| source::files(&format!("crates/{name}/src"))).concat()
 }
 

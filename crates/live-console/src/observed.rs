@@ -5,9 +5,9 @@ use std::time::Duration;
 use cmdline::failure::Exit;
 use cmdline::output::quoted;
 use cmdline::settings::ReadConsistency;
+use connections::launcher::cluster::{DemoDirectory, DemoNode};
+use connections::launcher::process::{self, State};
 use connections::nodes::CallOptions;
-use launcher::cluster::{DemoDirectory, DemoNode};
-use launcher::process::{self, State};
 use tokio::time::{sleep, timeout};
 use views::event::{Read, What};
 

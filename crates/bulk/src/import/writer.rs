@@ -13,9 +13,9 @@ use client::{Client, ClientId, ErrorKind, Outcome, Sequence};
 use cmdline::failure::{Exit, Failure};
 use cmdline::output::{message, plural};
 use connections::context::Context;
+use connections::shutdown::ShutdownSignals;
 use indicatif::ProgressBar;
 use kvstore::limits::SESSION_WINDOW;
-use launcher::shutdown::ShutdownSignals;
 use rustix::process::Signal;
 use tokio::time::timeout;
 

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use bulk::throttled::patiently;
 use client::{Scan, ScanOptions, SnapshotEntry, SnapshotOptions, SnapshotScan};
 use connections::context::Context;
+use connections::shutdown::{self, ShutdownSignals};
 use connections::tally::{Tally, Work};
-use launcher::shutdown::{self, ShutdownSignals};
 
 use crate::commands::{watch, wildcard};
 use crate::failure::Failure;

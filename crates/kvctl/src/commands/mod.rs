@@ -33,7 +33,7 @@ pub(crate) mod wildcard;
 use bulk::import;
 use clap::CommandFactory as _;
 use connections::context::Context;
-use launcher::shutdown;
+use connections::shutdown;
 use serde_json::json;
 
 use crate::cli::{Cli, Command};

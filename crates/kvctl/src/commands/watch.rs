@@ -13,7 +13,7 @@ use bulk::records::escape;
 use client::{ErrorKind, Watch, WatchCursor, WatchEvent, WatchFrom, WatchKind, WatchOptions, WatchedKeys};
 use cmdline::durable;
 use connections::context::Context;
-use launcher::shutdown::ShutdownSignals;
+use connections::shutdown::ShutdownSignals;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;

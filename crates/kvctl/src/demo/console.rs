@@ -6,8 +6,8 @@ use std::process::Stdio;
 use std::rc::Rc;
 use std::time::Duration;
 
-use launcher::cluster::{Addresses, DemoDirectory, ParentDeathPipe};
-use launcher::{ports, process};
+use connections::launcher::cluster::{Addresses, DemoDirectory, ParentDeathPipe};
+use connections::launcher::{ports, process};
 use rustix::process::Signal;
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt as _, BufReader};

@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::process::Stdio;
 
 use cmdline::demo::{ADMIN, AUTHORITY, CERTS, paths};
-use launcher::cluster::{self, DemoDirectory, NodeConfig, ParentDeathPipe};
-use launcher::ports;
+use connections::launcher::cluster::{self, DemoDirectory, NodeConfig, ParentDeathPipe};
+use connections::launcher::ports;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use launcher::cluster::{ACCESS_FILE, CERTS, DemoNode, NodeConfig};
-use launcher::ports;
+use connections::launcher::cluster::{ACCESS_FILE, CERTS, DemoNode, NodeConfig};
+use connections::launcher::ports;
 use paxos::quorum::VOTERS_MAX;
 use serde_json::json;
 

@@ -22,12 +22,12 @@ use std::time::{Duration, Instant};
 
 use client::{Client, ClientOptions};
 use cmdline::durable::{self, FileLock};
-use connections::tally::Tally;
-use launcher::cluster::{
+use connections::launcher::cluster::{
     self, Addresses, ClientFaults, DemoDirectory, DemoFile, DemoNode, NodeConfig, ParentDeathPipe,
 };
-use launcher::process::{self, State};
-use launcher::shutdown::ShutdownSignals;
+use connections::launcher::process::{self, State};
+use connections::shutdown::ShutdownSignals;
+use connections::tally::Tally;
 use rustix::process::Signal;
 use tempfile::TempDir;
 

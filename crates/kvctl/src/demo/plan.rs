@@ -1,8 +1,8 @@
 //! Creates the configuration of a demo's nodes, or reads it from the demo's directory.
 
 use client::FirstLayout;
-use launcher::cluster::{DemoDirectory, Faults, NodeConfig, Peer, replace_file};
-use launcher::ports;
+use connections::launcher::cluster::{DemoDirectory, Faults, NodeConfig, Peer, replace_file};
+use connections::launcher::ports;
 
 use super::args::DemoArgs;
 use crate::failure::Failure;

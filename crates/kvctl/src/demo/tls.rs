@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use launcher::cluster::{ACCESS_FILE, CERTS, DemoDirectory, NodeConfig, Peer, replace_file};
+use connections::launcher::cluster::{ACCESS_FILE, CERTS, DemoDirectory, NodeConfig, Peer, replace_file};
 
 use crate::authority::{AUTHORITY, AUTHORITY_DAYS, Authority, Terms, paths};
 use crate::commands::certs;

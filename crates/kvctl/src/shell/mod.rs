@@ -14,7 +14,7 @@ use std::rc::Rc;
 use clap::{CommandFactory as _, FromArgMatches as _};
 use client::Client;
 use connections::context::{Connected, Context};
-use launcher::cluster::ParentDeathPipe;
+use connections::launcher::cluster::ParentDeathPipe;
 use rustyline::error::ReadlineError;
 use rustyline::history::DefaultHistory;
 use rustyline::{Config, Editor};

@@ -15,7 +15,7 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use cmdline::job_control::unblock_stops;
-use launcher::shutdown::ShutdownSignals;
+use connections::shutdown::ShutdownSignals;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 use tokio::time::{sleep, timeout};

@@ -26,8 +26,8 @@ use std::time::Duration;
 
 use client::Claim;
 use cmdline::job_control::own_group;
-use launcher::process::exit_code;
-use launcher::shutdown::{self, ShutdownSignals};
+use connections::launcher::process::exit_code;
+use connections::shutdown::{self, ShutdownSignals};
 use rustix::process::{Pid, Signal, getpid, kill_current_process_group, kill_process, kill_process_group};
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep, sleep_until};
 

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 
-use launcher::shutdown::{self, ShutdownSignals};
+use connections::shutdown::{self, ShutdownSignals};
 use rustix::process::{Signal, getpid};
 
 /// The signals that are passed to the command. It decides what they mean.

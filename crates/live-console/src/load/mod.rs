@@ -18,7 +18,7 @@ use cmdline::durable::{self, FileLock};
 use cmdline::failure::Failure;
 use cmdline::output;
 use connections::context::Context;
-use launcher::cluster::DemoDirectory;
+use connections::launcher::cluster::DemoDirectory;
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, RwLockWriteGuard, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;

@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use client::{BackupHeader, BackupWriter, Client, Snapshot, SnapshotOptions};
 use connections::context::Context;
+use connections::shutdown::{self, ShutdownSignals};
 use connections::tally::{Tally, Work};
-use launcher::shutdown::{self, ShutdownSignals};
 use serde_json::json;
 
 use crate::commands::backup::pace::{Pace, Rate};

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use cmdline::durable;
-use launcher::cluster::{Addresses, Peer};
+use connections::launcher::cluster::{Addresses, Peer};
 use security::identity::{check_name, host_of};
 use serde::Deserialize;
 use serde_json::json;

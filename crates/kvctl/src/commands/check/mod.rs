@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use client::{Client, Consistency, Routing};
 use connections::context::Context;
-use launcher::shutdown::ShutdownSignals;
+use connections::shutdown::ShutdownSignals;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio::task::JoinSet;

@@ -4,9 +4,9 @@ use std::io;
 use std::time::Duration;
 
 use connections::admin_v2;
+use connections::launcher::cluster::ClientFaults;
+use connections::launcher::process::State;
 use connections::nodes::Node;
-use launcher::cluster::ClientFaults;
-use launcher::process::State;
 use serde::Serialize;
 
 use super::Demo;

@@ -11,9 +11,9 @@ mod recovery;
 use std::time::Duration;
 
 use connections::context::Context;
+use connections::launcher::cluster::{DemoDirectory, DemoFile, DemoNode};
+use connections::launcher::process::State;
 use connections::nodes::{CallOptions, call};
-use launcher::cluster::{DemoDirectory, DemoFile, DemoNode};
-use launcher::process::State;
 use serde_json::json;
 use wire::v1::{Faults, FaultsRequest};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use connections::launcher::cluster::{self, DemoNode};
+use connections::launcher::process::{self, State};
 use connections::nodes::{self, Node};
-use launcher::cluster::{self, DemoNode};
-use launcher::process::{self, State};
 use rustix::process::Signal;
 use wire::v1::RoutingRequest;
 use wire::v1::admin_client::AdminClient;

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use client::{Claim, ClaimOptions, Client, Consistency, ErrorKind};
 use connections::context::Context;
+use connections::shutdown::{self, ShutdownSignals};
 use kvstore::limits::KEY_BYTES_MAX;
-use launcher::shutdown::{self, ShutdownSignals};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -9,7 +9,7 @@ mod steps;
 
 use std::time::Duration;
 
-use launcher::cluster::DemoDirectory;
+use connections::launcher::cluster::DemoDirectory;
 
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format};

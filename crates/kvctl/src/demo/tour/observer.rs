@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use client::{Client, Consistency, Location};
 use connections::context::{Connected, Context};
+use connections::launcher::cluster::{ClientFaults, DemoDirectory};
 use connections::nodes;
-use launcher::cluster::{ClientFaults, DemoDirectory};
 use wire::v1::StatusResponse;
 
 use crate::failure::{Exit, Failure};

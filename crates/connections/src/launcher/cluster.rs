@@ -18,7 +18,7 @@ use cmdline::failure::{Exit, Failure};
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
 
-use crate::process::{self, State};
+use crate::launcher::process::{self, State};
 
 /// The access file of an encrypted demo.
 pub const ACCESS_FILE: &str = "access.toml";
@@ -397,7 +397,7 @@ mod tests {
 
     #[test]
     fn a_home_keeps_what_was_written() {
-        let _alone = crate::DESCRIPTORS.blocking_lock();
+        let _alone = crate::launcher::DESCRIPTORS.blocking_lock();
         let directory = tempfile::tempdir().unwrap();
         let home = DemoDirectory::open(directory.path()).unwrap();
         assert_eq!(home.read().unwrap_err().exit(), Exit::Usage);

@@ -3,7 +3,6 @@
 pub mod cluster;
 pub mod ports;
 pub mod process;
-pub mod shutdown;
 
 /// Held by tests that start a process, and by tests that expect a closed lock or port to be free. Until a new
 /// process runs its program, it has a copy of every descriptor of every thread.

@@ -5,7 +5,7 @@ use std::net::{TcpListener, UdpSocket};
 use cmdline::failure::{Exit, Failure};
 use rand::RngExt as _;
 
-use crate::cluster::Addresses;
+use crate::launcher::cluster::Addresses;
 
 /// Default base port. Node N listens at BASE + N for clients, BASE + 100 + N for peers and BASE + 200 + N for
 /// HTTP.
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_console_is_next_to_the_nodes() {
-        let _alone = crate::DESCRIPTORS.blocking_lock();
+        let _alone = crate::launcher::DESCRIPTORS.blocking_lock();
         let at = |client: u16, http: u16| Addresses {
             client: format!("127.0.0.1:{client}"),
             peer: format!("127.0.0.1:{}", client + 100),
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn a_taken_port_is_named() {
-        let _alone = crate::DESCRIPTORS.blocking_lock();
+        let _alone = crate::launcher::DESCRIPTORS.blocking_lock();
         let (addresses, _) = choose(1, Some(0)).unwrap();
         let held = TcpListener::bind(&addresses[0].peer).unwrap();
         assert_eq!(first_taken(&addresses[0]), Some(addresses[0].peer.as_str()));

@@ -186,7 +186,7 @@ mod tests {
 
     #[tokio::test]
     async fn files_tell_the_state_without_a_process_table() {
-        let _alone = crate::DESCRIPTORS.lock().await;
+        let _alone = crate::launcher::DESCRIPTORS.lock().await;
         let directory = tempfile::tempdir().unwrap();
         let config = directory.path().join("node.toml");
         assert_eq!(state_in_files(1, &config), State::Gone);
