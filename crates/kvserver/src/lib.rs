@@ -43,7 +43,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use client_faults::ClientFaults;
 use daemon::config::Config;
 use daemon::config::program::Program;
 use daemon::host::{Host, HostError, Interface, Starting};
@@ -65,6 +64,7 @@ use runtime::hosting::GroupInit;
 use runtime::options::NodeOptions;
 use shardmaster::group::NodeInfo;
 use tonic::service::Routes;
+use wire::client_faults::ClientFaults;
 use wire::v1::groups_server::GroupsServer;
 
 use crate::clients::relay::RelayedCalls;

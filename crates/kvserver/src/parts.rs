@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client_faults::ClientFaults;
 use daemon::config::{Config, Serving};
 use daemon::lifecycle::Lifecycle;
 use daemon::ports::backlog::Backlog;
@@ -16,6 +15,7 @@ use runtime::env::Env;
 use security::Security;
 use tokio::time::{Instant, sleep};
 use tonic::service::Routes;
+use wire::client_faults::ClientFaults;
 use wire::v1::admin_server::AdminServer;
 use wire::v1::client_server::ClientServer;
 use wire::v1::kv_server::KvServer;

@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use client_faults::ClientFaults;
 use daemon::config::Config;
 use daemon::config::layers::Layers;
 use daemon::config::program::Program;
 use daemon::process::{Launch, check, print, refuse, run};
 use runtime::env::Env;
+use wire::client_faults::{self, ClientFaults};
 
 use crate::salvage::{self, SalvageArgs};
 use crate::{Running, ServeError};

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use client_faults::ClientFaults;
 use kvserver::config::Config;
 use parking_lot::Mutex;
 use simulated::World;
@@ -18,6 +17,7 @@ use tokio::runtime::{Handle, Id};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
+use wire::client_faults::ClientFaults;
 
 use crate::error::Error;
 use crate::fault_kind::{FaultKind, InForce};

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::Access;
-use client_faults::ClientFaults;
 use kvserver::config::Config;
 use parking_lot::Mutex;
 use simulated::{Machine, World};
 use tokio::time::{Instant, sleep, timeout};
+use wire::client_faults::ClientFaults;
 use wire::v1::Faults;
 
 use crate::fault_kind::{FaultKind, InForce, Links, faults_of};

@@ -6,6 +6,8 @@
 //! [`channel::Channel`].
 
 pub mod channel;
+#[cfg(unix)]
+pub mod client_faults;
 pub mod codec;
 pub mod fields;
 pub mod ordered_watch;

@@ -4,10 +4,10 @@ use std::net::Shutdown;
 use std::path::Path;
 use std::time::Duration;
 
-use client_faults::{Active, ClientFaults};
 use cmdline::failure::Failure;
 use socket2::Socket;
 use tokio::sync::watch;
+use wire::client_faults::{self, Active, ClientFaults};
 
 /// Pause between two checks whether idle connections must break. Others break before their next command runs.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

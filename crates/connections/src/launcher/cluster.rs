@@ -11,12 +11,13 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-pub use client_faults::ClientFaults;
 pub use cmdline::demo::CERTS;
 use cmdline::durable;
 use cmdline::failure::{Exit, Failure};
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
+use wire::client_faults;
+pub use wire::client_faults::ClientFaults;
 
 use crate::launcher::process::{self, State};
 

@@ -7,7 +7,6 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::time::Duration;
 
-use client_faults::ClientFaults;
 use daemon::ports::middleware::{GrpcService, Middleware, ResponseFuture};
 use hyper::body::Body as _;
 use kvstore::command::Op;
@@ -17,6 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, Request, Response};
 use tonic::{Status, Streaming};
+use wire::client_faults::ClientFaults;
 use wire::v1::ClientFrame;
 
 use crate::stats::calls::Operation;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use client_faults::ClientFaults;
 use daemon::ports::backlog::Unfinished;
 use daemon::ports::middleware::{GrpcService, Middleware, ResponseFuture};
 use daemon::refusal::CODE_KEY;
@@ -12,6 +11,7 @@ use tokio::time::Instant;
 use tonic::Code;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, Request};
+use wire::client_faults::ClientFaults;
 use wire::traceparent;
 
 use crate::clients::answers::Answers;

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use client_faults::ClientFaults;
 use daemon::config::Serving;
 use daemon::lifecycle::Phase;
 use daemon::ports::access::restricted_caller;
@@ -27,6 +26,7 @@ use security::caller::Caller;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tonic::{Request, Response, Status, Streaming};
+use wire::client_faults::ClientFaults;
 use wire::v1;
 use wire::v1::client_server::Client;
 

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client_faults::ClientFaults;
 use daemon::lifecycle::Phase;
 use daemon::ports::access::{caller_of, restricted_caller};
 use daemon::ports::backlog::{BacklogPermit, Unfinished};
@@ -32,6 +31,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
+use wire::client_faults::ClientFaults;
 use wire::v1;
 use wire::v1::kv_server::Kv;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client_faults::ClientFaults;
+use wire::client_faults::ClientFaults;
 use wire::v2::DisconnectRequest;
 use wire::v2::admin_client::AdminClient;
 

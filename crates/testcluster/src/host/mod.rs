@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Access, Dialer};
-use client_faults::ClientFaults;
 use kvserver::config::Config;
 use kvserver::{ServeError, serve_with_faults};
 use runtime::env::Env;
+use wire::client_faults::{self, ClientFaults};
 
 use process::Process;
 use sim::Simulated;

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use kvserver::config::Config;
 use rustix::process::{Pid, Signal, kill_process};
+use wire::client_faults;
 
 use super::Host;
 

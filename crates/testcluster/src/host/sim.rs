@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use client_faults::ClientFaults;
 use kvserver::config::Config;
 use kvserver::serve_with_faults;
 use parking_lot::Mutex;
 use simulated::{Machine, World};
 use tokio::sync::oneshot;
+use wire::client_faults::ClientFaults;
 
 use super::Host;
 

@@ -17,7 +17,7 @@ const SETTING_BYTES: usize = size_of::<u64>();
 const HEADER_BYTES: usize = SETTINGS * SETTING_BYTES;
 
 #[derive(Clone, Copy)]
-pub(crate) enum Setting {
+pub(super) enum Setting {
     /// The number of the last write that loses its reply.
     LastDropped,
     DelayMicros,
@@ -25,7 +25,7 @@ pub(crate) enum Setting {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Settings([u64; SETTINGS]);
+pub(super) struct Settings([u64; SETTINGS]);
 
 impl Index<Setting> for Settings {
     type Output = u64;
@@ -36,27 +36,27 @@ impl Index<Setting> for Settings {
 }
 
 #[derive(Debug)]
-pub(crate) enum Storage {
+pub(super) enum Storage {
     Memory { settings: Mutex<Settings>, counter: AtomicU64 },
     File { header: File, end: Mutex<File> },
 }
 
 impl Storage {
-    pub(crate) fn in_memory() -> Storage {
+    pub(super) fn in_memory() -> Storage {
         Storage::Memory { settings: Mutex::default(), counter: AtomicU64::new(0) }
     }
 
-    pub(crate) fn create(path: &Path) -> io::Result<Storage> {
+    pub(super) fn create(path: &Path) -> io::Result<Storage> {
         fs::write(path, [0; HEADER_BYTES])?;
         Storage::open(path)
     }
 
-    pub(crate) fn open(path: &Path) -> io::Result<Storage> {
+    pub(super) fn open(path: &Path) -> io::Result<Storage> {
         let header = File::options().read(true).write(true).open(path)?;
         Ok(Storage::File { header, end: Mutex::new(File::options().append(true).open(path)?) })
     }
 
-    pub(crate) fn settings(&self) -> io::Result<Settings> {
+    pub(super) fn settings(&self) -> io::Result<Settings> {
         match self {
             Storage::Memory { settings, .. } => Ok(*settings.lock()),
             Storage::File { header, .. } => {
@@ -67,7 +67,7 @@ impl Storage {
         }
     }
 
-    pub(crate) fn set(&self, setting: Setting, value: u64) -> io::Result<()> {
+    pub(super) fn set(&self, setting: Setting, value: u64) -> io::Result<()> {
         match self {
             Storage::Memory { settings, .. } => {
                 settings.lock().0[setting as usize] = value;
@@ -80,7 +80,7 @@ impl Storage {
     }
 
     /// The value of the counter.
-    pub(crate) fn drawn(&self) -> io::Result<u64> {
+    pub(super) fn drawn(&self) -> io::Result<u64> {
         match self {
             Storage::Memory { counter, .. } => Ok(counter.load(Ordering::Relaxed)),
             Storage::File { header, .. } => Ok(header.metadata()?.len().saturating_sub(HEADER_BYTES as u64)),
@@ -88,7 +88,7 @@ impl Storage {
     }
 
     /// Increments the counter, and returns its new value.
-    pub(crate) fn draw(&self) -> io::Result<u64> {
+    pub(super) fn draw(&self) -> io::Result<u64> {
         match self {
             Storage::Memory { counter, .. } => Ok(counter.fetch_add(1, Ordering::Relaxed) + 1),
             Storage::File { end, .. } => {
