@@ -43,7 +43,7 @@ pub fn cargo() -> Command {
 /// If the build fails.
 pub fn binaries() -> &'static Path {
     static DIR: OnceLock<PathBuf> = OnceLock::new();
-    signals::restore_for_children();
+    test_helpers::signals::restore_for_children();
     DIR.get_or_init(|| {
         if let Some(dir) = std::env::var_os("SYNOD_PROGRAMS") {
             return dir.into();

@@ -43,7 +43,7 @@ fn run(arguments: &[&str], fault: &str) -> Run {
     let dir = tempfile::tempdir().unwrap();
     let runner = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.ci/runner.sh");
     // A shell can't trap a signal that it has inherited as ignored.
-    signals::restore_for_children();
+    test_helpers::signals::restore_for_children();
     let mut bash = Command::new("bash");
     bash.args(["-c", SCRIPT, "run"]).args(arguments).current_dir(&dir);
     let output = bash.env("RUNNER", runner).env("FAULT", fault).output().unwrap();

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use clap::{Command, CommandFactory as _};
-use docgen::commands::{self, Argument};
-use docgen::markdown::{code, table};
-use docgen::{Page, source};
 use serde::de::{self, Deserialize as _, Visitor};
+use test_helpers::docgen::commands::{self, Argument};
+use test_helpers::docgen::markdown::{code, table};
+use test_helpers::docgen::{Page, source};
 
 use crate::cli::Cli;
 use crate::cli::headings::HEADINGS;

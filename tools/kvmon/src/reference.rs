@@ -1,7 +1,7 @@
 //! Compares docs/reference/kvmon.md with the code.
 
 use clap::CommandFactory as _;
-use docgen::{Page, commands, source};
+use test_helpers::docgen::{Page, commands, source};
 
 const KVMON: Page = Page("kvmon.md");
 

@@ -35,7 +35,7 @@ fn kvctl<S: AsRef<OsStr>>(cluster: &Fake, args: &[S]) -> Command {
 
 /// Prepares `kvctl` for the nodes at these addresses.
 fn kvctl_at<S: AsRef<OsStr>>(endpoints: &str, args: &[S]) -> Command {
-    signals::restore_for_children();
+    test_helpers::signals::restore_for_children();
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvctl"));
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("KVCTL_")) {
         command.env_remove(name);

@@ -7,8 +7,6 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use docgen::markdown::{code, table, text};
-use docgen::{Page, commands, source};
 use kvserver::config::keys::{KEYS, Key, NODE_KEYS};
 use kvserver::config::{Config, Listen};
 use kvserver::exit::Exit;
@@ -21,6 +19,8 @@ use paxos::ids::{ClientId, GroupId, Incarnation, LogTime, NodeId, Sequence};
 use runtime::api::{Call, CallResult, Sink, WriteFlags};
 use runtime::hosting::Peer;
 use shardmaster::tenants::{Tenant, TenantTable};
+use test_helpers::docgen::markdown::{code, table, text};
+use test_helpers::docgen::{Page, commands, source};
 
 const CONFIGURATION: Page = Page("configuration.md");
 const ERRORS: Page = Page("errors.md");

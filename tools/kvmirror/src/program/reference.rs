@@ -1,8 +1,8 @@
 //! Compares docs/reference/kvmirror.md with the code.
 
 use clap::CommandFactory as _;
-use docgen::{Page, commands};
 use kvmirror::Event;
+use test_helpers::docgen::{Page, commands};
 
 use crate::metrics::Metrics;
 

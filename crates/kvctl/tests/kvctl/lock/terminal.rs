@@ -23,7 +23,7 @@ struct Terminal {
 
 impl Terminal {
     fn open(cluster: &Fake, job: &str) -> Terminal {
-        signals::restore_for_children();
+        test_helpers::signals::restore_for_children();
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("job"), job).unwrap();
         let program = env!("CARGO_BIN_EXE_kvctl");

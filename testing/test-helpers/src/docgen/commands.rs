@@ -3,7 +3,7 @@
 
 use clap::{Arg, Command};
 
-use crate::markdown::{code, table, text};
+use super::markdown::{code, table, text};
 
 /// Returns a section for a command, and one for each of its subcommands. `level` is that of the first heading.
 /// The definition must be [built](Command::build).

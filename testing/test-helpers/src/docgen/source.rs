@@ -5,7 +5,7 @@ use std::fs;
 /// Returns the text of each Rust file below a folder of the repository, without tests and comment lines.
 pub fn files(folder: &str) -> Vec<String> {
     let mut texts = Vec::new();
-    let mut paths = vec![crate::root().join(folder)];
+    let mut paths = vec![super::root().join(folder)];
     while let Some(path) = paths.pop() {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if name.ends_with("tests") || name.ends_with("tests.rs") || name == "reference.rs" {

@@ -1,0 +1,4 @@
+//! Small helpers that the tests of several packages share.
+
+pub mod docgen;
+pub mod signals;
