@@ -188,13 +188,8 @@ pub(crate) async fn start_with_outsider(place: &Place) -> Result<Cluster> {
     let founder = std::fs::read_to_string(dir.join("1.toml"))?;
     let founders = &founder[founder.find("[[nodes]]").context("the file lists no nodes")?..];
     let ports = addresses(3)?;
-    let head = format!("node = 4\ndata_dir = \"{}\"\ngroups = 1\njoins = true\n", dir.join("4").display());
-    let own =
-        format!("[[nodes]]\nid = 4\nclient = {:?}\npeer = {:?}\nhttp = {:?}\n", ports[0], ports[1], ports[2]);
-    let file = dir.join("4.toml");
-    std::fs::write(&file, head + founders + &own)?;
-    let arguments = vec!["--config".to_owned(), file.display().to_string()];
-    let mut node = Node::new(place.kvserver.clone(), arguments, dir.join("4.log"), ports[0].clone());
+    let text = format!("groups = 1\njoins = true\n{founders}{}", synod::entry(4, &ports));
+    let mut node = synod::configure(place, dir, 4, &ports[0], &text, &[])?;
     node.start()?;
     await_listing(&cluster, &node).await?;
     cluster.nodes.push(node);

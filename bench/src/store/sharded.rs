@@ -54,18 +54,11 @@ pub(crate) async fn connect(node: &Node) -> Result<KvClient<Channel>> {
 
 /// Writes the file of a node. `ports` has three addresses for each node of the cluster.
 fn configure(place: &Place, dir: &Path, ports: &[String], id: u32, groups: u32) -> Result<Node> {
-    let port = |node: u32, index: usize| &ports[3 * (node as usize - 1) + index];
+    let ports_of = |node: u32| &ports[3 * (node as usize - 1)..][..3];
     let joins = id > REPLICAS;
-    let data = dir.join(id.to_string());
-    let mut text = format!("node = {id}\ndata_dir = \"{}\"\n", data.display());
-    text += &format!("groups = {groups}\njoins = {joins}\nspread_after = \"0s\"\n");
+    let mut text = format!("groups = {groups}\njoins = {joins}\nspread_after = \"0s\"\n");
     for node in (1..=REPLICAS).chain(joins.then_some(id)) {
-        let [client, peer, http] = [0, 1, 2].map(|index| port(node, index));
-        text +=
-            &format!("[[nodes]]\nid = {node}\nclient = \"{client}\"\npeer = \"{peer}\"\nhttp = \"{http}\"\n");
+        text += &synod::entry(node, ports_of(node));
     }
-    let file = dir.join(format!("{id}.toml"));
-    std::fs::write(&file, text)?;
-    let arguments = vec!["--config".to_owned(), file.display().to_string()];
-    Ok(Node::new(place.kvserver.clone(), arguments, dir.join(format!("{id}.log")), port(id, 0).clone()))
+    synod::configure(place, dir, id, &ports_of(id)[0], &text, &[])
 }

@@ -23,27 +23,33 @@ pub(super) fn nodes(
     settings: &[(&str, &str)],
 ) -> Result<Vec<Node>> {
     let ports = addresses(3 * count as usize)?;
-    let entries: String = ports
-        .chunks(3)
-        .zip(1..)
-        .map(|(ports, id)| {
-            format!(
-                "[[nodes]]\nid = {id}\nclient = \"{}\"\npeer = \"{}\"\nhttp = \"{}\"\n",
-                ports[0], ports[1], ports[2]
-            )
-        })
-        .collect();
-    let node = |(ports, id): (&[String], u32)| {
-        let file = dir.join(format!("{id}.toml"));
-        let data = dir.join(id.to_string());
-        let head = format!("node = {id}\ndata_dir = \"{}\"\ngroups = {groups}\n", data.display());
-        std::fs::write(&file, head + &entries)?;
-        let mut arguments = vec!["--config".to_owned(), file.display().to_string()];
-        arguments.extend(settings.iter().map(|(key, value)| format!("--{key}={value}")));
-        let log = dir.join(format!("{id}.log"));
-        Ok(Node::new(place.kvserver.clone(), arguments, log, ports[0].clone()))
-    };
+    let entries: String = ports.chunks(3).zip(1..).map(|(ports, id)| entry(id, ports)).collect();
+    let text = format!("groups = {groups}\n{entries}");
+    let node = |(ports, id): (&[String], u32)| configure(place, dir, id, &ports[0], &text, settings);
     ports.chunks(3).zip(1..).map(node).collect()
+}
+
+/// Returns the `[[nodes]]` entry of a node. `ports` has its addresses for clients, peers and HTTP.
+pub(super) fn entry(id: u32, ports: &[String]) -> String {
+    format!("[[nodes]]\nid = {id}\nclient = {:?}\npeer = {:?}\nhttp = {:?}\n", ports[0], ports[1], ports[2])
+}
+
+/// Writes the file of a node, without starting it. In the file, `text` follows the id and the data directory.
+pub(super) fn configure(
+    place: &Place,
+    dir: &Path,
+    id: u32,
+    client: &str,
+    text: &str,
+    settings: &[(&str, &str)],
+) -> Result<Node> {
+    let file = dir.join(format!("{id}.toml"));
+    let data = dir.join(id.to_string());
+    std::fs::write(&file, format!("node = {id}\ndata_dir = \"{}\"\n{text}", data.display()))?;
+    let mut arguments = vec!["--config".to_owned(), file.display().to_string()];
+    arguments.extend(settings.iter().map(|(key, value)| format!("--{key}={value}")));
+    let log = dir.join(format!("{id}.log"));
+    Ok(Node::new(place.kvserver.clone(), arguments, log, client.to_owned()))
 }
 
 pub(super) async fn connect(nodes: &[Node]) -> Result<Client> {
