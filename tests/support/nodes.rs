@@ -23,6 +23,8 @@ use wire::v1::{Faults, LogRequest, ReplicaStatus, SlotView, StatusRequest, Statu
 
 use crate::proxy::Proxy;
 
+pub use test_helpers::wait::until;
+
 const CLIENT_PORT: u16 = 7100;
 const PEER_PORT: u16 = 7200;
 const HTTP_PORT: u16 = 7300;
@@ -34,21 +36,6 @@ const NODES_MAX: u32 = 7;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of waits and operations. It only ends tests that hang, so it is far longer than they take.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Calls `condition` until it returns something.
-///
-/// # Panics
-/// If it doesn't within this time.
-pub fn until<T>(what: &str, within: Duration, mut condition: impl FnMut() -> Option<T>) -> T {
-    let began = Instant::now();
-    loop {
-        if let Some(value) = condition() {
-            return value;
-        }
-        assert!(began.elapsed() < within, "not within {within:?}: {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
 
 /// Options of a cluster.
 #[derive(Clone, Debug)]

@@ -2,3 +2,4 @@
 
 pub mod docgen;
 pub mod signals;
+pub mod wait;

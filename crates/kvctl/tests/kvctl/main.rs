@@ -18,7 +18,7 @@ mod typing;
 use std::ffi::OsStr;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use fakecluster::Fake;
 
@@ -80,11 +80,7 @@ fn run_until_timeout(cluster: &Fake, args: &[&str], (code, part): (i32, &str), b
 
 /// Waits for a condition.
 fn until(description: &str, mut condition: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !condition() {
-        assert!(began.elapsed() < TIMEOUT, "timed out waiting until {description}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    test_helpers::wait::until(description, TIMEOUT, || condition().then_some(()));
 }
 
 /// Runs `kvctl` with these bytes on stdin.

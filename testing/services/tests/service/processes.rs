@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use service::{App, Client, ClientOptions, Status};
 use tempfile::TempDir;
@@ -32,15 +32,8 @@ pub(crate) fn expect((code, text): (i32, String), expected: i32, part: &str) {
 }
 
 #[track_caller]
-pub(crate) fn until<T>(mut condition: impl FnMut() -> Option<T>) -> T {
-    let began = Instant::now();
-    loop {
-        if let Some(result) = condition() {
-            return result;
-        }
-        assert!(began.elapsed() < TIMEOUT, "the condition never held");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+pub(crate) fn until<T>(condition: impl FnMut() -> Option<T>) -> T {
+    test_helpers::wait::until("a condition", TIMEOUT, condition)
 }
 
 pub(crate) struct Nodes {
