@@ -179,6 +179,13 @@ impl Demo {
         command
     }
 
+    /// Returns a command that runs `kvctl` in the demo's directory, with the words of a line and a timeout of a minute.
+    pub fn command_line(&self, line: &str) -> Command {
+        let mut command = self.command(&Vec::from_iter(line.split(' ')));
+        command.current_dir(&self.dir).env("KVCTL_TIMEOUT", "60s");
+        command
+    }
+
     /// Runs `kvctl` against this cluster.
     ///
     /// # Panics
@@ -262,24 +269,38 @@ impl Drop for Demo {
 /// The environment variable that keeps `kvctl` from reporting a node as down only because the machine is busy.
 pub const NODE_TIMEOUT: (&str, &str) = ("KVCTL_NODE_TIMEOUT", "4s");
 
+/// Returns a command that runs `kvctl` without a demo, and with an empty stdin.
+pub fn kvctl_command(arguments: &[&str]) -> Command {
+    let mut command = Command::new(binaries().join("kvctl"));
+    command.args(arguments).env_remove("KVCTL_DEMO").envs([NODE_TIMEOUT]).stdin(Stdio::null());
+    command
+}
+
 /// Runs `kvctl` without a cluster.
 ///
 /// # Panics
 /// If it can't be started.
 pub fn kvctl_alone(arguments: &[&str]) -> Output {
-    let mut command = Command::new(binaries().join("kvctl"));
-    command.args(arguments).env_remove("KVCTL_DEMO").envs([NODE_TIMEOUT]).stdin(Stdio::null());
-    command.output().expect("kvctl starts")
+    kvctl_command(arguments).output().expect("kvctl starts")
 }
 
 /// Runs `kvctl` against these nodes and returns its stdout.
 ///
 /// # Panics
 /// If it fails.
+#[track_caller]
 pub fn kvctl(endpoints: &[String], arguments: &[&str]) -> String {
-    let output = kvctl_alone(&[&["--timeout", "30s", "-e", &endpoints.join(",")], arguments].concat());
-    let message = stderr(&output);
-    assert!(output.status.success(), "kvctl {arguments:?}: {:?}\n{message}", output.status);
+    stdout(kvctl_command(&["--timeout", "30s", "-e", &endpoints.join(",")]).args(arguments))
+}
+
+/// Runs a command and returns its stdout.
+///
+/// # Panics
+/// If it fails, or its output isn't text.
+#[track_caller]
+pub fn stdout(command: &mut Command) -> String {
+    let output = command.output().expect("the program starts");
+    assert!(output.status.success(), "{command:?}: {}\n{}", output.status, stderr(&output));
     String::from_utf8(output.stdout).expect("text")
 }
 

@@ -1,6 +1,6 @@
 //! Helpers of the tests that replace nodes of real processes while clients work.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 
 use crate::nodes::{Nodes, Plan, TIMEOUT, until};
 use crate::work::{Load, env_or};
-use crate::{binaries, kvctl};
+use crate::{kvctl, kvctl_command};
 
 /// Two recorded clients with few operations.
 pub const LOAD: Load = Load { clients: 2, keys: 64, pause: Duration::from_millis(50), lost_percent: 0 };
@@ -29,16 +29,9 @@ impl Background {
     /// # Panics
     /// If it can't be started.
     pub fn start(nodes: &Nodes, line: &str) -> Background {
-        let mut command = Command::new(binaries().join("kvctl"));
-        command.args(["--timeout", "30s", "-e", &nodes.endpoints().join(",")]).args(line.split(' '));
-        Background(
-            command
-                .envs([crate::NODE_TIMEOUT])
-                .stdin(Stdio::null())
-                .stdout(Stdio::piped())
-                .spawn()
-                .expect("kvctl starts"),
-        )
+        let mut command = kvctl_command(&["--timeout", "30s", "-e", &nodes.endpoints().join(",")]);
+        command.args(line.split(' ')).stdout(Stdio::piped());
+        Background(command.spawn().expect("kvctl starts"))
     }
 
     /// Whether it is still running.

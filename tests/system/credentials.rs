@@ -1,7 +1,7 @@
 //! Tests the credentials of client programs: `whoami`, files that are renewed while a program runs, and bad files.
 
 use std::fs::{self, File};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use serde_json::{Value, json};
 use tests::nodes::{TIMEOUT, until};
@@ -13,17 +13,8 @@ fn start() -> Demo {
     Demo::start(&["--tls", "--groups", "1", "--shards", "1", "--nodes", "1"])
 }
 
-/// A command that runs in the demo's directory.
-fn kvctl(demo: &Demo, line: &str) -> Command {
-    let mut command = demo.command(&Vec::from_iter(line.split(' ')));
-    command.current_dir(demo.dir()).env("KVCTL_TIMEOUT", "60s");
-    command
-}
-
 fn ok(demo: &Demo, line: &str) -> String {
-    let output = kvctl(demo, line).output().unwrap();
-    assert!(output.status.success(), "{line}: {}", stderr(&output));
-    String::from_utf8(output.stdout).unwrap()
+    tests::stdout(&mut demo.command_line(line))
 }
 
 fn read(demo: &Demo, name: &str) -> String {
@@ -59,7 +50,7 @@ fn whoami_names_the_user_its_credential_and_its_rights() {
         [&guest["user"], &guest["credential"], &guest["roles"]],
         [&json!("guest"), &json!("token"), &json!([])]
     );
-    let removed = kvctl(&demo, "--cert certs/shop.pem --key certs/shop.key whoami").output().unwrap();
+    let removed = demo.command_line("--cert certs/shop.pem --key certs/shop.key whoami").output().unwrap();
     assert_eq!(removed.status.code(), Some(7), "{}", stderr(&removed));
 }
 
@@ -81,8 +72,9 @@ fn a_watch_and_a_lock_go_on_with_renewed_files_when_the_old_ones_are_revoked() {
     let programs = [("by-cert", "--cert own.pem --key own.key"), ("by-token", "--token-file own.token")].map(
         |(name, flags)| {
             let output = File::create(demo.dir().join(name)).unwrap();
-            let watch = kvctl(&demo, &format!("{flags} watch k")).stdout(output).spawn().unwrap();
-            let lock = kvctl(&demo, &format!("{flags} lock {name} --ttl 10m -- cat"))
+            let watch = demo.command_line(&format!("{flags} watch k")).stdout(output).spawn().unwrap();
+            let lock = demo
+                .command_line(&format!("{flags} lock {name} --ttl 10m -- cat"))
                 .stdin(Stdio::piped())
                 .spawn()
                 .unwrap();
@@ -126,7 +118,7 @@ fn a_refusal_of_tls_is_one_sentence() {
         ("--cert certs/admin.pem --key certs/shop.key", "shop.key: the private key doesn't belong to"),
         ("--cacert other/ca.pem", "the node's certificate isn't signed by an authority in the CA file"),
     ] {
-        let message = stderr(&kvctl(&demo, &format!("{flags} whoami")).output().unwrap());
+        let message = stderr(&demo.command_line(&format!("{flags} whoami")).output().unwrap());
         assert!(message.contains(expected), "{flags}: {message}");
     }
     write(

@@ -20,9 +20,7 @@ fn kvctl(dir: &Path, line: &str) -> Command {
 }
 
 fn ok(dir: &Path, line: &str) -> String {
-    let output = kvctl(dir, line).output().unwrap();
-    assert!(output.status.success(), "{line}: {}", stderr(&output));
-    String::from_utf8(output.stdout).unwrap()
+    tests::stdout(&mut kvctl(dir, line))
 }
 
 /// A plain cluster whose settings change while it runs.

@@ -26,10 +26,7 @@ fn cluster(nodes: u32) -> Nodes {
 /// Runs `kvctl` against these nodes and returns its stdout.
 fn kvctl(nodes: &Nodes, arguments: &[&str]) -> String {
     let endpoints = nodes.endpoints().join(",");
-    let output = kvctl_alone(&[&["--timeout", "240s", "-e", &endpoints], arguments].concat());
-    let message = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "kvctl {arguments:?}: {:?}\n{message}", output.status);
-    String::from_utf8(output.stdout).unwrap()
+    tests::stdout(tests::kvctl_command(&["--timeout", "240s", "-e", &endpoints]).args(arguments))
 }
 
 /// Runs `kvserver salvage` on these directories.

@@ -87,9 +87,7 @@ impl Node {
     }
 
     fn ok(&self, arguments: &[&str]) -> String {
-        let output = self.kvctl(arguments);
-        assert!(output.status.success(), "{arguments:?}: {}", stderr(&output));
-        String::from_utf8(output.stdout).unwrap()
+        tests::stdout(&mut self.command(arguments))
     }
 
     /// Records the cluster as `kvctl console` does, until the recording has a write. The file must be new.

@@ -157,13 +157,7 @@ fn use_kvctl(programs: &Path, endpoints: &[String]) {
             .args(["--timeout", "30s", "-e", &endpoints.join(",")])
             .args(arguments)
             .envs([tests::NODE_TIMEOUT]);
-        let output = command.stdin(Stdio::null()).output().unwrap();
-        assert!(
-            output.status.success(),
-            "{programs:?} {arguments:?}: {}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-        String::from_utf8(output.stdout).unwrap()
+        tests::stdout(command.stdin(Stdio::null()))
     };
     run(&["put", "typed", "by hand", "--ttl", "1h"]);
     assert_eq!(run(&["get", "typed"]), "by hand\n");

@@ -9,15 +9,12 @@ use tests::{Demo, stderr};
 
 /// Runs a command in the directory of the demo.
 fn run(demo: &Demo, line: &str) -> Output {
-    let mut command = demo.command(&line.split(' ').collect::<Vec<_>>());
-    command.env("KVCTL_TIMEOUT", "1m").current_dir(demo.dir()).output().unwrap()
+    demo.command_line(line).output().unwrap()
 }
 
 #[track_caller]
 fn ok(demo: &Demo, line: &str) -> String {
-    let output = run(demo, line);
-    assert!(output.status.success(), "{line}: {}", stderr(&output));
-    String::from_utf8(output.stdout).unwrap()
+    tests::stdout(&mut demo.command_line(line))
 }
 
 #[track_caller]

@@ -140,9 +140,8 @@ fn lock_addresses(name: &str) -> fs::File {
 }
 
 fn kvctl(dir: &Path, arguments: &[&str]) -> Command {
-    let mut command = Command::new(tests::binaries().join("kvctl"));
-    command.args(arguments).current_dir(dir).env_remove("KVCTL_DEMO").env("KVCTL_TIMEOUT", "30s");
-    command.envs([tests::NODE_TIMEOUT]).stdin(Stdio::null());
+    let mut command = tests::kvctl_command(arguments);
+    command.current_dir(dir).env("KVCTL_TIMEOUT", "30s");
     command
 }
 

@@ -161,9 +161,7 @@ pub(super) fn words_in_help(program: &Path, commands: &[&str]) -> BTreeMap<Strin
 
 /// Runs a program with the words of a line, which must succeed.
 pub(super) fn stdout_of(program: &Path, line: &str) -> String {
-    let output = Command::new(program).args(line.split_whitespace()).output().unwrap();
-    assert!(output.status.success(), "{program:?} {line}: {}", tests::stderr(&output));
-    String::from_utf8(output.stdout).unwrap()
+    tests::stdout(Command::new(program).args(line.split_whitespace()))
 }
 
 #[test]
