@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plots_hold_what_they_show() {
+    fn plots_contain_their_labels() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("a.svg");
         let spread = Spread { median: 8.25, least: 7.0, greatest: 9.0 };

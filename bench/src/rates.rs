@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rate_is_that_of_the_median_round() {
+    fn the_rate_uses_the_median_round() {
         let moved = Moved { what: "snapshot", bytes: 100_000_000, seconds: vec![4.0, 1.0, 2.0] };
         let table = table(&[moved]).unwrap();
         assert!(table.contains("| snapshot | 100 | 2.00 | 50 (25 to 100) |"), "{table}");

@@ -30,7 +30,7 @@ def await_report(site, *parts, flags=""):
     return until(report).returncode
 
 
-def test_check_names_what_is_wrong(site):
+def test_check_reports_health_and_problems(site):
     assert "no node answered" in site.run("kvmon check --timeout 1s", 5).stderr
     site.start_cluster()
     assert await_report(site, "group 2  10 of 10  write", "n3 ok", "healthy") == 0

@@ -31,7 +31,7 @@ def test_the_rules_use_only_metrics_that_exist():
         assert f"| `{metric.removesuffix('_bucket')}` |" in reference or f"record: {metric}\n" in rules, metric
 
 
-def test_the_dashboards_are_those_of_the_generator(tmp_path):
+def test_the_dashboards_match_the_generator(tmp_path):
     subprocess.run([sys.executable, DEPLOY / "grafana/generate.py", tmp_path], check=True)
     subprocess.run(["diff", "-r", tmp_path, DEPLOY / "grafana/dashboards"], check=True)
 

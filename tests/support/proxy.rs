@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_direction_holds_what_is_said_until_it_heals() {
+    fn a_cut_direction_buffers_data_until_it_heals() {
         for (from, to) in [(CLIENT, 1), (1, CLIENT)] {
             let (proxy, mut client) = echo();
             round_trip(&mut client).unwrap();
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn whose_connection_it_is_says_its_process() {
+    fn a_connection_is_attributed_to_its_process() {
         let (proxy, mut client) = echo();
         round_trip(&mut client).unwrap();
         proxy.belongs_to(std::process::id(), 7);
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_from_one_address_are_told_apart() {
+    fn connections_from_one_address_are_distinguished() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let _inside = runtime.enter();
         let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());

@@ -33,7 +33,7 @@ async fn put_at_once(calls: usize, value_bytes: usize) {
 }
 
 #[tokio::test]
-async fn thousands_of_puts_at_once_all_succeed() {
+async fn thousands_of_concurrent_puts_succeed() {
     put_at_once(5_000, 1).await;
 }
 

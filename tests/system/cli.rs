@@ -175,7 +175,7 @@ fn commands_as_people_type_them() {
 
 /// The trace of one write contains the changes on each replica, in chronological order, and no heartbeats.
 #[test]
-fn a_trace_shows_what_changes_something() {
+fn a_trace_shows_writes_but_no_heartbeats() {
     let demo = Demo::start(&["--groups", "1"]);
     let file = demo.dir().join("trace");
     let output = std::fs::File::create(&file).unwrap();

@@ -46,7 +46,7 @@ async fn one_body_runs_in_every_mode() {
 }
 
 #[tokio::test]
-async fn a_binary_that_isnt_one_is_told_of() {
+async fn a_missing_or_wrong_binary_is_reported() {
     let missing = on_processes().binary("/nowhere/kvserver").start().await.err().unwrap();
     assert!(matches!(missing, Error::NoBinary { .. }), "{missing}");
     let wrong = on_processes().binary("/bin/false").start().await.err().unwrap();

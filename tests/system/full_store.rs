@@ -122,7 +122,7 @@ async fn one_delete_pays_for_one_write() {
 }
 
 #[tokio::test]
-async fn a_coordinator_with_room_cannot_fill_the_node_of_another_group() {
+async fn a_coordinator_cannot_overfill_a_participants_node() {
     let cluster = simulated(small).replicas(1).spares(1).start().await.unwrap();
     let client = cluster.client().await.unwrap();
     while client.shardmaster().change_members(2, &[2], &[1], false).await.is_err() {

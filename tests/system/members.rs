@@ -141,7 +141,7 @@ fn a_cluster_of_one_node_grows_to_three_and_changes_all_of_them() {
 
 #[test]
 #[ignore = "slow: waits until a node counts as silent"]
-fn a_new_node_takes_keys_that_expire_although_it_never_heard_a_node_that_is_down() {
+fn a_new_node_accepts_ttls_while_an_unseen_node_is_down() {
     let mut nodes = Nodes::start(Plan::new(3));
     let run = |nodes: &Nodes, line: &str| kvctl(&nodes.endpoints(), &line.split(' ').collect::<Vec<_>>());
     nodes.await_agreement(&[1, 2, 3]);

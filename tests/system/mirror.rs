@@ -146,7 +146,7 @@ fn the_secondary_does_not_hide_that_the_primary_rejects_a_token() {
 
 #[test]
 #[ignore = "slow: runs a dozen commands on two clusters"]
-fn an_import_continues_after_a_switchover_and_finds_what_a_failover_has_lost() {
+fn an_import_resumes_after_a_switchover_and_detects_failover_loss() {
     let source = single();
     let target = single();
     let dir = tempfile::tempdir().unwrap();

@@ -16,7 +16,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 const SETTLED: Duration = Duration::from_secs(4);
 
 #[tokio::test]
-async fn a_time_to_live_falls_between_the_batches_of_a_quiet_group() {
+async fn a_ttl_counts_down_between_batches() {
     let cluster = simulated().start().await.unwrap();
     let client = connect(&cluster, TIMEOUT).await;
     // A change of the leader loses the time since the last batch.

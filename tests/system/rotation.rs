@@ -106,7 +106,7 @@ impl Cluster {
 
 #[test]
 #[ignore = "slow: reloads three nodes a dozen times under load"]
-fn the_switch_to_tls_a_new_authority_and_the_way_back_cause_no_error() {
+fn enabling_rotating_and_disabling_tls_cause_no_error() {
     let cluster = Cluster::start();
     cluster.under_load(PLAIN, || {
         cluster.step("accept", "accept", "old", "old/ca.pem");
@@ -193,7 +193,7 @@ fn an_encrypted_cluster_replaces_a_node_moves_shards_and_is_backed_up() {
 }
 
 #[test]
-fn certs_adds_what_is_missing_and_never_replaces_a_key() {
+fn certs_adds_missing_files_and_never_replaces_a_key() {
     let nodes = Nodes::plan(Plan::new(2));
     let dir = nodes.dir();
     let read = |name: &str| fs::read_to_string(dir.join(name)).unwrap();

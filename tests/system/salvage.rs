@@ -202,7 +202,7 @@ fn data_of_earlier_releases_can_be_salvaged() {
 }
 
 #[test]
-fn what_cannot_be_salvaged_is_refused_by_name() {
+fn salvage_rejects_invalid_input_with_a_reason() {
     let one = released::V0_1.data();
     let other = released::V0_1.data();
     let [n1, n2] = ["n1", "n2"].map(|node| one.dir.path().join(node).join("data"));

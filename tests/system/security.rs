@@ -231,7 +231,7 @@ fn grpc(address: &str) {
 }
 
 #[test]
-fn over_tls_both_sides_are_who_they_should_be() {
+fn tls_authenticates_both_sides() {
     let dir = tempfile::tempdir().unwrap();
     let ours = Authority::new(dir.path(), "ours");
     let theirs = Authority::new(dir.path(), "theirs");

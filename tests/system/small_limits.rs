@@ -115,7 +115,7 @@ async fn histories_of_small_values_fit_the_node_with_the_least_memory() {
 
 #[tokio::test]
 #[ignore = "slow: fills three nodes"]
-async fn a_write_is_refused_at_once_when_the_smallest_node_is_full() {
+async fn a_write_fails_fast_when_the_smallest_node_is_full() {
     let cluster = simulated(|config| config.bounds.state_bytes = [0, LIMIT, 0][config.node as usize - 1]);
     let cluster = cluster.start().await.unwrap();
     let client = cluster.client().await.unwrap();
@@ -134,7 +134,7 @@ async fn a_write_is_refused_at_once_when_the_smallest_node_is_full() {
 }
 
 #[tokio::test]
-async fn histories_give_way_to_new_data() {
+async fn watch_histories_are_evicted_for_new_data() {
     let cluster = simulated(small).replicas(1).start().await.unwrap();
     let client = cluster.client().await.unwrap();
     let _watch = client.watch(prefix("other/"), WatchOptions::default()).await.unwrap();
@@ -233,7 +233,7 @@ async fn large_replies_to_transactions_arent_stored() {
 
 #[tokio::test]
 #[ignore = "slow: fills three nodes"]
-async fn a_full_store_says_that_a_lock_is_held_and_a_candidate_waits_for_room() {
+async fn a_full_store_reports_a_held_lock_and_a_candidate_waits() {
     let cluster = simulated(small).start().await.unwrap();
     let client = cluster.client().await.unwrap();
     let leader = client.campaign(b"chief", b"first", ClaimOptions::default()).await.unwrap();

@@ -314,7 +314,7 @@ async fn a_full_and_throttled_tenant_counts_once_reads_the_latest_and_sees_chang
 }
 
 #[tokio::test]
-async fn transfers_between_groups_take_no_room() {
+async fn transfers_between_groups_use_no_quota() {
     let (_cluster, client) = start(Tenant { max_keys: Some(25), ..shop() }).await;
     let routing = client.routing().await;
     let tags: &[String; 2] = Box::leak(Box::new([1, 2].map(|group| tests::key_of_group(&routing, group, 0))));

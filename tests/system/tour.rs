@@ -87,7 +87,7 @@ impl Drop for Presentation {
 
 #[test]
 #[ignore = "slow: kills leaders, and checks a history"]
-fn without_a_terminal_all_steps_run_whatever_the_variables_say() {
+fn without_a_terminal_all_steps_run_despite_variables() {
     let directory = tempfile::tempdir().unwrap();
     let variables = [("KVCTL_OUTPUT", "json"), ("KVCTL_CONSISTENCY", "stale")];
     let output = tour(directory.path()).envs(variables).output().unwrap();

@@ -61,7 +61,7 @@ async fn contend(builder: Builder) -> Vec<usize> {
 
 #[tokio::test]
 #[ignore = "slow: runs 24 clients"]
-async fn whoever_holds_no_lock_gets_a_turn_at_a_hot_key() {
+async fn clients_without_locks_get_a_turn_at_a_hot_key() {
     contend(on_processes()).await;
 }
 

@@ -477,7 +477,7 @@ async fn outlive_a_session(endpoint: &str) {
 
 #[test]
 #[ignore = "upgrade: builds the previous release"]
-fn expired_sessions_close_the_way_back_but_not_under_a_hold() {
+fn expired_sessions_prevent_rollback_except_under_a_hold() {
     let old = released::binaries(Profile::Dev).join("kvserver");
     let mut nodes = released_cluster(Plan { groups: 1, ..Plan::new(1) });
     let endpoints = nodes.endpoints();

@@ -242,7 +242,7 @@ async fn watchers_under_faults(seed: u64) {
 
 #[tokio::test]
 #[ignore = "slow: simulates four clusters under faults"]
-async fn p11_watchers_see_what_the_logs_say_under_faults_and_moves() {
+async fn p11_watchers_match_the_logs_under_faults_and_moves() {
     for seed in 1..=4 {
         watchers_under_faults(seed).await;
     }
@@ -250,7 +250,7 @@ async fn p11_watchers_see_what_the_logs_say_under_faults_and_moves() {
 
 /// In virtual time. A waiter that polled would take up to 1.5 s.
 #[tokio::test]
-async fn a_waiter_gets_a_released_lock_at_once() {
+async fn a_waiter_gets_a_released_lock_without_polling() {
     let cluster = TestCluster::builder().mode(Mode::Sim).seed(1).start().await.unwrap();
     let client = cluster.client().await.unwrap();
     let lock = async || client.lock(b"lock", client::ClaimOptions::default()).await.unwrap();

@@ -157,7 +157,7 @@ fn files_without_docs(tree: &Tree) -> Vec<String> {
 }
 
 #[test]
-fn every_file_opens_with_what_it_is_for() {
+fn every_file_begins_with_a_doc_comment() {
     assert_none(&files_without_docs(&the_tree()));
 }
 
@@ -427,7 +427,7 @@ fn scripts_without_property(tree: &Tree) -> Vec<String> {
 }
 
 #[test]
-fn every_golden_script_says_what_it_shows() {
+fn every_golden_script_states_its_property() {
     assert_none(&scripts_without_property(&the_tree()));
 }
 

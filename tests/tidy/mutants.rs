@@ -86,7 +86,7 @@ fn unmarked(tree: &Tree) -> Vec<String> {
 }
 
 #[test]
-fn only_who_asks_for_them_has_seeded_bugs() {
+fn seeded_bugs_are_opt_in() {
     let tree = the_tree();
     assert!(tree.files.get(LIST).is_some_and(|list| list.contains(" Canary ")));
     assert_none(&leaks(&tree));

@@ -79,7 +79,7 @@ def test_nothing_is_sent_without_trust_in_the_node(secure: Cluster, tls: Tls | N
     assert raised.value.outcome is Outcome.NOT_EXECUTED
 
 
-def test_malformed_credentials_are_refused_at_once(dead_address: str) -> None:
+def test_malformed_credentials_fail_early(dead_address: str) -> None:
     with pytest.raises(ValueError, match="both cert and key"):
         Tls(cert="shop.pem")
     with pytest.raises(ValueError, match="PEM"):
@@ -99,7 +99,7 @@ def test_pem_files_may_have_a_byte_order_mark_indentation_and_missing_line_break
         assert client.incr("cart/lenient") == 1
 
 
-def test_a_pem_file_that_cannot_work_is_named_at_once(secure: Cluster, tmp_path: Path) -> None:
+def test_an_unusable_pem_file_is_reported_early(secure: Cluster, tmp_path: Path) -> None:
     ca, cert, key, other = (
         secure.directory / "certs" / name for name in ("ca.pem", "shop.pem", "shop.key", "admin.key")
     )

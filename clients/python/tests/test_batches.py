@@ -155,7 +155,7 @@ def test_an_older_node_gets_single_calls(relay: Relay, relayed: Client, key: byt
     assert relayed.batch(Batch().get(key + b"absent").incr(key)) == [None, 4]
 
 
-def test_each_thread_gets_its_own_result_whatever_the_sizes(client: Client, key: bytes) -> None:
+def test_threads_with_mixed_sizes_get_their_own_results(client: Client, key: bytes) -> None:
     def work(number: int) -> None:
         own = key + bytes([number])
         value = b"x" * (8000 + number if number else 8 << 20)

@@ -19,7 +19,7 @@ def processes_in(directory: Path) -> list[str]:
     return [line for line in run("ps", "-Aww", "-o", "args").splitlines() if str(directory) in line]
 
 
-def test_the_version_is_that_of_the_programs(shared: Cluster) -> None:
+def test_the_version_matches_the_programs(shared: Cluster) -> None:
     assert synod.__version__ == importlib.metadata.version("synod-client")
     assert synod.__version__ in shared.kvctl("--version").split()
 

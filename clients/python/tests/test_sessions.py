@@ -195,7 +195,7 @@ def test_a_forked_child_has_its_own_sessions(dead_address: str) -> None:
 
 
 @pytest.mark.parametrize("consumer", ["blocking", "threads", "asyncio"])
-def test_a_consumer_frees_the_room_of_its_jobs(measured: Cluster, key: bytes, consumer: str) -> None:
+def test_consumed_jobs_free_their_memory(measured: Cluster, key: bytes, consumer: str) -> None:
     jobs = [key + b"%d" % number for number in range(24)]
 
     async def consume() -> None:

@@ -43,7 +43,7 @@ def throttled(pause_ms: int) -> Fault:
     return Fault(code="THROTTLED", metadata=(("grpc-retry-pushback-ms", str(pause_ms)),))
 
 
-def test_a_full_tenant_fails_at_once(
+def test_a_full_tenant_fails_without_retries(
     client: Client, shared: Cluster, key: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     set_tenants(shared, pb.Tenant(name="full", prefix=key, max_keys=0))
@@ -76,7 +76,7 @@ def test_limits_apply_to_each_operation_of_a_batch(client: Client, shared: Clust
     until(is_throttled)
 
 
-def test_a_throttled_write_waits_as_told_at_the_same_node(
+def test_a_throttled_write_retries_after_the_given_delay(
     relay: Relay, shared: Cluster, key: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     relay.faults.extend([throttled(700), throttled(30)])

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_spreadsheet_would_change_is_a_formula() {
+    fn ambiguous_fields_are_written_as_formulas() {
         let written = |text: &str| {
             let mut to = Vec::new();
             write_field(text, &mut to);

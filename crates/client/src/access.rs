@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn what_isnt_a_certificate_is_refused_before_any_connection() {
+    fn an_invalid_certificate_is_rejected_before_connecting() {
         let tls =
             |ca: &[u8]| Access { tls: Some(Tls { ca: ca.to_vec(), identity: None }), ..Access::default() };
         assert_eq!(tls(b"nothing").check().unwrap_err().kind, ErrorKind::Invalid);

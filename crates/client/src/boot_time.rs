@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_suspend_counts_at_once_and_ends_a_wait() {
+    async fn a_suspend_counts_as_elapsed_time_and_ends_a_wait() {
         let since = BootTime::now();
         let waiting = tokio::spawn(since.reaches_age(Duration::from_secs(9)));
         sleep(Duration::from_millis(1_010)).await;

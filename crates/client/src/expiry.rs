@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_to_live_is_rounded_up_and_bounded() {
+    fn a_ttl_is_rounded_up_and_bounded() {
         assert_eq!(millis(Duration::from_micros(1)), Ok(1));
         assert_eq!(millis(Duration::from_micros(1_001)), Ok(2));
         assert_eq!(millis(Duration::from_millis(TTL_MS_MAX)), Ok(TTL_MS_MAX));

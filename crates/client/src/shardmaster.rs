@@ -408,7 +408,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_a_node_vouches_for_is_not_executed() {
+    fn not_executed_needs_a_response_from_the_node() {
         let silent = refused("h:1", &Status::unavailable("the connection broke"));
         assert!(silent.lost);
         assert_eq!(silent.next, Next::Again);
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn who_isnt_let_in_may_be_by_another_node() {
+    fn an_authentication_failure_tries_another_node() {
         let out = refused("h:1", &Status::unauthenticated("a token is needed"));
         assert_eq!(out.next, Next::NotHere);
         assert!(!out.lost);

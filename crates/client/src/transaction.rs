@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_run_is_not_sent() {
+    fn invalid_transactions_are_rejected_locally() {
         let kind = |txn: Transaction| check(&Txn::from(txn).into()).unwrap_err().kind;
         assert_eq!(kind(Transaction::new()), ErrorKind::Invalid);
         let many = (0..4097).fold(Transaction::new(), |txn, n: u32| txn.get(n.to_string()));

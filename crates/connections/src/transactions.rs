@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_try_is_put_together_from_what_its_shards_say() {
+    fn an_attempt_is_assembled_from_shard_reports() {
         let list = list();
         let text = list.text();
         for part in [

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_stands_still_holds_up_nobody_and_lost_lines_are_counted() {
+    fn a_stalled_reader_blocks_no_writer_and_lost_lines_are_counted() {
         let (open, gate) = mpsc::channel();
         let written = Arc::new(Mutex::new(Vec::new()));
         let mut log = LogOutput::start(Gate(gate, written.clone())).unwrap();

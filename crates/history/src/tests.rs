@@ -117,7 +117,7 @@ fn histories_without_fault() {
 }
 
 #[test]
-fn what_nobody_knows_of_takes_effect_late_or_never() {
+fn an_unknown_write_takes_effect_late_or_never() {
     let lost = Operation::unknown(1, 1, TxnOp::Put { key: bytes("a"), value: bytes("x") });
     right(&history(&[lost.clone(), get((2, 5, 6), "a", ""), get((2, 7, 8), "a", "")]));
     right(&history(&[lost.clone(), get((2, 5, 6), "a", ""), get((2, 7, 8), "a", "x")]));

@@ -26,7 +26,7 @@ fn is_ordered(history: &History, what: &str) -> bool {
 }
 
 #[test]
-fn what_happened_one_by_one_can_be_ordered() {
+fn sequential_histories_are_linearizable() {
     for seed in 0..150 {
         let prng = &mut Prng::new(seed);
         let kind = *prng.pick(&[Kind::Registers, Kind::Transactions, Kind::Bank]);

@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_is_reported_with_what_it_lacks() {
+    fn a_group_report_lists_missing_slots() {
         let about = |end, heard_end, missing: &[(u64, u64)]| {
             let missing = missing.iter().map(|(start, end)| Slot(*start)..Slot(*end)).collect();
             let nodes = vec![NodeId(3)];

@@ -476,7 +476,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_a_client_encodes_is_read(request in any_request()) {
+        fn encoded_requests_round_trip(request in any_request()) {
             let bytes = codec::encode(&request);
             prop_assert_eq!(codec::encode(&Request::read(&bytes).unwrap()), bytes);
         }

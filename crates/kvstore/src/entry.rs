@@ -147,7 +147,7 @@ mod tests {
     use crate::command::{Op, Request, is_group_request};
 
     #[test]
-    fn a_group_request_and_a_request_are_told_apart_by_the_first_byte() {
+    fn the_first_byte_identifies_a_group_request() {
         let command = HandoffCommand::Freeze { shard: ShardId(3), epoch: Epoch(2), staged: 7 }.into();
         let request = GroupRequest { client: ClientId(9), sequence: Sequence(1), command };
         let bytes = request.encode();

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_recording_makes_room() {
+    fn the_oldest_recording_is_evicted() {
         let worlds = Worlds::default();
         let added: Vec<String> = (0..=WORLDS_MAX).map(|_| worlds.add(opened(3)).world).collect();
         assert!(worlds.get(&added[0]).is_none());

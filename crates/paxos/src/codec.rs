@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_far_above_what_is_there_is_refused_before_it_takes_memory() {
+    fn an_excessive_length_is_rejected_before_allocation() {
         let mut bytes = vec![252];
         bytes.extend_from_slice(&(DECODE_BYTES_MAX as u32 - 100).to_le_bytes());
         let Err(CodecError::Malformed(reason)) = decode::<Vec<u8>>(&bytes) else {

@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_lost_checkpoint_held_may_be_gone() {
+    fn slots_of_a_lost_checkpoint_may_be_missing() {
         let slot = FIRST_SLOT;
         let ballot = ballot(3, OTHER);
         let mut durable = Durable::default();
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_learnt_and_dropped_before_it_is_applied_is_noticed() {
+    fn a_chosen_entry_dropped_before_apply_is_detected() {
         let mut watched = Watched::new();
         let writes = vec![Write::Chosen { slot: FIRST_SLOT, entry: Entry::Batch(8) }];
         assert_eq!(watched.check_step(&Input::Start, &Output { writes, ..Output::default() }), Some("P0"));

@@ -449,7 +449,7 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn what_refuses_to_go_past_the_cache_goes_through_it() {
+    fn refused_direct_writes_fall_back_to_the_page_cache() {
         let dir = tempfile::tempdir().unwrap();
         let file =
             OpenOptions::new().read(true).write(true).create_new(true).open(dir.path().join("a")).unwrap();
@@ -469,7 +469,7 @@ mod tests {
     /// Reads start at any offset and may cross the end of a file whose size isn't a multiple of the page
     /// size.
     #[test]
-    fn large_reads_find_what_small_ones_do() {
+    fn reads_of_any_size_and_offset_are_correct() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealFs.create(&dir.path().join("a")).unwrap();
         let bytes: Vec<u8> = (0..DIRECT_BYTES * 3 + 777).map(|at| (at / 251) as u8).collect();

@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn a_life_that_is_over_leaves_nothing_to_the_next() {
+    fn a_new_generation_inherits_nothing() {
         let replayed =
             replayed(&[(1, hosted()), (1, vote(9)), (1, LogRecord::Dropped), (2, hosted()), (2, vote(1))]);
         assert!(replayed.instances.is_hosted((GROUP, Generation(2))));
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_old_segment_says_of_a_life_that_is_over_does_not_count() {
+    fn records_of_a_dropped_generation_are_ignored() {
         let replayed = replayed(&[(4, LogRecord::Dropped), (3, hosted()), (3, vote(9))]);
         assert_eq!(replayed.instances.hosted, BTreeMap::new());
         assert_eq!(replayed.groups[&(GROUP, Generation(3))].durable.promised, Ballot::ZERO);
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn who_joins_again_has_its_promise_and_no_votes_of_before() {
+    fn a_rejoining_replica_keeps_its_promise_but_no_old_votes() {
         let instance = (GROUP, Generation(1));
         let away = replayed(&[(1, hosted()), (1, vote(9)), (1, left(20, 9))]);
         assert!(!away.instances.is_hosted(instance));

@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_is_what_the_chosen_entries_make() {
+    fn a_state_must_match_the_chosen_entries() {
         let mut checker = checker();
         for node in [1, 2] {
             assert_eq!(property(checker.voted(NodeId(node), Slot(1), ballot(1), &entry("x"))), None);
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_sees_what_was_acknowledged_before_it() {
+    fn a_read_must_see_acknowledged_writes() {
         let mut checker = checker();
         checker.acknowledge(Slot(3));
         let floor = checker.acknowledged_end();

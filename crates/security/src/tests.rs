@@ -147,7 +147,7 @@ async fn open_connections_end_with_the_trust_in_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn plain_connections_and_those_of_removed_nodes_end() {
+async fn plaintext_and_removed_peers_are_disconnected() {
     let authority = authority();
     let [mut one, mut two] = [1, 2].map(|id| Node::new(id, &authority, Mode::Accept));
     let (dialed, accepted) = one.dial(&two).await.unwrap();

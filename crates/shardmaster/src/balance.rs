@@ -167,7 +167,7 @@ mod tests {
         }
 
         #[test]
-        fn joins_and_leaves_from_an_even_start_change_only_what_they_must(
+        fn joins_and_leaves_from_an_even_start_move_the_fewest_shards(
             shards in 1_usize..300,
             first in 1_u32..9,
             steps in prop::collection::vec((any::<bool>(), 1_u32..12), 1..12),

@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_test_that_returns_an_error_shows_is_in_words() {
+    fn debug_output_of_an_error_is_its_message() {
         let error = Error::NoSuchNode { node: 4, nodes: vec![1] };
         assert_eq!(format!("{error:?}"), "there is no node 4; the nodes are [1]");
     }

@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_add_up_and_what_is_taken_away_leaves_the_others() {
+    fn faults_combine_and_heal_independently() {
         let cut = FaultKind::Partition([1].into(), [2, 3].into());
         let mut faults = in_force(&[cut.clone(), FaultKind::Partition([1].into(), [3].into())]);
         assert!(!is_reachable(&faults, 1, 2));

@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn who_leads_is_followed_by_a_majority() {
+    fn a_leader_needs_a_reachable_majority() {
         let cut_off = replica("leader", 1, 7, "a");
         let two = view(&[cut_off.clone(), replica("leader", 2, 7, "a"), replica("follower", 2, 7, "a")]);
         assert_eq!(two.leader(1), Some(2), "the other one doesn't know yet");
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn p5_another_state_at_the_same_end_is_told() {
+    fn p5_diverged_states_are_reported() {
         let a = replica("leader", 1, 7, "aa");
         let b = replica("follower", 1, 6, "bb");
         assert_eq!(view(&[a.clone(), b.clone()]).diverged(), None);

@@ -26,7 +26,7 @@ fn sending_before_the_sync_takes_back_a_promise() {
 }
 
 #[test]
-fn sending_before_the_sync_loses_what_is_chosen() {
+fn sending_before_the_sync_loses_a_chosen_value() {
     found("recovery", Bug::SendsBeforeSync, P6);
 }
 
@@ -53,7 +53,7 @@ fn an_assertion_of_the_replica_becomes_a_counterexample() {
 }
 
 #[test]
-fn votes_lost_at_a_restart_lose_what_is_chosen() {
+fn votes_lost_at_a_restart_lose_a_chosen_value() {
     let trace = found("recovery", Bug::VotesLostAtRestart, P6);
     assert!(trace.contains("crash, restart"), "{trace}");
 }
@@ -71,7 +71,7 @@ fn a_bug_that_needs_a_crash_is_not_seen_without_one() {
 }
 
 #[test]
-fn a_log_that_is_trimmed_before_the_checkpoint_loses_what_is_chosen() {
+fn trimming_before_the_checkpoint_loses_a_chosen_value() {
     found("snapshot", Bug::TrimsAhead, P6);
 }
 

@@ -32,7 +32,7 @@ fn a_copy_that_never_agrees_is_moved_forever() {
 }
 
 #[test]
-fn a_release_without_its_epoch_loses_what_came_back() {
+fn a_release_without_its_epoch_loses_a_returned_shard() {
     let trace = found(Kind::Handoff, &with(of_one(), Bug::ReleasesAnyCopy), P9);
     assert!(trace.contains("g1 <- m Release shard 0 e2"), "{trace}");
 }
@@ -50,7 +50,7 @@ fn a_refusal_is_no_answer() {
 }
 
 #[test]
-fn what_a_frozen_copy_answers_is_lost() {
+fn a_frozen_copy_that_serves_loses_writes() {
     found(Kind::Handoff, &with(of_one(), Bug::FrozenAnswers), P9);
 }
 

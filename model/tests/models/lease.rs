@@ -26,7 +26,7 @@ fn no_lease_outlives_the_grants_that_it_relies_on() {
 }
 
 #[test]
-fn a_node_that_restarts_keeps_what_it_granted() {
+fn a_lease_grant_survives_a_restart() {
     exhaust(Kind::Lease, &Bounds { ticks: 2, crashes: [0, 1, 0], ..worst() });
 }
 
@@ -36,7 +36,7 @@ fn leadership_goes_over_before_the_lease_ends() {
 }
 
 #[test]
-fn a_leader_slower_than_the_bound_answers_what_is_stale() {
+fn a_leader_slower_than_the_bound_serves_stale_reads() {
     let slower = Bounds { rates: [&[SLOW - 1], &[FAST], &[FAST]], ..worst() };
     let trace = found(Kind::Lease, &slower, P7_LEASE);
     assert!(trace.contains("acknowledged below"), "{trace}");
@@ -49,7 +49,7 @@ fn followers_faster_than_the_bound_elect_beside_a_lease() {
 }
 
 #[test]
-fn drift_that_is_not_counted_answers_what_is_stale() {
+fn ignoring_drift_causes_stale_reads() {
     found(Kind::Lease, &with(worst(), Bug::DriftIgnored), P7_LEASE);
 }
 
@@ -77,7 +77,7 @@ fn a_vote_right_after_a_restart_breaks_the_lease_granted_before_it() {
 }
 
 #[test]
-fn a_read_before_the_barrier_misses_what_an_earlier_leader_acknowledged() {
+fn a_read_before_the_barrier_misses_acknowledged_writes() {
     let bounds = Bounds { ticks: 2, proposals: [1, 0, 0], reads: [0, 1, 0], ..worst() };
     found(Kind::Lease, &with(bounds, Bug::NoBarrier), P7_ROUND);
 }

@@ -12,7 +12,7 @@ fn explains(ops: &[Operation], calls: &[Call], before_snapshot: Set, snapshot: [
 }
 
 #[test]
-fn a_snapshot_with_a_write_needs_what_was_seen_before_it() {
+fn a_snapshot_with_a_write_includes_its_predecessors() {
     let ops = [Operation::Append(0), Operation::Get(0), Operation::Append(1)];
     let calls = |seen| [call(0, None), call(0, Some(seen)), call(0b10, Some(""))];
     assert!(explains(&ops, &calls(""), 0, ["", "2"]));

@@ -81,7 +81,7 @@ fn a_stranger_that_acknowledges_lets_a_decision_be_forgotten() {
 
 #[test]
 #[ignore = "slow: visits many states"]
-fn a_stranger_that_aborts_what_it_does_not_know_undoes_a_half() {
+fn aborting_an_unknown_transaction_breaks_atomicity() {
     found(moving(), Bug::StrangerAborts, SERIAL);
 }
 
@@ -103,7 +103,7 @@ fn a_refused_attempt_in_the_session_table_keeps_the_next_one_out() {
 }
 
 #[test]
-fn a_refused_attempt_in_the_session_table_is_told_to_the_client() {
+fn a_conflict_stored_in_the_session_table_reaches_the_client() {
     found(one(), Bug::ConflictRecorded, P0);
 }
 

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_is_read() {
+    fn a_corpus_round_trips() {
         for bytes in [&b""[..], b"a", &[0; 7], &[0; 8], &[1, 2, 2, 0xff], &[7; 1000]] {
             assert_eq!(bytes_of(&hex_of(bytes)).as_deref(), Some(bytes));
         }

@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_life_stands_still_goes_on_and_ends_at_once() {
+    async fn a_lifetime_pauses_resumes_and_ends() {
         let life = Lifetime::new();
         let count = counting(&life);
         let passes = async |ms| {

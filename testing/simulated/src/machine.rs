@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_life_synced_is_there_in_the_next_and_its_own_handles_are_dead() {
+    async fn synced_data_survives_a_restart_but_handles_do_not() {
         let machine = machine(1).await;
         let path = Path::new("/data/file");
         let first = alive(&machine);

@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_sent_arrives_in_order_and_takes_its_time() {
+    async fn frames_arrive_in_order_after_a_delay() {
         let (_, pipe, mut reader) = pipe(1);
         for byte in 0..50 {
             pipe.send(frame(byte, 1));
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_sends_too_much_waits_until_it_is_read_or_nobody_reads() {
+    async fn a_full_pipe_blocks_until_it_is_read_or_closed() {
         let (_, pipe, mut reader) = pipe(1);
         let room = async |pipe: &Pipe| poll_fn(|context| pipe.poll_room(context)).await;
         assert!(room(&pipe).await);
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_sent_before_a_death_may_arrive_and_nothing_else() {
+    async fn only_frames_sent_before_a_crash_may_arrive() {
         let mut arrived = std::collections::BTreeSet::new();
         for seed in 0..40 {
             let (net, pipe, mut reader) = pipe(seed);

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_world_begins_at_a_tick_whatever_the_clock_shows() {
+    async fn a_world_always_begins_at_a_tick() {
         let start = Instant::now();
         for nanos in [0, 1, 2, 499_999, 500_000, 999_999] {
             tokio::time::advance(Duration::from_nanos(nanos)).await;

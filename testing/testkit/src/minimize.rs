@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_failure_needs_is_left() {
+    fn a_failing_plan_shrinks_to_its_minimum() {
         let mut found = 0;
         for plan in (0..50).map(draw).filter(loses_an_append) {
             let smallest = minimize(&plan, loses_an_append);

@@ -42,7 +42,7 @@ pub(crate) fn compare(before: &Value, now: &Value, at: &str, lost: &mut Vec<Stri
 }
 
 #[test]
-fn what_is_gone_or_different_is_noticed_and_more_is_not() {
+fn removed_or_retyped_fields_are_detected_but_additions_pass() {
     let json = |text: &str| of(&serde_json::from_str(text).unwrap());
     let before = json(r#"{"a":1,"b":[{"c":"x"}],"d":null,"e":[],"f":true}"#);
     let lost = |now: &str| {

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn every_change_of_a_time_to_live_that_may_be_lost_is_listed() {
+    fn possibly_lost_ttl_changes_are_listed() {
         let old = |ttl_ms| Some((7, ttl_ms));
         let cases = [
             ("persisted, then expired", [old(None), None], Some(Removed)),

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_entries_make_room() {
+    fn the_oldest_entries_are_evicted() {
         for (limit, budget) in [(350_000, usize::MAX), (usize::MAX, 350_000)] {
             let mut cache = Cache::new(limit, Budget::new(budget).reserve());
             for key in 0..9 {

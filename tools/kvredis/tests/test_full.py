@@ -124,7 +124,7 @@ def test_new_consumers_drain_a_full_tenant(client, remote, limit, resource, dele
     assert remote("XPENDING jobs workers")[0] == 0
 
 
-def test_neither_producers_nor_readers_use_up_the_room_for_claims(client, limit):
+def test_producers_and_readers_leave_space_for_claims(client, limit):
     assert client("XGROUP CREATE jobs workers 0 MKSTREAM") == "OK"
     fill(client, "stream", "jobs", [b"job"] * 50)
     limit(*LIMITS["size"])

@@ -105,7 +105,7 @@ def test_values_above_the_memory_are_counted_and_deleted(start):
     assert client("DEL", *keys) == 35
 
 
-def test_a_reply_of_sixty_megabytes_is_read_at_once(client):
+def test_one_transaction_reads_sixty_megabytes(client):
     fill(client, 60)
     assert client.multi("INCR reads", ("MGET", *range(60))) == [1, [bytes(MIB - 1) + b"x"] * 60]
     assert client("DEL", *range(60)) == 60

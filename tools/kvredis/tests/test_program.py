@@ -22,7 +22,7 @@ os.execv(sys.argv[1], sys.argv[1:])
 """
 
 
-def test_the_how_to_page_shows_what_the_demo_does(stack, tmp_path):
+def test_the_how_to_page_matches_the_demo(stack, tmp_path):
     command = [KVREDIS, "--demo", KVREDIS.with_name("kvctl"), "--listen", f"{HOST}:0", "--reply-timeout", PATIENT]
     command += ["--", "--base-port", "0", "--no-console"]
     # The shell must not write to the developer's history.

@@ -60,7 +60,7 @@ def start(users, root, stack):
     return lambda *flags, **more: stack.enter_context(start_gateway(users.cluster.endpoints, *flags, **own, **more))
 
 
-def test_the_gateway_lends_its_credentials_only_if_told_to(start, client, users):
+def test_the_gateway_shares_its_credentials_only_on_request(start, client, users):
     assert client.pipeline("GET a", "HELLO 3", "EVAL return 0") == [Refusal("NOAUTH")] * 3
     assert client.pipeline("AUTH admin wrong", "GET a") == [Refusal("WRONGPASS"), Refusal("NOAUTH")]
     replies = client.pipeline(("HELLO", 2, "AUTH", "admin", users.token("ann")), "GET a", "RESET", "GET own")

@@ -79,7 +79,7 @@ def small(start_cluster, stack, monkeypatch, tmp_path):
     return gateway
 
 
-def test_finished_jobs_give_their_room_back(small):
+def test_finished_jobs_free_their_space(small):
     def work(worker):
         client = small.connect()
         for job in range(300):
@@ -91,7 +91,7 @@ def test_finished_jobs_give_their_room_back(small):
         list(pool.map(work, range(16)))
 
 
-def test_a_full_cluster_can_be_emptied_and_has_room_at_once(small):
+def test_a_full_cluster_accepts_writes_right_after_deletes(small):
     client, subscriber = small.connect(), small.connect()
     client("SADD", "set", *range(2000))
     for size in (100_000, 1000, 10):

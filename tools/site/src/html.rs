@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn anchors_are_those_of_github() {
+    fn anchors_match_github() {
         let html = from_markdown("a.html", "# 5. Why `P4`, a_b & *x-y*?\n## Größe\n## Größe\n");
         for id in ["5-why-p4-a_b--x-y", "größe", "größe-1"] {
             assert!(html.contains(&format!(" id=\"{id}\"")), "{id} in {html}");

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_tells_its_format() {
+    fn the_format_is_detected() {
         check(r#"{"key":"a","value":"b"}"#, "-", Some((Format::Jsonl, Layout::Lines)));
         check(r#"{"header":{},"kvs":[{"key":"YQ=="}]}"#, "-", Some((Format::Etcd, Layout::Document)));
         check(r#"{"header":{}}"#, "-", Some((Format::Etcd, Layout::Document)));
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_user_names_is_believed() {
+    fn an_explicit_format_overrides_detection() {
         let requested = |format| recognize(b"a,b\tc", Some(format), None, 1 << 20).unwrap();
         assert_eq!(requested(Format::Csv), (Format::Csv, Layout::Table));
         assert_eq!(requested(Format::Tsv), (Format::Tsv, Layout::Lines));

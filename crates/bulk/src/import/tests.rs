@@ -320,7 +320,7 @@ fn a_syntax_error_is_named_with_its_line() {
 }
 
 #[test]
-fn a_time_to_live_may_be_null_or_a_whole_float() {
+fn a_ttl_may_be_null_or_a_whole_float() {
     let record = |ttl_ms: &str| format!(r#"{{"key":"a","value":"1","ttl_ms":{ttl_ms}}}"#);
     accepts("-", &record("null"), &[("a", "1")], "");
     for ttl_ms in ["6000000.0", "6e6", "\"6000000.0\""] {

@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_denial_by_who_is_not_believed_to_lead_changes_nothing() {
+    fn a_denial_from_a_non_leader_is_ignored() {
         let mut router = router();
         router.set_leader(G1, NodeId(2));
         assert!(!router.deny(G1, NodeId(1)));
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn two_who_name_each_other_are_not_followed_for_ever() {
+    fn a_cycle_of_leader_hints_is_bounded() {
         let mut router = router();
         let mut followed = 0;
         let mut node = 1;

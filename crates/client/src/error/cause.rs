@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_has_exactly_its_own_cause_whatever_the_node_wrote() {
+    fn an_error_matches_only_its_own_cause() {
         let all = [
             Cause::AnotherCluster,
             Cause::OldRelease,

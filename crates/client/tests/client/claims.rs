@@ -148,7 +148,7 @@ async fn a_lock_whose_answer_comes_late_is_renewed_before_it_is_used() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_gives_up_waiting_leaves_no_lock_behind() {
+async fn a_cancelled_waiter_leaves_no_lock() {
     let fake = Fake::in_memory(1);
     let client = fake.client().await;
     fake.script(1, &[Act::AnswerAfter(Duration::from_millis(300))]);
@@ -158,7 +158,7 @@ async fn who_gives_up_waiting_leaves_no_lock_behind() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_value_tells_who_leads() {
+async fn the_election_key_names_the_leader() {
     let fake = Fake::in_memory(1);
     let one = fake.client().await;
     let other = fake.client().await;
@@ -169,7 +169,7 @@ async fn the_value_tells_who_leads() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiting_goes_on_during_an_outage_and_ends_at_once_if_it_is_useless() {
+async fn a_waiter_survives_an_outage_but_rejects_an_invalid_ttl() {
     let fake = Fake::in_memory(1);
     let one = fake.client().await;
     let other = fake.client().await;
@@ -261,7 +261,7 @@ async fn a_holder_does_not_wait_for_a_renewal_that_is_answered_too_late() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_claim_of_the_maximum_size_waits_for_room() {
+async fn a_claim_of_the_maximum_size_waits_for_free_space() {
     let fake = Fake::in_memory(1);
     let client = fake.client().await;
     fake.script(1, &[Act::Refuse(Code::TooLarge)]);

@@ -35,7 +35,7 @@ async fn an_answer_that_never_comes_is_asked_for_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn late_and_double_answers_are_for_nobody() {
+async fn late_and_duplicate_responses_are_ignored() {
     let fake = Fake::in_memory(1);
     let options = ClientOptions {
         silence: Duration::from_millis(60),
@@ -159,7 +159,7 @@ async fn closing_acknowledges_and_cancels() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_slept_past_the_memory_of_the_session_goes_on() {
+async fn an_expired_session_retries_with_the_same_sequence() {
     let fake = Fake::in_memory(1);
     let session = Some((ClientId(77), Sequence(5)));
     let client = Client::connect(ClientOptions { session, ..fake.options() }).await.unwrap();

@@ -137,7 +137,7 @@ async fn no_leader_until_the_deadline_is_not_executed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_reachable_is_unavailable() {
+async fn an_unreachable_cluster_is_unavailable() {
     let fake = Fake::in_memory(1);
     let client = Client::connect(short(&fake)).await.unwrap();
     (1..=3).for_each(|node| fake.kill(node));
@@ -146,7 +146,7 @@ async fn nobody_reachable_is_unavailable() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_try_leaves_the_outcome_unknown_whatever_comes_after() {
+async fn a_lost_attempt_stays_unknown_after_later_refusals() {
     let fake = Fake::in_memory(1);
     let options = ClientOptions { attempt_timeout: Duration::from_millis(100), ..short(&fake) };
     let client = Client::connect(options).await.unwrap();

@@ -8,7 +8,7 @@ use paxos::ids::GroupId;
 use tokio::time::Instant;
 
 #[tokio::test(start_paused = true)]
-async fn a_redirect_to_the_new_owner_is_followed_at_once() {
+async fn a_redirect_is_followed_without_backoff() {
     let fake = Fake::in_memory(2);
     let client = fake.client().await;
     let key = key_of(0);
@@ -211,7 +211,7 @@ async fn a_group_that_joins_is_found() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shardmaster_that_nobody_reaches_was_asked_for_nothing() {
+async fn an_unreachable_shardmaster_means_not_executed() {
     let fake = Fake::in_memory(1);
     let options = ClientOptions { timeout: Duration::from_millis(300), ..fake.options() };
     let client = Client::connect(options).await.unwrap();

@@ -8,7 +8,7 @@ use fakecluster::{Fake, SHARDS};
 use paxos::ids::{GroupId, NodeId};
 
 #[tokio::test(start_paused = true)]
-async fn each_operation_does_what_it_says() {
+async fn basic_operations_return_their_results() {
     let fake = Fake::in_memory(2);
     let client = fake.client().await;
     assert_eq!(client.get(b"k", Consistency::Linearizable).await.unwrap(), None);
@@ -31,7 +31,7 @@ async fn each_operation_does_what_it_says() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_executed_without_a_change_says_so() {
+async fn a_failed_cas_or_incr_counts_as_executed() {
     let fake = Fake::in_memory(1);
     let client = fake.client().await;
     let put = client.put(b"k", b"text").await.unwrap();
@@ -126,7 +126,7 @@ async fn a_hint_is_followed_and_remembered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_name_each_other_are_left_for_who_really_leads() {
+async fn the_client_finds_the_leader_despite_cyclic_hints() {
     let fake = Fake::in_memory(1);
     let client = fake.client().await;
     fake.world.hints.lock().extend([(1, 2), (2, 1)]);

@@ -67,7 +67,7 @@ async fn an_operation_that_cannot_be_done_is_named() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_try_that_gave_way_is_repeated_bit_for_bit_soon() {
+async fn a_conflict_is_retried_soon_with_the_same_bytes() {
     let fake = Fake::in_memory(2);
     let client = fake.client().await;
     let home = shard_of(b"n", SHARDS);
@@ -127,7 +127,7 @@ async fn a_transaction_follows_its_home_shard() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_gives_way_until_the_deadline_was_not_executed() {
+async fn conflicts_until_the_deadline_mean_not_executed() {
     let fake = Fake::in_memory(1);
     let options = ClientOptions { timeout: Duration::from_millis(200), ..fake.options() };
     let client = Client::connect(options).await.unwrap();
@@ -157,7 +157,7 @@ async fn a_try_that_would_not_end_in_time_is_not_begun() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_gives_way_after_a_lost_try_is_unknown() {
+async fn a_conflict_after_a_lost_write_is_unknown() {
     let fake = Fake::in_memory(1);
     let options = ClientOptions { timeout: Duration::from_millis(200), ..fake.options() };
     let client = Client::connect(options).await.unwrap();
@@ -173,7 +173,7 @@ async fn who_gives_way_after_a_lost_try_is_unknown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_transaction_acknowledges_what_was_answered_at_its_home() {
+async fn a_transaction_acknowledges_earlier_replies() {
     let fake = Fake::in_memory(1);
     let client = fake.client().await;
     for _ in 0..3 {

@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_home_keeps_what_was_written() {
+    fn a_demo_directory_keeps_its_data() {
         let _alone = crate::launcher::DESCRIPTORS.blocking_lock();
         let directory = tempfile::tempdir().unwrap();
         let home = DemoDirectory::open(directory.path()).unwrap();

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn files_tell_the_state_without_a_process_table() {
+    async fn process_state_is_read_from_files() {
         let _alone = crate::launcher::DESCRIPTORS.lock().await;
         let directory = tempfile::tempdir().unwrap();
         let config = directory.path().join("node.toml");

@@ -199,7 +199,7 @@ fn a_value_outside_its_bounds_is_refused() {
 }
 
 #[test]
-fn what_doesnt_fit_together_is_refused() {
+fn inconsistent_settings_are_rejected() {
     assert_eq!(refusal(&with("shards = 2\ngroups = 3")), "node.toml: groups: 3 groups can't share 2 shards");
     let late = refusal(&section("[timing]\nheartbeat = \"10s\""));
     assert_eq!(late, "node.toml: timing: limits: heartbeat must be shorter than check_quorum");
@@ -212,7 +212,7 @@ fn what_doesnt_fit_together_is_refused() {
 }
 
 #[test]
-fn what_is_missing_is_named() {
+fn missing_settings_are_named() {
     assert!(refusal("").contains("node.toml: node: is missing"));
     assert!(refusal("node = 1").contains("data_dir: is missing"));
     assert!(refusal("node = 1\ndata_dir = \"d\"").contains("nodes: is missing"));

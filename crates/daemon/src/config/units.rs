@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lacks_a_number_or_a_unit_is_refused() {
+    fn malformed_times_and_sizes_are_rejected() {
         for text in ["", "5", "ms", "5 parsecs", "-1s", "5mib"] {
             assert!(parse_time(text).is_err(), "{text:?}");
             assert!(parse_size(text).is_err(), "{text:?}");
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_is_read_back() {
+    fn times_and_sizes_round_trip() {
         for value in [0, 1, 999, 1000, 50_000, 1 << 20, 3 << 30, 3_600_000_000] {
             assert_eq!(parse_time(&show_time(value)), Ok(value));
             assert_eq!(parse_size(&show_size(value)), Ok(value));

@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_wait_for_room_of_their_connection_and_of_the_node() {
+    async fn responses_wait_for_connection_and_node_capacity() {
         let connections = Arc::new(Connections::new(9, 4 * MIB));
         let backlog = Backlog::new(4 * MIB, connections.clone());
         let open = || Some(connections.enter().unwrap().connection);

@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_connection_that_was_idle_the_longest_makes_room() {
+    async fn the_longest_idle_connection_is_evicted() {
         let connections = Connections::new(3, 1 << 20);
         let busy = enter(&connections);
         let first = enter(&connections);
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_takes_nothing_while_answers_wait_is_closed() {
+    async fn a_stalled_reader_is_disconnected() {
         let connections = Connections::new(3, 1 << 20);
         let idle = enter(&connections);
         let slow = enter(&connections);

@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_says_who_comes_and_who_goes() {
+    fn a_change_lists_old_and_new_members() {
         let group = |group, desired: &[u32], settled| GroupMembers {
             group,
             voters: vec![1, 2, 3],

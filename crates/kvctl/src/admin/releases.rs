@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_marked_node_closes_the_way_back_and_the_last_decision_counts() {
+    fn one_marked_node_prevents_rollback_and_the_last_decision_wins() {
         let fresh = Upgrade { formats: 11, formats_in_use: 10, can_go_back: true, ..Upgrade::default() };
         let marked = Upgrade { formats_in_use: 11, can_go_back: false, decision: 2, ..fresh.clone() };
         let held = Upgrade { held: true, decision: 1, ..fresh };
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newer_of_two_releases_with_the_same_formats_names_the_way_back() {
+    fn the_newer_release_with_equal_formats_sets_the_rollback() {
         let marked = Upgrade { formats: 11, formats_in_use: 11, ..Upgrade::default() };
         let older = Upgrade { previous_release: "0.4.0".to_owned(), ..marked.clone() };
         let newer = Upgrade { previous_release: "0.5.0".to_owned(), can_go_back: true, ..marked };

@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn notes_say_what_is_uncertain_about_a_write() {
+    fn notes_describe_possible_retries_of_a_write() {
         let place = LogPosition { group: 1, slot: 7 };
         let single = LastWrite { attempts: vec![7], ..LastWrite::default() };
         assert!(retry_notes(place, &single, &[]).is_empty());

@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_names_what_changes_and_what_would_stop() {
+    fn a_drain_lists_transfers_and_risks() {
         let all = leaders(&[(0, 1, 3), (1, 1, 3), (2, 2, 3), (3, 3, 3)], &[]);
         let transfers = all.transfers(1, true);
         assert_eq!(
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_never_runs_without_the_node_is_told_from_one_that_soon_will() {
+    fn drain_obstacles_are_permanent_or_temporary() {
         let pair = leaders(&[(1, 2, 2)], &[]);
         let risks = pair.before_stop(1);
         assert_eq!(texts(&risks), ["group 1 would lose its majority without n1 (it has 2 replicas)"]);

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_cannot_change_what_exists() {
+    fn flags_cannot_change_an_existing_cluster() {
         let directory = tempfile::tempdir().unwrap();
         let home = DemoDirectory::open(directory.path()).unwrap();
         plan(&home, &args(Some(3))).unwrap();

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn quotes_keep_what_they_hold() {
+    fn quotes_preserve_their_content() {
         check("put 'a b;c' \"d \\\"e\\\" \\n\"", &[&["put", "a b;c", "d \"e\" \\n"]]);
         check("put k ''", &[&["put", "k", ""]]);
         check(r"put a\ b\;c d'e'f", &[&["put", "a b;c", "def"]]);

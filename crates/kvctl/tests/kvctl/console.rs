@@ -320,7 +320,7 @@ fn a_recording_is_written_and_opened() {
 }
 
 #[test]
-fn what_cannot_be_opened_is_named() {
+fn unusable_inputs_are_reported() {
     let cluster = Fake::start(1);
     let directory = tempfile::tempdir().unwrap();
     let at = |name: &str| directory.path().join(name).to_string_lossy().into_owned();

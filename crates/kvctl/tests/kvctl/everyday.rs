@@ -88,7 +88,7 @@ fn hours_left(cluster: &Fake, key: &str) -> Option<u64> {
 }
 
 #[test]
-fn cas_and_mput_set_a_time_to_live_only_when_they_write() {
+fn cas_and_mput_set_a_ttl_only_when_they_write() {
     let cluster = Fake::start(2);
     assert_eq!(run(&cluster, &["cas", "--absent", "k", "me", "--ttl", "23h30m"]).1, "2 bytes\n");
     assert_eq!(hours_left(&cluster, "k"), Some(24));
@@ -107,7 +107,7 @@ fn cas_and_mput_set_a_time_to_live_only_when_they_write() {
 }
 
 #[test]
-fn a_counter_gets_a_time_to_live_once() {
+fn a_counter_gets_a_ttl_once() {
     let cluster = Fake::start(1);
     assert_eq!(run(&cluster, &["incr", "new", "--ttl", "1.5h"]).1, "1\n");
     assert_eq!(run(&cluster, &["incr", "new", "5", "--ttl", "1d"]).1, "6\n");
@@ -153,7 +153,7 @@ fn other_stores_commands_work_or_are_explained() {
 }
 
 #[test]
-fn exit_codes_tell_what_happened() {
+fn exit_codes_identify_the_failure() {
     let cluster = Fake::start(1);
     let (code, stdout, stderr) = run(&cluster, &["get", "a"]);
     assert_eq!((code, stdout.as_str(), stderr.as_str()), (3, "", "error[NOT_FOUND]: \"a\" is absent\n"));
@@ -178,7 +178,7 @@ fn exit_codes_tell_what_happened() {
 }
 
 #[test]
-fn what_is_exported_is_imported_byte_for_byte() {
+fn export_and_import_round_trip() {
     let cluster = Fake::start(2);
     run(&cluster, &["put", "text", "a\tb\\n\n\r é"]);
     run_with(&cluster, &["put", "binary", "-"], &[0, 255, 9, 10, 13, 92]);

@@ -88,7 +88,7 @@ fn dumps_and_tables_of_other_programs_are_read() {
 }
 
 #[test]
-fn what_kvctl_prints_as_json_can_be_imported() {
+fn json_output_can_be_imported() {
     let source = Fake::start(1);
     assert_eq!(run_with(&source, &["import", "-"], RECORDS.as_bytes()).0, 0);
     let json = |args: &[&str]| run(&source, &[&["-o", "json"], args].concat()).1;
@@ -129,7 +129,7 @@ fn a_table_for_spreadsheets_comes_back_as_it_was() {
 }
 
 #[test]
-fn what_is_no_record_is_named_before_anything_is_written() {
+fn malformed_files_are_rejected_before_any_write() {
     let cluster = Fake::start(1);
     let directory = tempfile::tempdir().unwrap();
     for (name, saved, reason) in [

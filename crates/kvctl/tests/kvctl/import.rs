@@ -150,7 +150,7 @@ fn after_a_refused_line_is_removed_the_others_are_not_written_again() {
 }
 
 #[test]
-fn an_interrupt_waits_for_what_is_in_flight() {
+fn an_interrupt_waits_for_writes_in_flight() {
     assert_ends_in_order(Signal::INT, RECORDS);
 }
 
@@ -223,7 +223,7 @@ fn the_later_of_two_records_wins() {
 }
 
 #[test]
-fn a_malformed_line_is_named_and_what_is_done_is_kept() {
+fn a_malformed_line_is_named_and_earlier_records_are_kept() {
     let cluster = Fake::start(1);
     let job = Job::new(0);
     fs::write(job.file(), "a\t1\nb\t2\nc 3\nd\t4\n").unwrap();

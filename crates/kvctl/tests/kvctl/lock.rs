@@ -302,7 +302,7 @@ fn the_command_of_a_stopped_kvctl_ends_before_the_next_holder_starts() {
 
 #[test]
 #[ignore = "slow: waits for most of a time to live of 9 s"]
-fn without_a_majority_the_command_is_told_to_end_and_then_killed() {
+fn without_a_majority_the_command_gets_sigterm_then_sigkill() {
     let cluster = Fake::start(1);
     let stubborn = "trap 'echo 1' TERM; while :; do sleep 0.1; done";
     let (mut holder, pid, _) = Holder::start(&cluster, &["lock", "a", "--ttl", "9s"], stubborn);

@@ -46,7 +46,7 @@ fn groups_come_and_go() {
 }
 
 #[test]
-fn what_does_not_fit_is_exit_4_and_what_is_no_number_exit_2() {
+fn failed_preconditions_exit_with_4_and_usage_errors_with_2() {
     let cluster = Fake::start(1);
     for args in [
         &["group", "leave", "9"][..],
@@ -162,7 +162,7 @@ fn the_balance_is_shown_and_set() {
 }
 
 #[test]
-fn locate_tells_the_epoch_and_status_the_migrations() {
+fn locate_shows_the_epoch_and_status_the_migrations() {
     let cluster = Fake::start(2);
     let json = json_of(&cluster, &["locate", "a"]);
     let key = &json["keys"][0];

@@ -12,7 +12,7 @@ fn json_of(stdout: &str) -> Value {
 }
 
 #[test]
-fn many_keys_at_once() {
+fn mget_mput_and_swap_work() {
     let cluster = Fake::start(2);
     let (code, stdout, stderr) = run(&cluster, &["mput", "a=1", "b=x=y\t", "c="]);
     assert_eq!((code, stdout.as_str()), (0, "\"a\" 1 byte\n\"b\" 4 bytes\n\"c\" 0 bytes\n"), "{stderr}");

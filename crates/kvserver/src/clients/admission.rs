@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cant_be_executed_is_invalid() {
+    fn malformed_calls_are_invalid() {
         assert!(matches!(error(write(&request(4, put(1, 1)))), Rejected::Invalid(_)));
         let zero = Request { sequence: Sequence(0), ..request(0, put(1, 1)) };
         assert!(matches!(error(write(&zero)), Rejected::Invalid(_)));
@@ -516,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_names_shards_that_are_there() {
+    fn a_scan_must_name_existing_shards() {
         let scan = |shards: &[u16]| Query::Scan {
             shards: shards.iter().map(|s| ShardCursor { shard: ShardId(*s), after: None }).collect(),
             prefix: Vec::new(),
@@ -530,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn what_groups_ask_each_other_is_not_for_clients() {
+    fn clients_cannot_send_internal_queries() {
         assert!(matches!(error(read(&Query::Duties)), Rejected::Invalid(_)));
     }
 }

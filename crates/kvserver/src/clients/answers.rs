@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_finds_no_room_is_refused_as_busy_and_the_stream_goes_on() {
+    fn a_full_buffer_refuses_a_read_and_keeps_the_stream() {
         let answers = Answers::new(1 << 20);
         let found = |id, size| {
             answers.answer(id, Kind::Found, size, id, |buffer| buffer.resize(buffer.len() + size, id as u8))
@@ -485,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_is_larger_than_all_the_room_passes_alone() {
+    fn an_oversized_response_is_sent_alone() {
         for kind in [Kind::Found, Kind::Reply] {
             let answers = Answers::new(1 << 20);
             assert!(!answers.answer(1, kind, 2 << 20, 1, |buffer| buffer.resize(2 << 20, 1)));
@@ -534,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn closing_delivers_what_waits() {
+    fn closing_delivers_queued_responses() {
         let answers = Answers::new(10_000);
         answers.submitted(2);
         reply(&answers, 1, 1);

@@ -321,7 +321,7 @@ mod tests {
     use crate::parts::Parts;
 
     #[test]
-    fn acknowledged_is_what_lies_below_the_lowest_unanswered() {
+    fn acks_stop_below_the_first_unanswered_request() {
         let sessions = Sessions::new(1, rand::rng());
         let next = || sessions.next(ShardId(0)).unwrap();
         let first = next();
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_are_lent_than_a_shard_has_room_for() {
+    fn the_number_of_lent_sessions_is_limited() {
         let lender = Lender::default();
         let now = Instant::now();
         let mut ids = (1..).map(ClientId);

@@ -620,7 +620,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_group_is_busy_while_another_is_not_and_answers_make_room() {
+    fn a_full_group_is_busy_without_blocking_others() {
         let mut rig = rig(2);
         let calls = vec![call(1, 1, 0), call(2, 1, 0), call(3, 1, 0), call(4, 2, 255)];
         rig.incoming.on_frame(v1::ClientFrame { calls, traced: Vec::new() });

@@ -66,7 +66,7 @@ async fn a_put_without_a_session_gets_one_of_the_node() {
 }
 
 #[tokio::test]
-async fn a_response_confirms_the_time_to_live() {
+async fn a_response_confirms_the_ttl() {
     let kv = service(|_| replied(Reply::Written { length: 1, version: 2 }));
     for ttl_ms in [None, Some(9_000)] {
         let put = kv.put(Request::new(v1::PutRequest { ttl_ms, ..v1::PutRequest::default() })).await;
@@ -126,7 +126,7 @@ async fn a_follower_without_time_to_try_the_leader_doesnt_call_it_unreachable() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn unavailable_is_only_what_no_try_can_have_executed() {
+async fn a_possibly_executed_write_is_unknown_not_unavailable() {
     let tries = Mutex::new(0);
     let kv = service(move |_| {
         *tries.lock() += 1;
@@ -138,7 +138,7 @@ async fn unavailable_is_only_what_no_try_can_have_executed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_grpc_library_sent_before_may_have_been_executed() {
+async fn a_grpc_retry_without_a_session_is_unknown() {
     let again = async |session: Option<v1::Session>| {
         let mut request = hurried(put(session));
         request.metadata_mut().insert("grpc-previous-rpc-attempts", "1".parse().unwrap());
@@ -373,7 +373,7 @@ fn swap(session: Option<v1::Session>) -> Request<v1::TxnRequest> {
 }
 
 #[test]
-fn a_transaction_that_gives_way_is_tried_again_as_the_same_request() {
+fn a_conflict_is_retried_as_the_same_request() {
     let tries = Arc::new(Mutex::new(Vec::new()));
     let seen = tries.clone();
     let kv = service(move |call| {

@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn what_says_nothing_is_refused() {
+    fn malformed_txn_requests_are_rejected() {
         let nothing = v1::TxnRequest { then: vec![v1::TxnOp { op: None }], ..v1::TxnRequest::default() };
         assert!(txn_of(nothing).is_err());
         let condition = v1::VersionCondition { relation: 9, version: 1 };

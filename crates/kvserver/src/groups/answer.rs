@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_taken_for_the_shardmaster_or_for_another_life_of_a_group() {
+    fn calls_to_the_shardmaster_or_an_old_generation_are_rejected() {
         let wrong = Some(v1::Code::WrongGroup);
         assert_eq!(codes(&answers_to(calls(0, vec![prepare(1)])).0), [wrong]);
         let older = v1::GroupCalls { generation: 0, ..calls(1, vec![prepare(1), prepare(2)]) };

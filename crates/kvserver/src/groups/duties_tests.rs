@@ -111,7 +111,7 @@ fn duty(command: TxnCommand) -> TxnDuty {
 }
 
 #[tokio::test]
-async fn a_duty_goes_out_at_once_and_what_its_answer_says_into_the_own_log() {
+async fn a_new_duty_is_sent_and_its_response_is_logged() {
     let rig = rig(|_, command| match command {
         TxnCommand::Prepare { .. } => Some(TxnAnswer::Granted(grant())),
         _ => Some(TxnAnswer::Done),
@@ -151,7 +151,7 @@ async fn a_pending_duty_is_sent_again_but_not_while_it_may_be_in_the_own_log() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_question_waits_and_who_has_to_wait_is_not_asked_at_once() {
+async fn queries_and_blocked_prepares_are_delayed() {
     let rig = rig(|_, command| match command {
         TxnCommand::Prepare { .. } => Some(TxnAnswer::Waiting),
         _ => Some(TxnAnswer::Undecided),
@@ -294,7 +294,7 @@ async fn a_refused_prepare_ends_the_attempt_and_a_shard_on_its_way_is_asked_agai
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_does_not_lead_does_nothing_and_remembers_nothing() {
+async fn a_follower_sends_and_keeps_no_duties() {
     let rig = rig(|_, _| None);
     *rig.pending.lock() = vec![(HOME, duty(prepare(1)))];
     rig.poll().await;
@@ -325,7 +325,7 @@ async fn a_group_with_duties_is_polled_when_a_resend_is_due() {
 }
 
 #[tokio::test]
-async fn groups_that_owe_nothing_are_asked_again_only_when_there_is_news() {
+async fn idle_groups_are_polled_only_after_an_update() {
     let rig = rig(|_, _| None);
     let asked = Arc::new(Mutex::new(0));
     let counted = asked.clone();

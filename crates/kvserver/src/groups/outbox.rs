@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_takes_what_waits_in_order_up_to_its_bounds() {
+    fn a_call_batches_queued_messages_in_order_within_limits() {
         let mut queue = Queue::default();
         for n in 0..3 {
             queue.push(message(n), vec![0; CALL_BYTES / 2].into()).unwrap();
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn one_message_of_any_size_is_taken_and_what_is_too_much_is_given_back() {
+    fn the_queue_accepts_one_oversized_message_and_rejects_overflow() {
         let mut queue = Queue::default();
         queue.push(message(1), vec![0; QUEUE_BYTES + 1].into()).unwrap();
         assert_eq!(queue.push(message(2), vec![0].into()).map_err(|it| number(&it)), Err(2));

@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_group_without_room_says_so_until_it_copies_again() {
+    async fn memory_is_the_reported_limit_until_copying_resumes() {
         let speeds = CopySpeeds::default();
         let limits = || Vec::from_iter(speeds.rates(&GROUPS).into_iter().map(|rate| rate.limited_by));
         speeds.of(GROUPS[0], |speed| speed.on_no_room(FORGET_AFTER));

@@ -33,7 +33,7 @@ fn a_follower_names_the_leader_and_its_address() {
 }
 
 #[test]
-fn without_a_leader_nobody_is_named() {
+fn a_no_leader_error_has_no_hint() {
     assert_eq!(refused(RefusedReason::NotLeader, None, false).code(), v1::Code::NoLeader);
     let own = refused(RefusedReason::NotLeader, Some(1), false);
     assert_eq!((own.code(), own.leader), (v1::Code::NoLeader, 0), "never sends a client back to itself");
@@ -84,7 +84,7 @@ fn an_unknown_outcome_is_never_retried_by_itself() {
 }
 
 #[test]
-fn what_never_came_to_the_node_is_not_executed() {
+fn rejected_calls_are_not_executed() {
     let unknown = refusal_of(&Rejected::UnknownGroup);
     assert_eq!((unknown.code(), unknown.outcome()), (v1::Code::WrongGroup, v1::Outcome::NotExecuted));
     assert_eq!(status_of(&refusal_of(&Rejected::Invalid("no"))).code(), Code::InvalidArgument);

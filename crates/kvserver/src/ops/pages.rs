@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_isnt_ready_says_why_and_lives() {
+    fn an_unready_node_gives_a_reason_and_is_live() {
         let node = Arc::new(FakeNode::default());
         *node.leader.lock() = None;
         with_port(node, async |address| {

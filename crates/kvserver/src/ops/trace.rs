@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fields_of_an_event_are_those_of_its_text() {
+    fn events_keep_their_fields_on_the_wire() {
         let ballot = Ballot { round: 2, node: NodeId(3) };
         let slot = Slot(7);
         let accept = Detail {

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_percentile_is_that_of_the_samples() {
+    async fn the_percentile_follows_recent_samples() {
         let latencies = Latencies::default();
         assert_eq!(latencies.p99_us(), 0);
         for us in 1..=200 {

@@ -53,7 +53,7 @@ fn the_default_configuration_passes_its_own_check() {
 }
 
 #[test]
-fn what_is_wrong_with_a_configuration_is_named_with_exit_2() {
+fn an_invalid_configuration_is_named_and_exits_with_2() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("node.toml");
     std::fs::write(&file, "node = 1\n[limits]\nbach = \"1MiB\"\n").unwrap();

@@ -245,7 +245,7 @@ fn changes_are_found_without_reading_shared_leaves_while_branches_split_and_join
 /// The keys of a shard have a part of their hash in common. If the tags in a leaf came from that part, every
 /// search would compare all keys one by one.
 #[test]
-fn keys_of_one_shard_are_told_apart_without_looking_at_them() {
+fn keys_of_one_shard_have_varied_tags() {
     let shard = shard_of(b"", SHARDS_DEFAULT);
     let keys = (0_u32..).map(u32::to_be_bytes).filter(|key| shard_of(key, SHARDS_DEFAULT) == shard);
     let mut pairs = Pairs::default();

@@ -79,7 +79,7 @@ fn writes(pairs: &[(&str, Option<&str>)]) -> BTreeMap<Vec<u8>, Option<Vec<u8>>> 
 }
 
 #[test]
-fn operations_see_what_earlier_ones_wrote_without_a_version() {
+fn operations_see_earlier_writes_without_a_version() {
     let txn = then(vec![get("a"), append("a", "2"), get("a"), delete("a"), get("a"), append("a", "3")]);
     let done = run(&txn, &WIDE, &state(&[("a", "1")])).unwrap();
     let results = vec![
@@ -109,7 +109,7 @@ fn a_copy_reads_the_state_before_the_transaction() {
 }
 
 #[test]
-fn deleting_what_is_absent_writes_nothing_and_the_same_value_is_a_write() {
+fn an_absent_delete_is_no_write_but_an_unchanged_put_is() {
     let done = run(&then(vec![delete("none"), put("a", "1")]), &WIDE, &state(&[("a", "1")])).unwrap();
     assert_eq!(done.writes, writes(&[("a", Some("1"))]));
     assert_eq!(done.reply.results[0], TxnResult::Deleted { existed: false });
@@ -375,7 +375,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn it_does_what_the_model_does(
+    fn evaluation_matches_the_model(
         txn in any_txn(),
         before in any_state(),
         value_bytes_max in 19_u64..24,

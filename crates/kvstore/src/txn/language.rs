@@ -643,7 +643,7 @@ mod tests {
     }
 
     #[test]
-    fn what_breaks_a_bound_is_unfit() {
+    fn a_transaction_over_a_limit_is_invalid() {
         let check = |txn: &Txn| txn.check(TXN_KEYS_MAX, TXN_BYTES_MAX);
         assert_eq!(check(&Txn::default()), Err(InvalidTxn::NoKey));
         assert_eq!(check(&gets(4096)), Ok(()));

@@ -92,7 +92,7 @@ fn older_batches_leave_a_backlog_and_newer_ones_clear_it_in_steps() {
 }
 
 #[test]
-fn a_sweep_frees_few_large_replies_at_once() {
+fn one_sweep_frees_only_a_few_large_replies() {
     let mut group = Group::whole();
     group.ask(0, Op::Put { key: key(1, 0), value: vec![0; 1 << 20] });
     visit(&mut group, 10..=19, &txn(vec![incr(&key(0, 0), 1), get(&key(1, 0))]));

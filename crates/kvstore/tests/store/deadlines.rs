@@ -27,7 +27,7 @@ fn holds(group: &mut Group, key: &[u8], deadline: Option<u64>) -> bool {
 }
 
 #[test]
-fn a_deadline_changes_with_the_time_to_live_but_not_with_time_or_moves() {
+fn a_deadline_changes_with_the_ttl_but_not_with_time_or_moves() {
     let mut source = Group::of(&[0, 1]);
     let mut group = Group::of(&[2, 3]);
     let key = key(0, 0);

@@ -133,7 +133,7 @@ fn a_reused_sequence_is_an_error_not_an_old_reply() {
 }
 
 #[test]
-fn a_full_window_refuses_until_an_ack_makes_room() {
+fn a_full_window_refuses_requests_until_an_ack() {
     let mut store = store(small_limits());
     for sequence in 1..=3 {
         // The sequences are far apart, because the limit is on the number of outcomes.
@@ -154,7 +154,7 @@ fn a_full_window_refuses_until_an_ack_makes_room() {
 }
 
 #[test]
-fn large_stored_replies_refuse_further_requests_until_an_ack_makes_room() {
+fn large_stored_replies_block_requests_until_an_ack() {
     let mut store = store(Limits::default());
     apply(&mut store, 0, &request(2, 1, 0, 0, put("large", &"x".repeat(4 << 20))));
     let read = txn(vec![transactions::incr(b"k", 1), transactions::get(b"large")]);
@@ -179,7 +179,7 @@ fn the_leader_answers_the_retry_of_a_large_request_without_a_log_entry() {
 }
 
 #[test]
-fn outcomes_too_old_to_be_asked_for_make_room() {
+fn expired_outcomes_leave_the_window() {
     let mut store = store(small_limits());
     for sequence in 1..=3 {
         apply(&mut store, 50, &request(1, sequence, 0, 50 * (sequence / 3), incr("k", 1)));

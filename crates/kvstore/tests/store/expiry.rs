@@ -301,7 +301,7 @@ fn the_time_of_a_shard_goes_on_when_it_moves_there_and_back() {
 }
 
 #[test]
-fn many_keys_that_expire_at_once_go_in_several_batches() {
+fn mass_expiry_takes_several_batches() {
     let mut group = Group::whole();
     let entries: Vec<Vec<u8>> = (0..2_500).map(|n| group.entry(put_for(format!("key{n}"), 100))).collect();
     group.log(0, &entries);

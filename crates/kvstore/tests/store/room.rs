@@ -76,7 +76,7 @@ fn a_full_store_runs_every_write_that_adds_nothing() {
 }
 
 #[test]
-fn a_write_that_exceeds_the_room_leaves_no_trace_however_small_its_request() {
+fn a_write_over_the_space_budget_changes_nothing() {
     let ops = [
         put("new", &"y".repeat(1_000)),
         append("large", &"y".repeat(1_001)),
@@ -92,7 +92,7 @@ fn a_write_that_exceeds_the_room_leaves_no_trace_however_small_its_request() {
 }
 
 #[test]
-fn the_writes_of_a_batch_share_its_room() {
+fn writes_of_a_batch_share_one_space_budget() {
     let copies = ["a", "b", "c"].map(|key| txn(vec![copy(key)]));
     let replies = replies(&mut filled(), room(11_000), &copies);
     assert!(matches!(replies[1], Reply::Txn(_)));
@@ -167,7 +167,7 @@ fn overwrite_in_a_full_group(value_bytes: usize) -> Vec<Reply> {
 }
 
 #[test]
-fn a_transaction_is_charged_to_the_room_in_the_vote_of_another_group() {
+fn a_transaction_is_charged_to_a_participants_space_budget() {
     assert_eq!(overwrite_in_a_full_group(5_001), [FULL]);
 }
 

@@ -109,7 +109,7 @@ proptest! {
     }
 
     #[test]
-    fn a_page_ends_before_what_is_locked_and_waits_only_for_its_first_pair(
+    fn a_page_ends_before_a_lock_and_waits_only_for_its_first_pair(
         keys in proptest::collection::btree_set("[a-d]{0,3}", 0..20),
         locked in proptest::collection::btree_set("[a-d]{0,3}", 0..4),
     ) {
@@ -211,7 +211,7 @@ fn a_page_is_bounded_in_pairs_and_bytes_but_holds_one_pair() {
 }
 
 #[test]
-fn keys_only_leaves_values_out_and_needs_no_room_for_them() {
+fn keys_only_scans_omit_values_and_ignore_their_size() {
     let (mut store, _) = filled(&[]);
     let large = "x".repeat(SCAN_BYTES_MAX);
     for n in 1..=3 {

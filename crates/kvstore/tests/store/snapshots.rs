@@ -79,7 +79,7 @@ proptest! {
     }
 
     #[test]
-    fn a_clone_keeps_what_it_was(before in any_requests(60), after in any_requests(30)) {
+    fn a_clone_is_unaffected_by_later_writes(before in any_requests(60), after in any_requests(30)) {
         let mut original = store(small_limits());
         play(&mut original, &before);
         let clone = original.clone();

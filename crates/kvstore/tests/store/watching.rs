@@ -105,7 +105,7 @@ fn each_change_of_a_key_is_recorded_once_with_its_version() {
 }
 
 #[test]
-fn only_watched_keys_are_answered_and_the_answer_says_what_it_covers() {
+fn a_response_has_only_watched_keys_and_its_covered_version() {
     let mut group = Group::whole();
     watch(&mut group, false);
     let mine = key(0, 0);
@@ -167,7 +167,7 @@ fn a_changelog_ends_when_nobody_watches_any_more() {
 }
 
 #[test]
-fn the_longest_changelog_gives_way_when_there_is_too_much() {
+fn the_longest_changelog_is_trimmed_at_the_limit() {
     let mut group = Group::whole();
     watch(&mut group, false);
     let put = |shard, bytes| Op::Put { key: key(shard, 0), value: vec![b'x'; bytes] };

@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_tells_by_which_formats_its_requests_are_read() {
+    fn a_batch_records_its_required_formats() {
         let mut builder = BatchBuilder::default();
         builder.push(b"old");
         let old = builder.clone().finish(LogTime(1));

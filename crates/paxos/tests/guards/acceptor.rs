@@ -70,7 +70,7 @@ fn a_prepare_does_not_delay_the_election_of_a_follower() {
 }
 
 #[test]
-fn the_commit_notice_of_an_accept_makes_room_for_its_slot() {
+fn the_commit_notice_of_an_accept_advances_the_window() {
     let mut n1 = Probe::with(two_slots());
     n1.receive(2, accept(THEIRS, 1, 1));
     assert!(!n1.receive(2, accept(THEIRS, 3, 1)).sends("Accepted"));
@@ -95,7 +95,7 @@ fn a_full_log_votes_as_far_as_the_window_of_the_leader() {
 }
 
 #[test]
-fn without_pre_votes_nobody_stays_with_a_leader() {
+fn without_pre_votes_leaders_are_not_sticky() {
     let mut n1 = Probe::with(Limits { pre_vote: false, leases: false, ..Limits::default() });
     n1.expire(Timer::Election);
     n1.receive(1, promise(OWN, 1, &[]));

@@ -52,7 +52,7 @@ fn an_answer_keeps_both_limits_and_has_at_least_one_entry() {
 }
 
 #[test]
-fn a_catch_up_continues_at_once_after_progress_and_ends_with_its_timer() {
+fn a_catch_up_continues_only_after_progress() {
     let mut n1 = Probe::new();
     assert!(n1.receive(2, caught_up(1, &[X], 3)).sends("CatchUp"));
     assert!(!n1.receive(2, caught_up(1, &[X], 3)).sends("CatchUp"));

@@ -105,7 +105,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn what_was_written_is_read_back_also_a_second_time() {
+fn a_checkpoint_loads_repeatedly() {
     let dir = tempfile::tempdir().unwrap();
     assert_eq!(loaded(dir.path()).unwrap(), vec![], "no checkpoint yet");
     let mut all = states(10);
@@ -232,7 +232,7 @@ fn flipped_bits_in_any_file_are_noticed() {
 }
 
 #[test]
-fn what_fails_after_it_became_current_leaves_it_there() {
+fn abandoning_a_checkpoint_keeps_the_current_one() {
     let dir = tempfile::tempdir().unwrap();
     save(dir.path(), states(1)).unwrap();
     give_up(dir.path(), 1);

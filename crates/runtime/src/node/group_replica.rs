@@ -601,7 +601,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_nodes_thread_answers_only_a_limited_number_of_short_queries_at_once() {
+    async fn the_node_thread_limits_short_queries_per_pass() {
         let mut hosted = leader::<Times>();
         let sink = Arc::new(AnswersOf(std::thread::current().id(), Mutex::default()));
         for number in 0..SHORT_TRIES_MAX as u64 + 5 {

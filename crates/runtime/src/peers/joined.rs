@@ -46,7 +46,7 @@ mod tests {
     use crate::fs::sim::{Loss, SimFs};
 
     #[test]
-    fn who_joined_is_known_after_a_restart() {
+    fn joined_peers_survive_a_restart() {
         let fs = SimFs::new(1);
         let dir = Path::new("/data");
         fs.create_dir(dir).unwrap();

@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_peers_said_is_known_after_a_restart() {
+    fn peer_reports_survive_a_restart() {
         let fs = disk();
         let mut memory = open(&fs, 300);
         let start = Start { boot: 7, number: 77 };

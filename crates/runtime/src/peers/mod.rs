@@ -590,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn who_remembers_more_of_this_node_than_it_does_itself_is_believed() {
+    fn a_peer_that_saw_another_boot_proves_stale_data() {
         let network = network();
         let check = |heard_boot, heard_start| {
             network.check_own_start(&v1::PeerHello { heard_boot, heard_start, ..hello(5, 55) });
@@ -605,7 +605,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_that_was_before_or_is_there_twice_is_that_of_a_copy() {
+    fn an_old_or_duplicate_boot_is_rejected_as_a_copy() {
         let network = network();
         let first = hello(5, 55);
         let second = hello(6, 66);
@@ -624,7 +624,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_says_of_its_formats_counts_more_than_what_others_say() {
+    fn a_nodes_own_formats_override_reports_of_others() {
         let network = network();
         let others = [2, 99].map(|node| v1::PeerFormats { node, formats: 4 }).to_vec();
         let hello = v1::PeerHello { others, ..v1::PeerHello::default() };
@@ -650,7 +650,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smallest_room_of_connected_voters_counts() {
+    fn the_least_free_space_of_connected_voters_counts() {
         let rooms = Rooms::default();
         assert_eq!((rooms.encode_own(), rooms.least(|_| true)), (v1::PeerRoom::default(), UNLIMITED));
         rooms.set_own(7, false);

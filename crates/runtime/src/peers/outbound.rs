@@ -529,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_that_one_source_says_takes_away_what_another_said() {
+    fn address_sources_do_not_overwrite_each_other() {
         let addresses = PeerAddresses::default();
         addresses.learn(NODE, AddressSource::Configuration, "a:1");
         addresses.learn(NODE, AddressSource::Table, "b:1");
@@ -547,7 +547,7 @@ mod tests {
     }
 
     #[test]
-    fn where_a_peer_answered_is_tried_first_until_there_is_news() {
+    fn a_confirmed_address_is_first_until_a_new_one_arrives() {
         let addresses = PeerAddresses::default();
         addresses.learn(NODE, AddressSource::Configuration, "a:1");
         addresses.learn(NODE, AddressSource::Table, "b:1");
@@ -559,7 +559,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_no_address_is_left_out() {
+    fn invalid_peer_addresses_are_ignored() {
         let addresses = PeerAddresses::default();
         addresses.learn(NODE, AddressSource::Peer, "");
         addresses.learn(NODE, AddressSource::Peer, &"a".repeat(ADDRESS_BYTES_MAX + 1));

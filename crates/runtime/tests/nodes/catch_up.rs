@@ -301,7 +301,7 @@ async fn the_renewal_of_a_lock_overtakes_slowed_writes() {
 }
 
 #[tokio::test]
-async fn entries_for_a_node_that_is_down_give_way_when_memory_is_scarce() {
+async fn entries_for_a_down_node_are_trimmed_under_memory_pressure() {
     let mut cluster = Cluster::simulated(Bounds { memory_bytes: 1 << 20, ..Bounds::default() }).await;
     let leader = cluster.leader().await;
     ask(cluster.handle(leader), GROUP, write(0, &[BALLAST, 10])).await;

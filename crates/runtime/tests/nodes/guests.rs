@@ -79,7 +79,7 @@ async fn a_restarted_node_reaches_a_guest_without_a_new_list_of_peers() {
 }
 
 #[tokio::test]
-async fn a_guest_with_a_wiped_directory_is_nobody() {
+async fn a_wiped_guest_loses_its_identity() {
     let (mut cluster, guest) = Cluster::with_guest().await;
     cluster.write_to(MIXED, 10, 10).await;
     let member = cluster.handle(guest).identity().1;

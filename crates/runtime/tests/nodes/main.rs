@@ -46,7 +46,7 @@ async fn writes_survive_a_restart_of_all_nodes() {
 /// The process keeps running when the node restarts, so the operating system doesn't close the node's
 /// connections.
 #[tokio::test]
-async fn who_has_a_connection_to_a_node_that_starts_again_reaches_the_new_one() {
+async fn a_connection_reaches_a_restarted_node() {
     let mut cluster = Cluster::start(Bounds::default()).await;
     let address = cluster.nodes[2].peer.clone();
     let channel =

@@ -143,7 +143,7 @@ async fn a_deposed_leader_refuses_a_queued_write_as_not_executed() {
 }
 
 #[tokio::test]
-async fn a_deposed_leader_reserves_no_room_for_its_proposals() {
+async fn a_deposed_leader_releases_its_reserved_space() {
     let (mut cluster, leader) = start(Bounds { state_bytes: 3 << 20, ..Bounds::default() }).await;
     sleep(PAUSE).await;
     crash_followers(&mut cluster, leader);

@@ -64,7 +64,7 @@ async fn different_requests_under_one_id_get_the_replies_of_their_own_entries() 
 }
 
 #[tokio::test]
-async fn reads_of_what_is_locked_are_answered_once_it_is_not() {
+async fn reads_of_locked_data_wait_for_the_unlock() {
     let cluster = Cluster::simulated(Bounds { queue_requests: 3, ..Bounds::default() }).await;
     cluster.write(1, 0).await;
     let leader = cluster.handle(cluster.leader().await);
@@ -203,7 +203,7 @@ async fn due_work_is_reported_once_and_only_by_the_leader() {
 }
 
 #[tokio::test]
-async fn many_reads_that_come_at_once_are_all_answered_also_by_a_node_that_stops() {
+async fn a_burst_of_reads_is_answered_even_during_shutdown() {
     let mut cluster = Cluster::simulated(Bounds::default()).await;
     cluster.write(1, 0).await;
     cluster.settle().await;

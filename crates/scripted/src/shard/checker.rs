@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_and_what_is_done_twice_is_noticed() {
+    fn lost_and_duplicate_writes_are_detected() {
         let mut checker = ShardChecker::default();
         let request = request(Op::Append { key: b"k".to_vec(), value: b"x".to_vec() });
         assert_eq!(checker.on_reply(&request, &Reply::Written { length: 1, version: 1 }), Ok(()));

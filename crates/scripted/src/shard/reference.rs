@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_decided_is_there_once_it_is_unlocked() {
+    fn decided_writes_must_be_visible_after_the_unlock() {
         let decided = || {
             let mut reference = filled();
             let read = TxnResult::Value(Some((b"1".to_vec(), 3)));

@@ -160,7 +160,7 @@ fn shard_maps_are_numbered_and_kept() {
 }
 
 #[test]
-fn old_shard_maps_are_rebuilt_from_what_changed() {
+fn old_shard_maps_are_rebuilt_from_deltas() {
     let mut master = master(3, 2);
     let mut made = Vec::new();
     for sequence in 100..300 {
@@ -248,7 +248,7 @@ fn a_member_keeps_its_incarnation() {
 }
 
 #[test]
-fn the_routing_version_grows_with_what_it_holds() {
+fn the_routing_version_grows_only_on_changes() {
     let mut master = master(4, 2);
     let version = |master: &Master| master.routing().version;
     let first = version(&master);

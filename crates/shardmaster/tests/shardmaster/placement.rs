@@ -216,7 +216,7 @@ fn a_silent_node_without_replicas_delays_no_change() {
 }
 
 #[test]
-fn a_removal_needs_room_for_all_replicas_together() {
+fn a_removal_needs_space_for_all_replicas() {
     let mut five = cluster("-----", "123 123! 124");
     let changes = five.clone().removal(&[NodeId(1)]).unwrap();
     for change in &changes {

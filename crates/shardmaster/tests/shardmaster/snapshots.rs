@@ -103,7 +103,7 @@ fn intact_pages_of_a_state_that_breaks_an_invariant_are_refused() {
 }
 
 #[test]
-fn the_state_hash_tells_states_apart() {
+fn different_states_have_different_hashes() {
     let state = busy();
     let mut other = state.clone();
     crate::common::run(&mut other, 9_000, &Command::SetPaused(true));

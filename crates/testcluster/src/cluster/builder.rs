@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn what_doesnt_fit_is_named() {
+    fn more_groups_than_shards_is_an_error() {
         let dir = Path::new("/nowhere");
         let error = Builder::default().groups(5).shards(3).configs(Mode::Live, dir).unwrap_err();
         assert_eq!(error.to_string(), "groups: 5 groups can't share 3 shards");

@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn why_it_doesnt_start_is_told() {
+    fn a_failed_start_reports_its_reason() {
         let start = async || Err::<fn() -> std::future::Ready<()>, _>("no room".to_string());
         let mut failed = Thread::start("failing".to_string(), Path::new("/nowhere"), start).unwrap();
         while failed.ended().is_none() {

@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_there_before_is_part_of_the_history() {
+    fn initial_values_are_part_of_the_history() {
         let recorder = Recorder::default();
         recorder.initially(b"k", b"old");
         let found = |(): &()| reply(TxnResult::Value(Some((b"old".to_vec(), 1))));

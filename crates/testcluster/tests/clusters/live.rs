@@ -50,7 +50,7 @@ fn a_test_that_panics_leaves_nothing_behind_either() {
 }
 
 #[tokio::test]
-async fn what_a_mode_cannot_do_and_what_isnt_there_are_typed_errors() {
+async fn unsupported_and_invalid_faults_are_typed_errors() {
     let cluster =
         TestCluster::builder().mode(Mode::Live).seed(1).replicas(1).groups(1).start().await.unwrap();
     assert_eq!((cluster.mode(), cluster.nodes()), (Mode::Live, vec![1]));

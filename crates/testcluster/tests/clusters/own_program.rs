@@ -386,7 +386,7 @@ async fn a_workload_lasts_as_long_as_its_faults() {
 }
 
 #[tokio::test]
-async fn mode_sim_refuses_at_once_what_it_cant_do() {
+async fn mode_sim_rejects_real_clients_and_tls() {
     let cluster = start(Mode::Sim).await;
     for endpoint in cluster.endpoints() {
         assert!(endpoint.parse::<std::net::SocketAddr>().unwrap().ip().is_multicast(), "{endpoint}");

@@ -67,7 +67,7 @@ async fn a_lost_node_is_replaced_after_the_stated_time_and_returns_as_a_spare() 
 
 #[tokio::test]
 #[ignore = "slow: simulates half a minute"]
-async fn a_node_stays_while_it_is_drained_or_a_leader_hears_it() {
+async fn a_drained_or_reachable_node_is_not_replaced() {
     let (cluster, master) = start(3, 1, |config| config.replace_after_us = AFTER_US).await;
     let planner = cluster.wait().leader(0).await.unwrap();
     let other = planner % 3 + 1;

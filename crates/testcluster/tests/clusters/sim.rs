@@ -89,7 +89,7 @@ async fn a_crash_outdoes_a_pause_and_a_node_that_comes_back_is_still_paused() {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_refused_by_name_and_ends_when_there_is_room() {
+async fn a_full_disk_is_reported_and_writes_resume_after_healing() {
     let cluster =
         TestCluster::builder().mode(Mode::Sim).groups(1).replicas(1).seed(42).start().await.unwrap();
     let client = cluster.client().await.unwrap();
@@ -175,7 +175,7 @@ async fn p11_a_watch_leaves_a_node_that_is_silent() {
 }
 
 #[tokio::test]
-async fn p7_clocks_that_are_off_within_bounds_and_jump_show_nobody_old_values() {
+async fn p7_bounded_clock_skew_and_jumps_cause_no_stale_reads() {
     let cluster = small().await;
     // Leases tolerate 10,000 ppm.
     let _fast = cluster.skew_clock(1, 9_000).await.unwrap();
@@ -215,7 +215,7 @@ async fn p10_links_are_back_soon_after_a_partition_that_swallowed_their_first_pa
 }
 
 #[tokio::test]
-async fn what_is_held_back_arrives_and_what_is_severed_connects_again() {
+async fn a_cluster_recovers_from_clogged_and_severed_links() {
     let cluster = small().await;
     let leaders = cluster.wait().leaders().await.unwrap();
     let leader = leaders[&1];

@@ -59,7 +59,7 @@ fn leader(groups: &Groups) -> Option<u32> {
 }
 
 #[test]
-fn the_highest_ballot_leads_whatever_arrives_late() {
+fn the_highest_ballot_leads_despite_late_reports() {
     let mut groups = groups();
     let change = groups.role(2 * S, 3, 1, &Role::Leader, (2, 3));
     assert_eq!(change, Some(LeaderChange { t: 2 * S, group: 1, node: 3, before: 1, surplus: None }));

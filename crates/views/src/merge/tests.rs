@@ -138,7 +138,7 @@ fn a_message_may_arrive_twice() {
 }
 
 #[test]
-fn nothing_is_called_lost_because_a_node_told_less() {
+fn sampling_and_gaps_do_not_count_as_message_loss() {
     let mut merged = Merged::new();
     // The sample of n2 has every second slot, that of n1 all of them.
     merged.emit(500, 2, What::Sample { every: 2 });

@@ -32,7 +32,7 @@ fn links(text: &str) -> What {
 }
 
 #[test]
-fn a_killed_node_is_down_at_once_and_until_it_answers() {
+fn a_killed_node_is_down_until_it_responds() {
     let (nodes, faults) = nodes(&[
         (0, "n1", answers(true)),
         (100, "cluster", ran("fault kill --node 1")),
@@ -99,7 +99,7 @@ fn a_node_that_stopped_unseen_was_down_before_the_others_noticed() {
 }
 
 #[test]
-fn a_paused_node_runs_again_when_it_tells_something() {
+fn a_paused_node_resumes_with_its_next_event() {
     let pause = (100, "cluster", ran("fault pause 1"));
     let (nodes, _) = nodes(&[pause.clone(), (101, "n1", timer("Election"))]);
     assert!(!nodes.runs_now(1), "this event was on its way");

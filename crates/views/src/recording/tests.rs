@@ -74,7 +74,7 @@ fn head() -> Head {
 }
 
 #[test]
-fn what_is_written_is_read() {
+fn a_recording_round_trips() {
     let events = all_kinds();
     let text = write(&head(), &events);
     let (read_head, read_events) = read(text.as_bytes()).unwrap();
@@ -129,7 +129,7 @@ fn events_of_later_releases_are_accepted() {
 }
 
 #[test]
-fn errors_name_the_line_and_what_to_do() {
+fn recording_errors_name_the_line_or_a_remedy() {
     let error = |text: &str| read(text.as_bytes()).unwrap_err().to_string();
     let head = "{\"v\":1,\"run\":\"a\",\"world\":\"live\"}\n";
     let gap = |n, t| format!("{{\"n\":{n},\"t\":{t},\"at\":\"n1\",\"k\":\"gap\",\"events\":1}}\n");

@@ -188,7 +188,7 @@ fn groups_that_can_spare_no_replica_are_named() {
 }
 
 #[test]
-fn a_cluster_that_just_started_says_what_it_waits_for() {
+fn a_starting_cluster_shows_its_progress() {
     let mut cluster = Cluster::new();
     cluster.minute = Minute::default();
     assert_eq!(cluster.says()[0], "calm: All is well. 3 nodes, 9 keys.");

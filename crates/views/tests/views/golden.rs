@@ -48,7 +48,7 @@ pub(crate) fn check(path: &Path, fresh: &str) {
 }
 
 #[test]
-fn golden_files_show_what_they_record() {
+fn golden_files_match_their_replay() {
     let mut paths: Vec<PathBuf> =
         std::fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();

@@ -318,7 +318,7 @@ fn session() -> Vec<Event> {
 }
 
 #[test]
-fn a_recorded_session_shows_what_happened() {
+fn a_recorded_session_shows_its_events() {
     let head = Head { v: recording::VERSION, run: "5e55".into(), world: "live".into(), began_unix_us: BEGAN };
     let text = recording::write(&head, &session());
     check(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/session.jsonl"), &text);

@@ -86,7 +86,7 @@ fn settings_come_from_file_environment_and_flags_and_lack_the_keys_of_the_store(
 }
 
 #[test]
-fn impossible_changes_of_members_are_refused_and_a_wiped_node_says_what_to_do() {
+fn invalid_member_changes_fail_and_a_wiped_node_gives_advice() {
     let mut nodes = Nodes::start("counter", 1, "");
     expect(nodes.cli("member remove 1"), 4, "1 to 7 members");
     expect(nodes.cli("member remove 9"), 4, "there is no node 9");

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_forgets_what_waited() {
+    fn a_crash_clears_the_state_of_its_node() {
         let mut p0 = P0::default();
         Three::run(20, &mut |seen| p0.observe(seen)).unwrap();
         p0.observe(&Observation::Crashed { node: at(1).node }).unwrap();

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_answer_a_late_one_or_fails_without_a_fault_is_noticed() {
+    fn missing_late_and_unexplained_failed_calls_are_detected() {
         assert_eq!(ended(vec![call(0, None, None)], Ok(1_000)), Some("P10"));
         assert_eq!(ended(vec![call(900, Some(1_101), None)], Ok(1_000)), Some("P10"));
         assert_eq!(ended(vec![call(1_000, Some(1_001), Some("refused"))], Ok(1_000)), Some("P10"));

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_right_run_passes_and_hands_on_what_is_chosen() {
+    fn a_correct_run_passes_and_yields_its_chosen_slots() {
         let mut p4 = P4::default();
         let mut chosen = Vec::new();
         Three::run(200, &mut |seen| {
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_chose_is_noticed_where_it_is_applied_or_written() {
+    fn applying_or_storing_an_unchosen_entry_is_detected() {
         let mut p4 = recovered();
         assert_eq!(vote(&mut p4, 1, 1, 1, "x"), None);
         let entries = [(Slot(1), entry("x"))];
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_holds_back_what_is_chosen_above_it() {
+    fn a_hole_delays_later_chosen_slots() {
         let mut p4 = recovered();
         for node in [1, 2] {
             assert_eq!(vote(&mut p4, node, 2, 1, "y"), None);

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_of_who_doesnt_serve_is_noticed() {
+    fn a_reply_from_a_non_owner_is_detected() {
         let answered = |turned: &[_], id, reply| {
             let (mut p8, seen) = turns(turned);
             assert_eq!(seen, None);

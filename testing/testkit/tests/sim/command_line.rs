@@ -50,7 +50,7 @@ fn the_last_lines_name_the_seeds_that_failed() {
 
 #[cfg(feature = "mutants")]
 #[test]
-fn a_seed_that_catches_a_bug_is_told_with_the_way_to_see_it_again() {
+fn a_failing_seed_is_printed_with_its_replay_command() {
     let output = sim(&["--seeds", "0..4", "--mutant", "caught-up-is-vote", "--jobs", "1"]);
     let stdout = String::from_utf8_lossy(&output.stdout);
     let failed = stdout.lines().find(|line| line.starts_with("seed ")).unwrap_or_else(|| panic!("{stdout}"));

@@ -72,7 +72,7 @@ async fn assert_there(nodes: &Nodes, numbers: std::ops::Range<u32>) {
 
 #[test]
 #[ignore = "root: needs mount"]
-fn a_full_disk_refuses_writes_and_goes_on_once_there_is_room() {
+fn a_full_disk_refuses_writes_until_space_is_free() {
     let plan = Plan::new(3).with("--limits.segment=1MiB");
     let (mut nodes, _mounts) = on_small_disks(plan, &[1, 2, 3], 32);
     let runtime = crate::nemesis::runtime();
@@ -163,7 +163,7 @@ fn a_volume_that_a_node_has_filled_takes_data_again_after_deletes() {
 
 #[test]
 #[ignore = "root: needs mount"]
-fn a_checkpoint_without_room_is_given_up_and_made_once_there_is() {
+fn a_checkpoint_on_a_full_disk_is_retried() {
     const KEYS: u32 = 13;
     // Checkpoints have low priority, so they may take a while.
     const LATER: Duration = TIMEOUT.saturating_mul(3);
@@ -207,7 +207,7 @@ fn a_checkpoint_without_room_is_given_up_and_made_once_there_is() {
 
 #[test]
 #[ignore = "root: needs mount"]
-fn a_snapshot_without_room_is_fetched_again_once_there_is() {
+fn a_snapshot_on_a_full_disk_is_fetched_again() {
     let small = ["--limits.segment=1MiB", "--limits.checkpoint_log=1MiB", "--limits.keep_max=1MiB"];
     let plan = small.iter().fold(Plan::new(3), |plan, setting| plan.with(setting));
     let (mut nodes, _mounts) = on_small_disks(plan, &[3], 32);

@@ -74,7 +74,7 @@ run(slow)
 }
 
 #[test]
-fn proposers_that_retry_at_once_after_a_rejection_make_progress() {
+fn proposers_that_retry_without_backoff_make_progress() {
     let eager = r#"
 def eager(node, src, body):
     if body["type"] in ("prepare", "accept") and body["ballot"] < node.disk["promised"]:

@@ -56,7 +56,7 @@ fn a_refusal_confirms_predicted_values() {
 }
 
 #[tokio::test]
-async fn a_time_to_live_is_never_predicted() {
+async fn a_ttl_is_never_predicted() {
     assert_eq!(mispredict("RPUSH q 1", "EXPIRE q 9000", "PERSIST q").await, Reply::Integer(1));
 }
 

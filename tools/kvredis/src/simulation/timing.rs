@@ -288,7 +288,7 @@ async fn a_stage_that_a_sweeper_has_given_up_cannot_commit() {
 }
 
 #[tokio::test]
-async fn a_full_cache_makes_room_for_a_shard_move_while_it_is_written() {
+async fn a_full_cache_evicts_for_a_shard_move_under_writes() {
     let builder = cluster_builder(1).configure(|config| config.bounds.state_bytes = 2 << 20);
     let cluster = builder.start().await.unwrap();
     let mut gateway = TestGateway::start(&cluster, "--evict cache:*");

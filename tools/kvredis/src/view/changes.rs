@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outer_savepoint_undoes_what_an_inner_one_has_kept() {
+    fn an_outer_savepoint_undoes_kept_inner_changes() {
         let mut changes = Changes::default();
         put(&mut changes, "a", "1");
         let outer = changes.savepoint();

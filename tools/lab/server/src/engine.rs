@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endless_child_is_stopped_and_makes_room() {
+    fn an_endless_child_is_stopped_and_frees_its_slot() {
         for answer in answers(Duration::from_millis(50), ["exec sleep 600"; 2]) {
             assert!(answer.starts_with("The engine was stopped after"), "{answer}");
         }

@@ -64,7 +64,7 @@ fn figure_8_has_a_warning_where_the_committed_entry_is_replaced() {
 }
 
 #[test]
-fn silent_ticks_share_a_line_and_a_restart_shows_what_it_lost() {
+fn silent_ticks_share_a_line_and_a_restart_shows_lost_state() {
     let ticks = "timer n1 t; timer n2 t;".repeat(10);
     let body = "node.state.age = (node.state.age ?? -1) + 1; node.setTimer('t');";
     let chart = chart(body, &format!("exercise store; {ticks} crash n1; restart n1"));

@@ -23,7 +23,7 @@ fn for_each_task(mut visit: impl FnMut(&Lesson, usize, &[Script])) {
 
 /// The start of a task is also where the page leads out of a dead end.
 #[test]
-fn a_learner_who_follows_the_text_is_never_stuck_even_one_message_at_a_time() {
+fn following_the_text_message_by_message_never_gets_stuck() {
     for_each_task(|lesson, task, positions| {
         let solution = lesson.tasks().nth(task).unwrap().solution.as_ref().unwrap();
         for mut script in positions.iter().cloned() {

@@ -35,7 +35,7 @@ fn a_promise_shows_its_votes_and_a_dead_node_its_disk() {
 }
 
 #[test]
-fn the_diagram_tells_the_story_also_of_quiet_steps() {
+fn the_diagram_captions_include_quiet_steps() {
     let view = after_x("campaign n3; stabilize");
     let captions = captions(&view);
     let mut told = captions.iter();

@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_crash_leaves_is_started_over_by_one_process() {
+    fn a_crashed_backup_is_restarted_by_one_process() {
         for bytes in [&BACKUP[..0], &BACKUP[..5], &BACKUP[..30], &[0; 100]] {
             let (_directory, target, _) = left_behind(bytes, 0o600);
             let partial = Partial::open(&target).unwrap();

@@ -131,7 +131,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test]
-    async fn a_violation_is_reported_at_once_and_kept() {
+    async fn a_violation_is_reported_immediately_and_kept() {
         let checker = Checker::start();
         let sender = checker.sender();
         let found = checker.found();
@@ -146,7 +146,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn outcomes_are_counted_and_what_takes_too_long_is_not_decided() {
+    fn outcomes_are_counted_and_a_slow_check_is_undecided() {
         let mut history = stale_read();
         history.operations[1].outcome = Outcome::Unknown;
         history.operations[2].outcome = Outcome::NotExecuted;

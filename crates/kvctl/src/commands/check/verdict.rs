@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn what_proves_nothing_is_exit_10() {
+    fn an_inconclusive_run_exits_with_10() {
         let never = Report { faults: vec![("kill", 1), ("pause", 0)], ..right() };
         let still = Report { moves: Some(0), ..right() };
         let unread = Report { unread: 2, ..right() };

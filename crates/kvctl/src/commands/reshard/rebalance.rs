@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_given_stays() {
+    fn omitted_flags_keep_the_policy() {
         let policy =
             RebalancePolicy { by: "count".to_owned(), tolerance_percent: 10, cooldown_ms: 5, p99_max_us: 7 };
         let none = PolicyArgs { by: None, tolerance: None, cooldown: None, p99_max: None };

@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_a_failure() {
+    fn status_fails_if_no_node_responds() {
         let mut picture = picture();
         assert!(picture.nobody().is_none());
         for answer in &mut picture.answers {

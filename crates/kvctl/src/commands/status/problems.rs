@@ -262,7 +262,7 @@ mod tests {
     use crate::failure::{Exit, Failure};
 
     #[test]
-    fn a_group_without_a_leader_is_named_with_who_is_left_of_it() {
+    fn a_leaderless_group_shows_its_reachable_replicas() {
         let mut picture = picture();
         assert!(picture.outages().is_empty());
         let member = |node| Member { node, ..Member::default() };

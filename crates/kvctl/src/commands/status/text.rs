@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn what_answers_is_shown_in_80_columns() {
+    fn status_fits_in_80_columns() {
         let mut picture = picture();
         for node in &mut picture.nodes {
             node.address = format!("192.168.100.{}:17101", 100 + node.id.unwrap_or_default());

@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn order_is_that_of_numbers_unless_the_text_is_quoted() {
+    async fn comparisons_are_numeric_unless_quoted() {
         let text = "value a > 30; value b < -5; value c >= 30; value d <= 30; value e > '30'; value f < 1.5; value g = 30";
         let script = parse(text).await.unwrap();
         let numbers = [("a", Relation::Greater, 30), ("b", Relation::Less, -5)];
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_wrong_is_told_with_its_line() {
+    async fn script_errors_name_their_line() {
         for (line, part) in [
             ("nonsense a", "isn't an operation"),
             ("put a", "hint: put K V"),

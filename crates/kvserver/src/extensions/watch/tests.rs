@@ -294,7 +294,7 @@ async fn a_watch_goes_on_from_its_cursor() {
 
 /// The keys change between all pages.
 #[tokio::test]
-async fn after_a_resync_the_client_knows_what_exists() {
+async fn a_resync_restores_the_current_state() {
     let mut world = World::new();
     let key = |n: u64| format!("{{t}}{:04}", n * 7919 % 3000);
     for n in 0..3000 {

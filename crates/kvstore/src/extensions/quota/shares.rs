@@ -69,7 +69,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn only_free_room_is_granted(room in 0..200_u64, groups in prop::collection::vec((0..60_u64, any::<bool>()), 1..6)) {
+        fn only_free_quota_is_granted(room in 0..200_u64, groups in prop::collection::vec((0..60_u64, any::<bool>()), 1..6)) {
             let old: Vec<Allowance> =
                 groups.iter().map(|&(ceiling, is_starved)| Allowance { ceiling, is_starved, ..Allowance::default() }).collect();
             let new = storage(room, &old);

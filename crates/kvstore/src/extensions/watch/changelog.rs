@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_changes_go_first_and_free_what_they_took() {
+    fn dropping_the_oldest_changes_frees_their_bytes() {
         let mut changelog = changelog(0, 100);
         let before = changelog.digest();
         changelog.forget(0, before.changelog_bytes / 2);

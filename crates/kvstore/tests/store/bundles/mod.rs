@@ -190,7 +190,7 @@ fn a_refusal_or_a_timeout_affects_only_the_transactions_that_need_the_shard() {
 }
 
 #[test]
-fn transactions_on_a_stuck_key_time_out_and_leave_room_for_others() {
+fn transactions_on_a_stuck_key_time_out_without_blocking_others() {
     let mut cluster = Cluster::new(&Limits { parked_per_shard: 2, ..Limits::default() });
     cluster.deliver(vec![prepare(stranger(1, 1), 0, 1)]);
     cluster.submit(1..5, |client| if client < 4 { count(0, 2) } else { count(1, 3) });

@@ -43,7 +43,7 @@ fn joined_votes_count_at_the_end_of_their_entry() {
 }
 
 #[test]
-fn a_single_vote_counts_at_once_also_after_another_entry() {
+fn a_single_vote_counts_immediately_after_another_entry() {
     let mut cluster = Cluster::new(&Limits::default());
     let vote = last_vote(&mut cluster);
     let reply = cluster.log(0, &[between_groups(GroupCommand::StartBundles), between_groups(vote)]);

@@ -4,7 +4,7 @@ use super::*;
 use crate::fs::sim::Loss;
 
 #[test]
-fn what_was_committed_comes_back_in_order_under_its_frame() {
+fn commits_are_recovered_in_order_with_their_frames() {
     let fs = SimFs::new(1);
     let mut opened = open(&fs);
     assert!(opened.recovery.is_new);
@@ -175,7 +175,7 @@ fn recovery_never_appends_to_an_old_segment() {
 }
 
 #[test]
-fn opening_changes_nothing_and_a_life_without_a_commit_leaves_nothing() {
+fn opening_without_a_commit_creates_no_files() {
     let fs = SimFs::new(1);
     put(&mut open(&fs).log, &vote(0, 100));
     let paths = fs.paths();
@@ -189,7 +189,7 @@ fn opening_changes_nothing_and_a_life_without_a_commit_leaves_nothing() {
 }
 
 #[test]
-fn what_only_the_kernel_held_is_synced_before_it_is_believed() {
+fn recovery_syncs_data_from_the_page_cache() {
     let fs = SimFs::new(1);
     let mut log = open(&fs).log;
     put(&mut log, &vote(0, 100));

@@ -161,7 +161,7 @@ fn a_sector_lost_below_a_mark_is_no_tear() {
 }
 
 #[test]
-fn a_torn_write_is_told_from_damage_whatever_was_in_it() {
+fn a_torn_write_is_never_mistaken_for_corruption() {
     let mut torn = 0;
     for seed in 0..600 {
         let fs = SimFs::new(seed);

@@ -176,7 +176,7 @@ fn a_crash_that_loses_all_or_only_the_process_is_survived_too() {
 
 #[test]
 #[ignore = "slow: many crashes"]
-fn many_lives_that_each_end_in_a_crash_lose_nothing() {
+fn repeated_crashes_lose_nothing() {
     let mut recycled = 0;
     let mut torn = 0;
     for seed in 0..40 {

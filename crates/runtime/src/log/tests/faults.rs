@@ -77,7 +77,7 @@ fn a_full_disk_is_reported_while_spares_are_left_and_ends_by_itself() {
 
 /// Copy-on-write file systems need free space even to overwrite data.
 #[test]
-fn a_write_that_finds_no_room_is_done_again_and_counts_only_then() {
+fn a_write_to_a_full_disk_is_retried_until_durable() {
     let retry = std::time::Duration::from_nanos(1);
     let mut refused = 0;
     for seed in 0..10 {
@@ -111,7 +111,7 @@ fn a_write_that_finds_no_room_is_done_again_and_counts_only_then() {
 }
 
 #[test]
-fn a_start_without_room_to_write_over_what_is_there_takes_it_from_a_spare() {
+fn a_start_on_a_full_disk_deletes_spares() {
     let fs = SimFs::new(6);
     put(&mut open(&fs).log, &vote(0, 100));
     let files = numbers(&fs).len();
@@ -124,7 +124,7 @@ fn a_start_without_room_to_write_over_what_is_there_takes_it_from_a_spare() {
 }
 
 #[test]
-fn a_full_disk_leaves_a_reserve_for_what_frees_space_and_the_rest_for_promises() {
+fn a_full_disk_keeps_reserves_for_cleanup_and_promises() {
     let fs = SimFs::new(6);
     let mut log = try_open_in(&dir(), &fs, LogOptions { spares: 3, ..options() }).unwrap().log;
     put(&mut log, &vote(0, 100));
@@ -169,7 +169,7 @@ fn full_to_the_end(by_a_mark: bool) -> (SimFs, Log) {
 }
 
 #[test]
-fn a_mark_without_room_holds_up_nothing() {
+fn a_mark_on_a_full_disk_blocks_nothing() {
     for by_a_mark in [true, false] {
         let (fs, mut log) = full_to_the_end(by_a_mark);
         log.release(GROUP, LIFE, Slot(1));
@@ -223,7 +223,7 @@ fn a_full_disk_without_spares_stalls_and_goes_on_without_loss() {
 }
 
 #[test]
-fn spares_that_are_only_kept_are_given_back_to_a_frame_that_needs_the_room() {
+fn spares_are_deleted_when_a_frame_needs_space() {
     let fs = SimFs::new(6);
     let retry = std::time::Duration::from_nanos(1);
     let mut log = try_open_in(&dir(), &fs, LogOptions { retry, ..options() }).unwrap().log;
@@ -253,7 +253,7 @@ fn spares_that_are_only_kept_are_given_back_to_a_frame_that_needs_the_room() {
 }
 
 #[test]
-fn a_disk_that_is_full_at_the_start_opens_and_writes_once_there_is_room() {
+fn a_log_opens_on_a_full_disk_and_writes_once_space_is_free() {
     let fs = SimFs::new(6);
     put(&mut open(&fs).log, &vote(0, 100));
     fs.put(&segment(2), None);

@@ -59,7 +59,7 @@ fn end_of_newest(fs: &SimFs) -> (u64, usize) {
 }
 
 #[test]
-fn a_steady_load_recycles_nearly_all_and_takes_no_more_room_than_before() {
+fn a_steady_load_recycles_segments_without_extra_space() {
     let mut peaks = Vec::new();
     for spares_max in [2, 6] {
         let fs = SimFs::new(3);
@@ -177,7 +177,7 @@ fn a_frame_torn_over_an_old_one_is_dropped_whichever_sectors_are_missing() {
 }
 
 #[test]
-fn a_flipped_bit_in_what_the_last_life_left_matters_only_where_the_next_frame_would_begin() {
+fn a_bit_flip_in_stale_data_matters_only_at_the_next_frame() {
     let (fs, _) = recycled_log();
     let (newest, end) = end_of_newest(&fs);
     let length = fs.contents(&segment(newest)).len();

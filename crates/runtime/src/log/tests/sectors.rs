@@ -83,7 +83,7 @@ fn a_log_of_the_first_release_goes_on_without_touching_its_sectors_in_part() {
 }
 
 #[test]
-fn what_fills_a_frame_says_nothing_to_readers_that_know_no_filler() {
+fn frame_filler_is_aligned_and_ignored_by_replay() {
     let mut filled = 0;
     for start in [SEGMENT_HEADER_BYTES as u64, 4096, 8192] {
         for payload in (0..9000).step_by(13) {

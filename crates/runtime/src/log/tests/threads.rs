@@ -48,7 +48,7 @@ fn the_log_thread_writes_and_wakes_the_owner() {
 }
 
 #[test]
-fn what_comes_during_a_sync_becomes_one_frame_and_counts_as_unsynced() {
+fn commits_during_a_sync_form_one_unsynced_frame() {
     let fs = SimFs::new(7);
     let (mut log, woken, _) = open_threaded(&fs, NEVER);
     log.append(vote(0, 10).as_record(), false);
@@ -81,7 +81,7 @@ fn what_comes_during_a_sync_becomes_one_frame_and_counts_as_unsynced() {
 }
 
 #[test]
-fn a_commit_that_waits_returns_when_it_is_durable_whoever_writes_it() {
+fn a_blocking_commit_returns_when_durable_or_failed() {
     let fs = SimFs::new(7);
     let (mut log, _woken, fatal) = open_threaded(&fs, Duration::from_millis(1));
     for slot in 0..100 {

@@ -56,7 +56,7 @@ fn a_release_never_moves_back_and_the_newest_segment_stays() {
 }
 
 #[test]
-fn what_is_forgotten_may_go_and_what_follows_stays_whatever_its_slot() {
+fn forgetting_a_group_keeps_its_later_records() {
     let fs = SimFs::new(5);
     let mut log = open(&fs).log;
     fill(&mut log, 0..60);
@@ -123,7 +123,7 @@ fn one_idle_group_pins_the_log_until_its_records_are_appended_again() {
 }
 
 #[test]
-fn recovery_knows_what_pins_a_segment() {
+fn recovery_restores_segment_pins() {
     let fs = SimFs::new(5);
     let mut log = open(&fs).log;
     put(&mut log, &idle_vote(7));

@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_made_only_for_those_who_want_them() {
+    fn trace_lines_are_built_only_for_subscribers() {
         let trace = Trace::new(16);
         let line = || TraceLine {
             unix_us: 1,

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shorter_grant_replaces_that_of_an_earlier_process_for_good() {
+    fn a_grant_of_a_newer_process_replaces_older_grants() {
         let mut grants = Grants::default();
         grants.record(PEER, 1, 3_000, MonotonicTime(10));
         grants.record(PEER, 2, 300, MonotonicTime(20));

@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_of_a_long_request_goes_at_once_some_time_after_the_last_short_one() {
+    fn a_long_request_stops_splitting_once_short_ones_stop() {
         let mut queue = queue(&[(1, 5), (2, 100)]);
         for piece in 0..10 {
             let from = 10 * piece;
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_short_request_always_has_room_beside_a_piece() {
+    fn a_short_request_always_fits_beside_a_piece() {
         let bounds = Bounds { batch_bytes: 20, piece_bytes: 20, ..bounds() };
         let mut queue = Queue::default();
         for request in [queued(1, 100), queued(2, 30), queued(3, 30)] {
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_ends_within_sixteen_batches_whatever_its_length() {
+    fn any_request_ends_within_sixteen_batches() {
         let bounds = Bounds { queue_bytes: 1 << 20, ..bounds() };
         let mut queue = Queue::default();
         assert!(queue.push(queued(1, 100_000), &bounds).is_ok());
@@ -540,7 +540,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_room_is_given_back() {
+    fn a_full_queue_rejects_requests() {
         let mut full = queue(&[(1, 150)]);
         assert!(full.push(queued(2, 51), &bounds()).is_err(), "bytes");
         assert!(full.push(queued(3, 50), &bounds()).is_ok());

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reply_of_an_earlier_entry_is_for_nobody_whose_entry_comes_later() {
+    fn a_waiter_ignores_replies_of_earlier_slots() {
         let mut waiters = Waiters::default();
         waiters.wait(id(1), Slot(5), 'a');
         waiters.wait(id(1), Slot(7), 'b');
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn those_of_some_slots_are_let_go_and_nobody_is_forgotten() {
+    fn taking_a_slot_range_keeps_the_other_waiters() {
         let mut waiters = Waiters::default();
         for caller in 0..6 {
             waiters.wait(id(caller % 2), Slot(caller), caller);
