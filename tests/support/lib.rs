@@ -174,7 +174,11 @@ impl Demo {
     /// Returns a command that runs `kvctl` against this cluster.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(self.programs.join("kvctl"));
-        command.args(arguments).env("KVCTL_DEMO", &self.dir).envs([NODE_TIMEOUT]).stdin(Stdio::null());
+        command
+            .args(arguments)
+            .env("KVCTL_DEMO", &self.dir)
+            .envs([CALL_TIMEOUT, NODE_TIMEOUT])
+            .stdin(Stdio::null());
         checkpoint_sooner(&mut command);
         command
     }
@@ -269,10 +273,14 @@ impl Drop for Demo {
 /// The environment variable that keeps `kvctl` from reporting a node as down only because the machine is busy.
 pub const NODE_TIMEOUT: (&str, &str) = ("KVCTL_NODE_TIMEOUT", "4s");
 
+/// The environment variable that keeps a call from failing only because the machine is busy. A test that expects a
+/// timeout passes `--timeout`.
+const CALL_TIMEOUT: (&str, &str) = ("KVCTL_TIMEOUT", "30s");
+
 /// Returns a command that runs `kvctl` without a demo, and with an empty stdin.
 pub fn kvctl_command(arguments: &[&str]) -> Command {
     let mut command = Command::new(binaries().join("kvctl"));
-    command.args(arguments).env_remove("KVCTL_DEMO").envs([NODE_TIMEOUT]).stdin(Stdio::null());
+    command.args(arguments).env_remove("KVCTL_DEMO").envs([CALL_TIMEOUT, NODE_TIMEOUT]).stdin(Stdio::null());
     command
 }
 
