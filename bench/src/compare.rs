@@ -37,6 +37,9 @@ pub(crate) struct CompareArgs {
     /// Only run cells whose name contains one of these texts, separated by semicolons
     #[arg(long, value_delimiter = ';')]
     cells: Vec<String>,
+    /// Give Synod its default of two groups for puts and gets, instead of one. "The leader" then leads group 1
+    #[arg(long)]
+    two_groups: bool,
     /// Skip killing leaders and restarting nodes
     #[arg(long)]
     no_outages: bool,
@@ -149,7 +152,11 @@ async fn measure(args: &CompareArgs, side: &Side, report: &mut Report) -> Result
         return Ok(());
     }
     eprintln!("{}", side.name);
-    let mut cluster = Cluster::start(side.kind, &side.place, &[]).await?;
+    let mut cluster = if args.two_groups && side.kind == Kind::SYNOD {
+        Cluster::start_two_groups(&side.place).await?
+    } else {
+        Cluster::start(side.kind, &side.place, &[]).await?
+    };
     load::fill(&cluster, KEYS, VALUE_BYTES).await?;
     for cell in cells {
         let load = Load {
