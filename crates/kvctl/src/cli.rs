@@ -261,7 +261,7 @@ pub(crate) enum Command {
     /// Create tokens for users
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Show as which user the nodes authenticate this client, and that user's roles
+    /// Show this client's user and roles, as the nodes see them
     #[command(after_help = "Example:\n  kvctl --token-file shop.token whoami")]
     Whoami,
     /// Print the completion script for a shell
