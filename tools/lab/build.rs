@@ -1,5 +1,5 @@
-//! Collects the lines of the shipped code that seeded bugs change, and rebuilds the engine when a file that is
-//! compiled into it changes.
+//! Prepares the texts that are compiled into the engine: the golden scripts, and the lines of the shipped code that seeded
+//! bugs change. Rebuilds the engine when one of its texts changes.
 
 use std::path::Path;
 use std::{env, fs, io};
@@ -20,7 +20,27 @@ fn main() -> io::Result<()> {
     }
     excerpts.sort();
     let out = env::var_os("OUT_DIR").unwrap_or_default();
+    for world in ["consensus", "shard", "replication"] {
+        copy_scripts(&Path::new(ROOT).join("tests/golden").join(world), &Path::new(&out).join(world))?;
+    }
     fs::write(Path::new(&out).join("excerpts.rs"), format!("&[{}]", excerpts.join(",\n")))
+}
+
+/// Copies golden scripts without their output. The engine computes that anew, and it would only add to the download.
+fn copy_scripts(from: &Path, to: &Path) -> io::Result<()> {
+    if to.exists() {
+        fs::remove_dir_all(to)?;
+    }
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let bytes = fs::read(entry.path())?;
+        let text = String::from_utf8_lossy(&bytes);
+        let is_input = |line: &&str| line.starts_with(['>', '#']) || line.trim().is_empty();
+        let script: String = text.split_inclusive('\n').filter(is_input).collect();
+        fs::write(to.join(entry.file_name()), script)?;
+    }
+    Ok(())
 }
 
 /// Adds an expression of the type `(Mutant, Excerpt)` for each seeded bug in a file or folder.

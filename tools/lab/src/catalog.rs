@@ -12,9 +12,9 @@ use crate::script::{LINE_BYTES_MAX, STEPS_MAX, Script, WorldName};
 static LESSONS: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../docs/guide/lessons");
 static PUZZLES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../docs/guide/puzzles");
 static GOLDEN: [(WorldName, Dir<'_>); 3] = [
-    (WorldName::Consensus, include_dir!("$CARGO_MANIFEST_DIR/../../tests/golden/consensus")),
-    (WorldName::Shard, include_dir!("$CARGO_MANIFEST_DIR/../../tests/golden/shard")),
-    (WorldName::Replication, include_dir!("$CARGO_MANIFEST_DIR/../../tests/golden/replication")),
+    (WorldName::Consensus, include_dir!("$OUT_DIR/consensus")),
+    (WorldName::Shard, include_dir!("$OUT_DIR/shard")),
+    (WorldName::Replication, include_dir!("$OUT_DIR/replication")),
 ];
 
 /// The page that lists the lessons of one evening.
