@@ -4,7 +4,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::{Output, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tests::nodes::{TIMEOUT, until};
 use tests::{Demo, kvctl_alone, page, stderr};
@@ -89,6 +89,18 @@ fn the_former_leader_is_resumed_and_started_by_its_role() {
     assert_eq!(changed("start", "leader"), killed);
     let killed = changed("kill", "n1,n3");
     assert_eq!(changed("start", "all"), killed);
+}
+
+#[test]
+#[ignore = "slow: waits for a timeout"]
+fn a_longer_timeout_gives_a_node_more_time_to_start() {
+    let demo = Demo::start(&["--groups", "1"]);
+    demo.ok(&["fault", "isolate", "n3"]);
+    demo.ok(&["fault", "kill", "n3"]);
+    let began = Instant::now();
+    let output = demo.kvctl(&["--timeout", "15s", "fault", "start", "n3"]);
+    assert!(stderr(&output).contains("node 3 is running but isn't ready"), "{}", stderr(&output));
+    assert!(began.elapsed() >= Duration::from_secs(15));
 }
 
 #[test]

@@ -23,8 +23,6 @@ use crate::launcher::process::{self, State};
 
 /// The access file of an encrypted demo.
 pub const ACCESS_FILE: &str = "access.toml";
-/// Maximum time to wait for a node to be ready.
-pub const READY_WITHIN: Duration = Duration::from_secs(10);
 /// Interval between checks whether a node is ready.
 const READY_POLL: Duration = Duration::from_millis(20);
 

@@ -16,8 +16,6 @@ use tokio::time::timeout;
 
 use crate::failure::{Exit, Failure};
 
-/// How long the console may take to print its address.
-const START_WITHIN: Duration = Duration::from_secs(5);
 /// How long the console may take to remove the keys of its clients and to end.
 const STOP_WITHIN: Duration = Duration::from_secs(3);
 
@@ -74,7 +72,7 @@ impl DemoConsole {
         let mut child = child.map_err(|e| Failure::local("cannot start the console", &e))?;
         let mut line = String::new();
         if let Some(stdout) = child.stdout.take() {
-            let _late = timeout(START_WITHIN, BufReader::new(stdout).read_line(&mut line)).await;
+            let _late = timeout(super::START_WITHIN, BufReader::new(stdout).read_line(&mut line)).await;
         }
         match serde_json::from_str::<Announced>(&line) {
             Ok(announced) => Ok((child, announced.address)),

@@ -252,7 +252,7 @@ impl Demo {
     async fn connect(&self, endpoints: &[String]) -> Result<Client, Failure> {
         let options = ClientOptions {
             endpoints: endpoints.to_vec(),
-            timeout: cluster::READY_WITHIN,
+            timeout: START_WITHIN,
             access: Settings::load(&Flags::default(), Some(self.home.path()))?.access,
             ..ClientOptions::default()
         };

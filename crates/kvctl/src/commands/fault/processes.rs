@@ -13,10 +13,12 @@ use super::Demo;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, message};
 
-/// Maximum time for a node to drain and stop.
+/// Maximum time for a node to drain and stop, unless `--timeout` is longer.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
-/// Maximum time for the system to end a killed process.
+/// Maximum time for the system to end a killed process, unless `--timeout` is longer.
 const KILLED_WITHIN: Duration = Duration::from_secs(5);
+/// Maximum time for a node to replay its log and become ready, unless `--timeout` is longer.
+const READY_WITHIN: Duration = Duration::from_secs(10);
 const TAIL_LINES: usize = 15;
 
 impl Demo<'_> {
@@ -30,6 +32,7 @@ impl Demo<'_> {
 
     /// Signals all nodes before it waits for any of them, so that several nodes end at the same time.
     async fn end(&self, ids: &[u32], what: Signal, within: Duration, did: &str) -> Result<(), Failure> {
+        let within = within.max(self.context.settings.timeout);
         let running = self.in_state(ids, |state| state != State::Gone, "is already down")?;
         for node in &running {
             process::signal(node.pid, what)?;
@@ -83,9 +86,10 @@ impl Demo<'_> {
             }
             return Ok(());
         }
+        let within = READY_WITHIN.max(self.context.settings.timeout);
         for node in &started {
             let runs = || self.home.state(node) != State::Gone;
-            if !cluster::wait_ready(&node.http, cluster::READY_WITHIN, runs).await {
+            if !cluster::wait_ready(&node.http, within, runs).await {
                 let what = if runs() { "is running but isn't ready" } else { "exited during startup" };
                 let tail = self.home.log_tail(node.id, TAIL_LINES);
                 let message = format!("node {} {what}; its log ends with:\n{}", node.id, tail.trim_end());
