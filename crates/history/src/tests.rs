@@ -348,9 +348,17 @@ fn a_search_that_takes_too_long_is_no_success() {
 
 #[test]
 fn failed_guesses_leave_the_complete_search_most_of_its_limit() {
+    let shape = Shape { kind: Kind::Lists, operations: 1000, clients: 5, keys: 1, values: 0, unknown: 30 };
+    let drawn = drawn::history(&mut Prng::new(1), shape);
+    // The complete search needs 980 steps, which is 85 % of the limit. No guess gets that many.
+    let figures = check_within(&drawn, 1150).ordered().unwrap();
+    assert!(figures.steps > 1300, "the guesses ran: {figures:?}");
+}
+
+#[test]
+fn guesses_add_at_most_30_percent_to_the_limit() {
     let shape = Shape { kind: Kind::Lists, operations: 3000, clients: 5, keys: 1, values: 0, unknown: 20 };
     let drawn = drawn::history(&mut Prng::new(1), shape);
-    // The guesses use up their 300 extra steps, and so take at most 100 of the 1,000.
     let verdict = check_within(&drawn, 1000);
     assert!(matches!(verdict, Verdict::Undecided(Figures { steps: 1300, .. })), "{verdict:?}");
 }

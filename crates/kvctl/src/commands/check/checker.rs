@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 
 use crate::failure::{Exit, Failure};
 
-/// Maximum number of steps for checking a round. A few hundred per hundred operations are usual.
+/// Step limit for checking a round, to which guesses may add 30 %. A few hundred per hundred operations are usual.
 const STEPS: u64 = 300_000;
 /// Maximum number of undecided rounds. After that, all further rounds count as undecided without a check.
 const UNDECIDED_MAX: u64 = 3;
