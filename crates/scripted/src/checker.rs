@@ -26,6 +26,16 @@ pub(crate) use explain::wrong_members;
 /// A node and the number of its current start.
 pub type NodeLifetime = (NodeId, u64);
 
+/// Identifies a chunk of a promise. A candidate combines chunks that differ only in their `index`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ChunkId {
+    voter: NodeId,
+    ballot: Ballot,
+    chosen_end: Slot,
+    index: u32,
+    count: u32,
+}
+
 /// The checker of a group. It keeps the whole history.
 #[derive(Clone, Debug)]
 pub struct GroupChecker<C = Text> {
@@ -38,6 +48,8 @@ pub struct GroupChecker<C = Text> {
     proposed: BTreeMap<(Slot, Ballot), Entry<C>>,
     voted: BTreeMap<(Slot, Ballot), NodeSet>,
     prepared: BTreeMap<Ballot, (NodeLifetime, Step)>,
+    /// The slots that each chunk of a promise reported when it was first sent.
+    reported: BTreeMap<ChunkId, Vec<Slot>>,
     acknowledged_end: Slot,
     /// The running command of a script.
     pub(crate) step: Step,
@@ -73,6 +85,7 @@ impl<C: Command> GroupChecker<C> {
             proposed: BTreeMap::new(),
             voted: BTreeMap::new(),
             prepared: BTreeMap::new(),
+            reported: BTreeMap::new(),
             acknowledged_end: Slot::default(),
             step: None,
             story: Story::default(),
@@ -132,6 +145,7 @@ impl<C: Command> GroupChecker<C> {
     ///
     /// # Errors
     /// P3: two entries at one ballot and slot, or a ballot that is used again after a restart.
+    /// P4: a repeated promise has other chunks.
     pub fn sent(&mut self, life: NodeLifetime, envelope: &Envelope<C>) -> Result<(), Violation> {
         match &envelope.message {
             Message::Accept { ballot, slot, entry, .. } => {
@@ -156,6 +170,16 @@ impl<C: Command> GroupChecker<C> {
                     return Err(violation.after([Statement { text, step }]));
                 }
             }
+            Message::Promise { ballot, chosen_end, known, chunk, chunks, .. } => {
+                let id = ChunkId {
+                    voter: life.0,
+                    ballot: *ballot,
+                    chosen_end: *chosen_end,
+                    index: *chunk,
+                    count: *chunks,
+                };
+                self.promised(id, known.iter().map(|(slot, _)| *slot).collect())?;
+            }
             Message::Accepted { ballot, slot, .. } => {
                 if let Some(step) = self.step
                     && !self.voted.get(&(*slot, *ballot)).is_some_and(|votes| votes.contains(life.0))
@@ -165,7 +189,6 @@ impl<C: Command> GroupChecker<C> {
             }
             Message::PreVote { .. }
             | Message::PreVoteResponse { .. }
-            | Message::Promise { .. }
             | Message::Preempted { .. }
             | Message::AlreadyChosen { .. }
             | Message::Heartbeat { .. }
@@ -175,6 +198,21 @@ impl<C: Command> GroupChecker<C> {
             | Message::Transfer { .. } => {}
         }
         Ok(())
+    }
+
+    /// Checks that a repeated chunk reports the same slots. Otherwise a vote could fall between two chunks.
+    fn promised(&mut self, id: ChunkId, slots: Vec<Slot>) -> Result<(), Violation> {
+        // A single chunk is complete by itself.
+        if id.count == 1 {
+            return Ok(());
+        }
+        let first = self.reported.entry(id).or_insert_with(|| slots.clone());
+        // Votes at this ballot may change the chunks, but they show that the election is over.
+        if *first == slots || self.proposed.keys().any(|(_, ballot)| *ballot == id.ballot) {
+            return Ok(());
+        }
+        let detail = format!("{} repeats its promise for ballot {} with other chunks", id.voter, id.ballot);
+        Err(invariants::Violation { property: "P4", detail }.into())
     }
 
     /// Handles a vote that became durable.

@@ -91,8 +91,9 @@ impl<C: Command> Replica<C> {
         }
     }
 
-    /// Sends a promise in chunks (phase 1b). A repeated Prepare gets the same chunks again, or another `chosen_end`. The
-    /// candidate relies on that: it combines chunks of both answers, and no vote may fall between them (P4).
+    /// Sends a promise in chunks (phase 1b). During an election, a repeated Prepare gets the same chunks again, a single
+    /// chunk, or another `chosen_end`. The candidate relies on that: it combines chunks of both answers, and no vote may
+    /// fall between them (P4). `scripted::checker` checks it.
     pub(super) fn promise(&self, to: NodeId, ballot: Ballot, asked_from: Slot, out: &mut Output<C>) {
         debug_assert_eq!(ballot, self.promised, "the promise is recorded before it is sent");
         let chosen_end = self.chosen_end;
