@@ -4,9 +4,10 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::{Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tests::nodes::{TIMEOUT, until};
+use tests::replacement::Background;
 use tests::{Demo, kvctl_alone, page, stderr};
 
 fn code(output: &Output) -> i32 {
@@ -94,13 +95,21 @@ fn the_former_leader_is_resumed_and_started_by_its_role() {
 #[test]
 #[ignore = "slow: waits for a timeout"]
 fn a_longer_timeout_gives_a_node_more_time_to_start() {
-    let demo = Demo::start(&["--groups", "1"]);
-    demo.ok(&["fault", "isolate", "n3"]);
-    demo.ok(&["fault", "kill", "n3"]);
-    let began = Instant::now();
-    let output = demo.kvctl(&["--timeout", "15s", "fault", "start", "n3"]);
-    assert!(stderr(&output).contains("node 3 is running but isn't ready"), "{}", stderr(&output));
-    assert!(began.elapsed() >= Duration::from_secs(15));
+    let demo = Demo::start(&["--nodes", "5", "--groups", "1"]);
+    demo.ok(&["fault", "partition", "n1,n2,n3|n4,n5"]);
+    demo.ok(&["fault", "kill", "n4,n5"]);
+    let mut patient =
+        Background(demo.command(&["--timeout", "10m", "fault", "start", "n4"]).spawn().unwrap());
+    until("the process of n4", TIMEOUT, || {
+        let list: serde_json::Value =
+            serde_json::from_str(&demo.ok(&["-o", "json", "fault", "list"])).unwrap();
+        (list["nodes"][3]["process"] == "runs").then_some(())
+    });
+    // The second command begins later, and gives up first.
+    let output = demo.kvctl(&["--timeout", "12s", "fault", "start", "n5"]);
+    assert!(stderr(&output).contains("node 5 is running but isn't ready"), "{}", stderr(&output));
+    demo.ok(&["fault", "heal"]);
+    assert!(patient.succeeds());
 }
 
 #[test]
