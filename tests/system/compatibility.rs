@@ -314,7 +314,7 @@ fn ask(programs: &Path) -> Recorded {
 
 #[test]
 #[ignore = "slow: runs over a hundred commands, and some wait for timeouts"]
-fn scripts_get_what_they_got() {
+fn scripts_get_the_released_output() {
     recorded::check(&released::ALL, "commands.json", ask);
     for release in released::ALL {
         Recorded::read(release, "commands.json").assert_configuration_is_valid("kvserver");

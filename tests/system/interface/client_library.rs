@@ -148,7 +148,7 @@ fn errors_have_the_kinds_and_codes_they_had() {
 
 /// Every form of a transaction, built by hand and by the builder.
 #[test]
-fn transactions_say_what_they_said() {
+fn transactions_keep_their_released_results() {
     let key = || b"k".to_vec();
     let ops = vec![
         TxnOp::Get { key: key() },
@@ -221,7 +221,7 @@ fn number_in(result: &TxnResult) -> Option<i64> {
 
 /// Every call of a client, on simulated nodes.
 #[tokio::test]
-async fn calls_do_what_they_did() {
+async fn calls_keep_their_released_behavior() {
     let cluster = TestCluster::builder().mode(Mode::Sim).groups(2).replicas(1).seed(3).start().await.unwrap();
     let client: Client = cluster.client().await.unwrap();
     // A task may own a client and wait for all of its calls.

@@ -16,7 +16,7 @@ use testcluster::{
 use super::{is_error, is_shared, is_value};
 
 #[test]
-fn names_and_traits_are_what_they_were() {
+fn released_names_and_traits_remain() {
     assert_eq!(
         (MODE_VARIABLE, SEED_VARIABLE, BINARY_VARIABLE),
         ("SYNOD_MODE", "SYNOD_SEED", "SYNOD_KVSERVER")
@@ -75,7 +75,7 @@ fn builder() -> Builder {
 }
 
 #[tokio::test]
-async fn a_cluster_tells_waits_and_judges_as_before() {
+async fn a_cluster_keeps_its_released_queries_waits_and_checks() {
     let cluster = builder().start().await.unwrap();
     assert_eq!((cluster.mode(), cluster.nodes(), cluster.endpoints().len()), (Mode::Sim, vec![1, 2, 3], 3));
     assert!(cluster.replay().seed == 5 && cluster.world().is_some());
@@ -200,7 +200,7 @@ async fn faults_begin_and_heal_as_before() {
 
 /// What needs processes or another mode, or takes a type of `runtime`: that it compiles is what counts.
 #[test]
-fn builders_take_what_they_took() {
+fn builders_accept_their_released_options() {
     let observed = |observer: std::sync::Arc<dyn runtime::observe::Observer>| builder().observer(observer);
     let _typed: &dyn Fn(_) -> Builder = &observed;
     drop(TestCluster::builder().binary("kvserver").start());
