@@ -139,7 +139,8 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
         let id = id();
         group.propose(id, request(id, job)).await?;
     }
-    let (taken, leader) = (id(), group.leader().await?);
+    let taken = id();
+    let leader = group.leader().await?;
     let first = group.propose(taken, request(taken, "")).await?;
     group.crash(leader)?;
     // The worker didn't receive the reply and retries. It gets the same job, not the next one.

@@ -46,7 +46,8 @@ pub(crate) async fn keys(
 
 fn memory(cluster: &Cluster, raw_bytes: u64, when: &str) -> Result<()> {
     let used = cluster.sample()?;
-    let (nodes, raw) = (cluster.nodes.len() as f64, raw_bytes as f64);
+    let nodes = cluster.nodes.len() as f64;
+    let raw = raw_bytes as f64;
     eprintln!(
         "  memory of a node {when}: {:.0} MB, {:.2} times keys and values; at most {:.0} MB, {:.2} times",
         used.resident_bytes as f64 / nodes / 1e6,
@@ -64,7 +65,8 @@ async fn beside_checkpoints(cluster: &Cluster, load: &Load, rounds: u32, report:
     let name = format!("put beside a checkpoint, {} keys", load.keys);
     let began = Instant::now();
     let wanted = rounds as usize * 5;
-    let (mut beside, mut alone) = (Vec::new(), Vec::new());
+    let mut beside = Vec::new();
+    let mut alone = Vec::new();
     while beside.len().min(alone.len()) < wanted {
         ensure!(began.elapsed() < CHECKPOINTS_WITHIN, "{} seconds with a checkpoint", beside.len());
         let before = !cluster.writing_checkpoints()?.is_empty();
@@ -116,7 +118,8 @@ async fn put_large(cluster: &Cluster, per_s: u32, put: &Cell<u32>) -> Result<()>
     let mut under_way = JoinSet::new();
     for number in 0.. {
         due.tick().await;
-        let (caller, value) = (caller.clone(), value.clone());
+        let caller = caller.clone();
+        let value = value.clone();
         // The small puts use other keys.
         let key = key(u64::from(u32::MAX) + number % u64::from(per_s));
         under_way.spawn(async move { caller.put(key, &value).await });

@@ -101,7 +101,8 @@ async fn of_synod(args: &BulkArgs, place: &Place, input: &Path) -> Result<Figure
     ] {
         let pause = if others.is_empty() { Duration::from_secs(1) } else { LOAD_TIME };
         let ((), alone) = repeat_during(tokio::time::sleep(pause), &others, put).await?;
-        let (before, began) = (ballots(&cluster).await?, Instant::now());
+        let before = ballots(&cluster).await?;
+        let began = Instant::now();
         let (ended, beside) = repeat_during(kvctl(&cluster, place, command), &others, put).await?;
         figures.push((format!("{name}: seconds"), began.elapsed().as_secs_f64()));
         let (json, memory_mb) = ended?;
@@ -155,7 +156,8 @@ async fn of_etcd(args: &BulkArgs, place: &Place) -> Result<Figures> {
         .collect();
     let value = value(VALUE_BYTES);
     let mut figures = Figures::new();
-    let (next, began) = (Cell::new(0), Instant::now());
+    let next = Cell::new(0);
+    let began = Instant::now();
     try_join_all(callers.iter().map(async |caller| {
         while next.get() < args.keys {
             let numbers = next.replace(next.get() + BATCH)..next.get().min(args.keys);
@@ -166,7 +168,8 @@ async fn of_etcd(args: &BulkArgs, place: &Place) -> Result<Figures> {
     .await?;
     figures.push((format!("{IMPORT}: seconds"), began.elapsed().as_secs_f64()));
     // One request for all keys might exceed etcd's timeout.
-    let (mut deleted, began) = (0, Instant::now());
+    let mut deleted = 0;
+    let began = Instant::now();
     for first in (FIRST_RECORD..FIRST_RECORD + args.keys).step_by(100_000) {
         deleted += callers[0].delete_range(&key(first), &key(first + 100_000)).await?;
     }
@@ -181,7 +184,8 @@ async fn repeat_during<C, T>(
     callers: &[C],
     call: impl AsyncFn(&C) -> Result<()>,
 ) -> Result<(T, Vec<Duration>)> {
-    let (has_ended, latencies) = (Cell::new(false), RefCell::new(Vec::new()));
+    let has_ended = Cell::new(false);
+    let latencies = RefCell::new(Vec::new());
     let calls = try_join_all(callers.iter().map(async |caller| {
         while !has_ended.get() {
             let began = Instant::now();

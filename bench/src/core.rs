@@ -119,7 +119,8 @@ pub(crate) fn run(args: &CoreArgs, out: &Path) -> Result<()> {
 fn measure(batch: usize, time: Duration) -> Result<(f64, f64)> {
     let mut group = Group::new()?;
     let payload = Payload(Bytes::from(vec![7; batch * ENTRY_BYTES]));
-    let (decided, messages) = (group.decided, group.messages);
+    let decided = group.decided;
+    let messages = group.messages;
     let began = Instant::now();
     while began.elapsed() < time {
         for _ in 0..100 {

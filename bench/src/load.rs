@@ -109,7 +109,8 @@ pub(crate) async fn run(cluster: &Cluster, load: &Load) -> Result<Measured> {
     let value = value(load.value_bytes);
     let mut measurement = Measurement::begin(load.warm_up, load.time)?;
     for caller in callers {
-        let (load, value) = (*load, value.clone());
+        let load = *load;
+        let value = value.clone();
         // Each store has its own task type. A common one would be as large as the largest of them, and
         // thousands of tasks would fill the CPU caches.
         match caller {

@@ -35,7 +35,8 @@ pub(crate) fn ratios(path: &Path, own: &str, cells: &[(&str, Vec<(&str, Spread)>
             label(&area, cell, row, height, cells.len())?;
             for (at, (store, spread)) in ratios.iter().enumerate() {
                 let colour = COLOURS[at % COLOURS.len()];
-                let (high, low) = (top - bar * at as f64, top - bar * (at as f64 + 0.9));
+                let high = top - bar * at as f64;
+                let low = top - bar * (at as f64 + 0.9);
                 let middle = (high + low) / 2.0;
                 chart.draw_series([Rectangle::new([(1.0, low), (spread.median, high)], colour.filled())])?;
                 let line = vec![(spread.least, middle), (spread.greatest, middle)];

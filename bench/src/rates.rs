@@ -119,7 +119,8 @@ async fn quiet(cluster: &Cluster) -> Result<()> {
 /// little more log than the one before.
 async fn checkpoints(args: &RatesArgs, place: &Place) -> Result<Vec<f64>> {
     let cluster = filled(args, place, 1, &[("limits.checkpoint_rate", UNBOUNDED)]).await?;
-    let (mut took, load) = (Vec::new(), puts(args));
+    let mut took = Vec::new();
+    let load = puts(args);
     while took.len() < args.rounds as usize {
         quiet(&cluster).await?;
         let begins = found("a checkpoint", async || {

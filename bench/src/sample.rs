@@ -60,8 +60,8 @@ impl Sample {
 /// Returns the number of bytes written since the machine started.
 fn written_to_disk_of(dir: &Path) -> Result<u64> {
     let device = std::fs::metadata(dir).with_context(|| dir.display().to_string())?.dev();
-    let (major, minor) =
-        (((device >> 8) & 0xfff) | ((device >> 32) & !0xfff), (device & 0xff) | ((device >> 12) & !0xff));
+    let major = ((device >> 8) & 0xfff) | ((device >> 32) & !0xfff);
+    let minor = (device & 0xff) | ((device >> 12) & !0xff);
     // A file system in memory has no such file.
     let stat = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).unwrap_or_default();
     let sectors: u64 = stat.split_whitespace().nth(6).and_then(|word| word.parse().ok()).unwrap_or(0);

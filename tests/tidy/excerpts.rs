@@ -72,7 +72,8 @@ fn item(source: &str, wanted: &str) -> Option<String> {
 
 /// A page with its excerpts as the sources have them, and the excerpts that no source has.
 fn fresh(tree: &Tree, path: &str, page: &str) -> (String, Vec<String>) {
-    let (mut text, mut missing) = (String::new(), Vec::new());
+    let mut text = String::new();
+    let mut missing = Vec::new();
     let mut rest = page;
     while let Some((before, after)) = rest.split_once(BEGIN) {
         text += before;

@@ -65,7 +65,8 @@ impl Modules {
         }
         for path in &mut paths {
             let (target, name) = path.split_once(" as ").unwrap_or((path.as_str(), last(path)));
-            let (name, target) = (format!("{module}::{name}"), from_root(module, target));
+            let name = format!("{module}::{name}");
+            let target = from_root(module, target);
             // Another crate may have the same name as an item in it.
             if !target.starts_with(&name) {
                 self.names.insert(name, target.clone());
@@ -103,7 +104,8 @@ impl Modules {
 
 /// The `use` declarations in a text, without `use`, and the rest. Comments are left out.
 pub(super) fn split(text: &str) -> (Vec<String>, String) {
-    let (mut declarations, mut code) = (Vec::new(), String::new());
+    let mut declarations = Vec::new();
+    let mut code = String::new();
     let mut is_open = false;
     for line in text.lines().map(|line| line.split("//").next().unwrap_or_default().trim()) {
         if line.starts_with("use ") || line.starts_with("pub") && line.contains(" use ") {
@@ -144,7 +146,8 @@ fn last(path: &str) -> &str {
 /// Returns a path in a module as a path from the root of the crate. A path into another crate becomes one
 /// below the module.
 fn from_root(module: &str, path: &str) -> String {
-    let (mut module, mut path) = (module, path.strip_prefix("self::").unwrap_or(path));
+    let mut module = module;
+    let mut path = path.strip_prefix("self::").unwrap_or(path);
     while let Some(rest) = path.strip_prefix("super::") {
         module = module.rsplit_once("::").map_or(module, |(parent, _)| parent);
         path = rest;
@@ -154,7 +157,8 @@ fn from_root(module: &str, path: &str) -> String {
 
 /// Whether a module imports another one, directly or through other modules.
 fn leads(imports: &BTreeMap<&str, BTreeSet<&str>>, from: &str, to: &str) -> bool {
-    let (mut seen, mut open) = (BTreeSet::new(), vec![from]);
+    let mut seen = BTreeSet::new();
+    let mut open = vec![from];
     while let Some(module) = open.pop() {
         if module == to {
             return true;

@@ -90,7 +90,8 @@ impl Tree {
         while let Some(folder) = folders.pop() {
             let entries = fs::read_dir(&folder).expect("folders of the tree can be read");
             for entry in entries.flatten() {
-                let (path, name) = (entry.path(), entry.file_name());
+                let path = entry.path();
+                let name = entry.file_name();
                 let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
                 // `.git` is a file in a linked worktree.
                 if name == ".git" || (is_folder && (name == "target" || name == "node_modules")) {
@@ -233,7 +234,8 @@ fn properties_in(text: &str) -> BTreeSet<String> {
 
 fn properties_nobody_keeps(tree: &Tree) -> Vec<String> {
     let is_checker = |path: &str| CHECKERS.iter().any(|checker| path.starts_with(checker));
-    let (mut kept, mut checked) = (BTreeSet::new(), BTreeSet::new());
+    let mut kept = BTreeSet::new();
+    let mut checked = BTreeSet::new();
     // This test and the list of seeded bugs only name properties.
     let names_only = |path: &str| path.starts_with("tests/tidy") || path == mutants::LIST;
     for (path, text) in tree.ending(".rs").filter(|&(path, _)| !names_only(path)) {

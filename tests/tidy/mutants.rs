@@ -15,7 +15,8 @@ fn leaks(tree: &Tree) -> Vec<String> {
     let mut found = Vec::new();
     for (path, text) in tree.ending("Cargo.toml").filter(|(path, _)| *path != laboratory::MANIFEST) {
         // An array may have several lines. They belong to the last name before them.
-        let (mut section, mut name) = ("", "");
+        let mut section = "";
+        let mut name = "";
         for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
             if let Some(header) = line.strip_prefix('[').filter(|header| header.ends_with(']')) {
                 (section, name) = (header.trim_matches(['[', ']']), "");

@@ -40,7 +40,8 @@ impl Load {
         let last = &mut self.last[usize::from(shard.0) * CLIENTS + client as usize];
         let ack_through = Sequence(std::mem::replace(last, self.number));
         let op = Op::Put { key, value: vec![self.number as u8; 100] };
-        let (client, sequence) = (ClientId(u128::from(client) << 96 | 1), Sequence(self.number));
+        let client = ClientId(u128::from(client) << 96 | 1);
+        let sequence = Sequence(self.number);
         codec::encode(&Request { client, sequence, ack_through, sent_at: LogTime(1), shard, op })
     }
 

@@ -117,8 +117,10 @@ fn ttl() {
 fn mirror() {
     let keys = env_or("KEYS", 1_000_000);
     let arguments = format!("--keep --id 1 --keys {keys}");
-    let (cluster, target) = (Cluster::filled(&arguments), Demo::start(&[]));
-    let (mirror, began) = (Mirror::new(&cluster.demo.endpoints(), &target.endpoints()), Instant::now());
+    let cluster = Cluster::filled(&arguments);
+    let target = Demo::start(&[]);
+    let mirror = Mirror::new(&cluster.demo.endpoints(), &target.endpoints());
+    let began = Instant::now();
     drop(mirror.start());
     eprintln!("first copy: {:.1?}", began.elapsed());
     for callers in [16, 256] {
@@ -126,8 +128,8 @@ fn mirror() {
             cluster.place_leaders();
             let process = (side == WITH).then(|| mirror.start());
             cluster.await_idle();
-            let (mut run, mut lag_ms) =
-                (cluster.start_bench(&format!("{arguments} --clients {callers}"), 6), 0);
+            let mut run = cluster.start_bench(&format!("{arguments} --clients {callers}"), 6);
+            let mut lag_ms = 0;
             while run.is_running() {
                 // Samples the lag on both sides, so that both pay for it.
                 thread::sleep(Duration::from_millis(300));
@@ -351,7 +353,8 @@ fn open_page(demo: &Demo) -> Process {
     let mut stream = TcpStream::connect(host).expect("the console listens");
     write!(stream, "GET /v1/live/pictures HTTP/1.1\r\nHost: {host}\r\nAuthorization: Bearer {key}\r\n\r\n")
         .expect("the console reads");
-    let (mut pictures, mut status) = (BufReader::new(stream), String::new());
+    let mut pictures = BufReader::new(stream);
+    let mut status = String::new();
     pictures.read_line(&mut status).expect("the console answers");
     assert!(status.contains(" 200 "), "{status}");
     thread::spawn(move || io::copy(&mut pictures, &mut io::sink()));

@@ -25,7 +25,8 @@ fn main() {
     let mut nodes = Nodes::start(plan);
     let stop = Arc::new(AtomicBool::new(false));
     let writer = {
-        let (stop, endpoints) = (stop.clone(), nodes.endpoints());
+        let stop = stop.clone();
+        let endpoints = nodes.endpoints();
         std::thread::spawn(move || write(endpoints, &stop))
     };
     let mut killed_at = Vec::new();
@@ -42,7 +43,10 @@ fn main() {
     let mut gaps: Vec<u128> = killed_at.iter().map(|at| gap_after(*at, &done)).collect();
     gaps.sort_unstable();
     let at = |q: usize| gaps[(gaps.len() - 1) * q / 100];
-    let (writes, p50, p99, max) = (done.len(), at(50), at(99), at(100));
+    let writes = done.len();
+    let p50 = at(50);
+    let p99 = at(99);
+    let max = at(100);
     if is_json {
         let report = serde_json::json!({
             "v": 1, "kills": kills, "writes": writes, "lost": lost,

@@ -9,7 +9,10 @@ use kvstore::txn::TxnResult;
 
 /// Checks this number of histories, one after another.
 fn measure(name: &str, seed: u64, histories: u64, shape: Shape) {
-    let (mut operations, mut steps, mut elapsed, mut longest) = (0, 0, Duration::ZERO, Duration::ZERO);
+    let mut operations = 0;
+    let mut steps = 0;
+    let mut elapsed = Duration::ZERO;
+    let mut longest = Duration::ZERO;
     for n in 0..histories {
         let history = drawn::history(&mut Prng::new(seed * 1_000_000 + n), shape);
         let began = Instant::now();

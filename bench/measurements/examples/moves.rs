@@ -21,7 +21,9 @@ fn main() {
     let argument = |at: usize, default: u64| -> u64 {
         std::env::args().nth(at).and_then(|n| n.parse().ok()).unwrap_or(default)
     };
-    let (keys, rounds, seconds) = (argument(1, 1_000_000), argument(2, 3), argument(3, 20));
+    let keys = argument(1, 1_000_000);
+    let rounds = argument(2, 3);
+    let seconds = argument(3, 20);
     let demo = Demo::start(&["--groups", "3", "--shards", &SHARDS.to_string()]);
     let file = demo.dir().join("records.tsv");
     let mut lines = std::io::BufWriter::new(std::fs::File::create(&file).expect("a file can be made"));
@@ -82,7 +84,8 @@ fn one_round(demo: &Demo, round: u64, seconds: u64, random: &mut SmallRng) -> [f
     demo.ok(&["group", "join", "4", "1", "2", "3", "--wait"]);
     demo.ok(&["group", "leave", "1", "--wait"]);
     for _ in 0..MOVES {
-        let (shard, to) = (random.random_range(0..SHARDS).to_string(), random.random_range(2..5).to_string());
+        let shard = random.random_range(0..SHARDS).to_string();
+        let to = random.random_range(2..5).to_string();
         demo.ok(&["shard", "move", &shard, "--to", &to, "--wait"]);
     }
     let moved = began.elapsed().as_secs_f64();

@@ -21,7 +21,8 @@ const MEASURED_S: u64 = 6;
 const NOISY_TIMEOUT: Duration = Duration::from_millis(100);
 
 fn main() -> Result<(), Error> {
-    let (demo, rate) = (Demo::start(&[]), env_or("RATE", 2000));
+    let demo = Demo::start(&[]);
+    let rate = env_or("RATE", 2000);
     // Afterwards the nodes reuse their log files instead of creating them.
     demo.ok(&["bench", "--seconds", "10", "--clients", "1024"]);
     demo.ok(&["tenant", "set", "quiet", "--prefix", "quiet/"]);
@@ -82,10 +83,12 @@ fn main() -> Result<(), Error> {
 /// Returns the sorted latencies of the puts that succeeded.
 async fn send(options: ClientOptions, tenant: &'static str, rate: u64) -> Result<Vec<Duration>, Error> {
     let client = Client::connect(options).await?;
-    let (began, mut puts) = (Instant::now(), JoinSet::new());
+    let began = Instant::now();
+    let mut puts = JoinSet::new();
     for number in 0..rate * (WARM_UP_S + MEASURED_S) {
         sleep_until(began + Duration::from_millis(number * 1000 / rate)).await;
-        let (client, sent) = (client.clone(), Instant::now());
+        let client = client.clone();
+        let sent = Instant::now();
         puts.spawn(async move {
             let result = client.put(format!("{tenant}/{}", number % 10_000).as_bytes(), &[0; 100]).await;
             (result.is_ok() && number >= rate * WARM_UP_S).then(|| sent.elapsed())

@@ -38,12 +38,14 @@ async fn measure(options: ClientOptions) -> Result<(), Error> {
     let peak = capacity(&clients[0], value).await;
     println!("before: {peak} puts/s; a single put takes {:.1?}", latency(&clients[0]).await);
 
-    let (began, rate) = (Instant::now(), 5 * peak);
+    let began = Instant::now();
+    let rate = 5 * peak;
     for (number, client) in (0..rate * env_or("DURATION_S", 60)).zip(clients.iter().cycle()) {
         sleep_until(began + Duration::from_millis(number * 1000 / rate)).await;
         tokio::spawn(put(client.clone(), number, value));
     }
-    let (end, took) = (Instant::now(), began.elapsed());
+    let end = Instant::now();
+    let took = began.elapsed();
     let goodput = COMPLETED.load(Ordering::Relaxed) as f64 / took.as_secs_f64();
     println!(
         "offered {rate} puts/s for {took:.0?}: {goodput:.0} completed, {:.2} of the peak",

@@ -29,7 +29,8 @@ pub(super) fn nodes(place: &Place, dir: &Path, is_tuned: bool) -> Result<Vec<Nod
     let member = |(ports, id): (&[String], usize)| format!("n{id}=http://{}", ports[1]);
     let cluster = ports.chunks(2).zip(1..).map(member).collect::<Vec<_>>().join(",");
     let node = |(ports, id): (&[String], usize)| {
-        let (client, peer) = (format!("http://{}", ports[0]), format!("http://{}", ports[1]));
+        let client = format!("http://{}", ports[0]);
+        let peer = format!("http://{}", ports[1]);
         let data = dir.join(format!("n{id}"));
         let arguments = [
             format!("--name=n{id}"),

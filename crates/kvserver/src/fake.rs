@@ -43,7 +43,7 @@ pub(crate) struct FakeNode {
     /// Answers each call at once, if set.
     pub(crate) respond: Mutex<Option<Respond>>,
     /// The next result of `take_due`.
-    pub(crate) dues: Mutex<Vec<(GroupId, TxnDuty)>>,
+    pub(crate) duties: Mutex<Vec<(GroupId, TxnDuty)>>,
     pub(crate) log: Mutex<Option<LogView>>,
     pub(crate) health: Mutex<(Health, &'static str)>,
     pub(crate) leader: Mutex<Option<NodeId>>,
@@ -65,7 +65,7 @@ impl Default for FakeNode {
         FakeNode {
             waiting: Mutex::default(),
             respond: Mutex::default(),
-            dues: Mutex::default(),
+            duties: Mutex::default(),
             log: Mutex::default(),
             health: Mutex::new((Health::Ok, "ok")),
             leader: Mutex::new(Some(NodeId(2))),
@@ -162,7 +162,7 @@ impl Node for FakeNode {
     }
 
     fn take_due(&self) -> Vec<(GroupId, TxnDuty)> {
-        std::mem::take(&mut *self.dues.lock())
+        std::mem::take(&mut *self.duties.lock())
     }
 
     async fn due(&self) {

@@ -327,7 +327,8 @@ mod tests {
     #[test]
     fn rest_is_the_same_end_everywhere_and_nothing_under_way() {
         let replicas = |end| {
-            let (a, b) = (replica("leader", 1, 7, "a"), replica("follower", 1, 7, "a"));
+            let a = replica("leader", 1, 7, "a");
+            let b = replica("follower", 1, 7, "a");
             view(&[a, b, replica("follower", 1, end, "a")])
         };
         assert_eq!(replicas(7).activity(), None);

@@ -137,7 +137,9 @@ fn clients_do_not_notice_switchovers() {
 #[ignore = "slow: waits for the heartbeats of killed processes"]
 fn killed_and_rival_mirror_processes_never_leave_two_primaries() {
     let (source, target) = clusters();
-    let (mirror, mut rng, mut left) = (between(&source, &target), Prng::new(1), BTreeMap::<_, u32>::new());
+    let mirror = between(&source, &target);
+    let mut rng = Prng::new(1);
+    let mut left = BTreeMap::<_, u32>::new();
     drop(mirror.start());
     let began = Instant::now();
     mirror.switch_to("target");

@@ -36,7 +36,8 @@ fn anchor(heading: &str, uses: &mut BTreeMap<String, usize>) -> String {
 }
 
 fn page(address: &str, title: &str, body: &str) -> String {
-    let (root, title) = (paths::to_root(address), escape(title));
+    let root = paths::to_root(address);
+    let title = escape(title);
     format!(
         r#"<!doctype html>
 <html lang="en">

@@ -122,7 +122,8 @@ impl Drop for Console {
 fn only_the_page_with_the_key_is_answered() {
     let cluster = Fake::start(1);
     let console = Console::start(&cluster, &[]);
-    let (host, key) = (console.host_header(), console.key_header());
+    let host = console.host_header();
+    let key = console.key_header();
     let status = |headers: &[&String], path: &str| {
         let headers: Vec<String> = headers.iter().copied().cloned().collect();
         let response = console.send("GET", path, &headers, "");
@@ -158,11 +159,12 @@ fn only_the_page_with_the_key_is_answered() {
 fn no_request_is_answered_without_key_host_and_origin() {
     let cluster = Fake::start(1);
     let console = Console::start(&cluster, &[]);
-    let (host, key) = (console.host_header(), console.key_header());
+    let host = console.host_header();
+    let key = console.key_header();
     let wrong_key = format!("Authorization: Bearer {}", "0".repeat(32));
     let origin = format!("Origin: http://{}", console.host);
-    let (evil_host, evil_origin) =
-        ("Host: evil.example".to_owned(), "Origin: http://evil.example".to_owned());
+    let evil_host = "Host: evil.example".to_owned();
+    let evil_origin = "Origin: http://evil.example".to_owned();
     let json = "Content-Type: application/json".to_owned();
     let refuses = |method: &str, path: &str, headers: &[&String], expected: u16| {
         let headers: Vec<String> = headers.iter().copied().cloned().collect();

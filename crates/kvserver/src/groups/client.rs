@@ -635,7 +635,9 @@ impl GroupClient {
     pub(crate) fn send(self: &Arc<GroupClient>, messages: Vec<OutboundMessage>, take: &TakeAnswers) {
         let table = self.context.directory.table();
         let led = self.context.led();
-        let (mut by_group, mut here, mut unsent) = (BTreeMap::<_, Vec<_>>::new(), Vec::new(), Vec::new());
+        let mut by_group = BTreeMap::<_, Vec<_>>::new();
+        let mut here = Vec::new();
+        let mut unsent = Vec::new();
         for message in messages {
             match table.owner(message.duty.to) {
                 Some(owner) => by_group.entry(owner.group).or_default().push(message),

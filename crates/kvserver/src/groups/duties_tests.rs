@@ -116,7 +116,7 @@ async fn a_new_duty_is_sent_and_its_response_is_logged() {
         TxnCommand::Prepare { .. } => Some(TxnAnswer::Granted(grant())),
         _ => Some(TxnAnswer::Done),
     });
-    rig.node.dues.lock().push((HOME, duty(prepare(1))));
+    rig.node.duties.lock().push((HOME, duty(prepare(1))));
     let acting = tokio::spawn(rig.duties.clone().send_new());
     while rig.logged.lock().len() < 2 {
         tokio::task::yield_now().await;

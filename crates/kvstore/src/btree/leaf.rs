@@ -293,7 +293,9 @@ impl Leaf {
 
     /// Changes the length of a pair at its end, and moves the pairs after it.
     fn resize(&mut self, at: usize, bytes: usize) {
-        let (Range { start, end: old_end }, used, len) = (self.range(at), self.used(), self.len());
+        let Range { start, end: old_end } = self.range(at);
+        let used = self.used();
+        let len = self.len();
         let block = self.own(used.max(used - (old_end - start) + bytes));
         block.copy_within(old_end..used, start + bytes);
         for moved in at..len {

@@ -52,7 +52,8 @@ impl Page {
         let begin = format!("<!-- generated: {block} -->\n");
         let parts = page.split_once(&begin).and_then(|(before, rest)| Some((before, rest.split_once(END)?)));
         let (before, (old, after)) = parts.unwrap_or_else(|| panic!("{} has no block {block}", self.0));
-        let (old, new) = (old.trim(), generate(old.trim()).trim().to_owned());
+        let old = old.trim();
+        let new = generate(old).trim().to_owned();
         if is_update {
             let text = format!("{before}{begin}\n{new}\n\n{END}{after}");
             fs::write(self.path(), text).expect("the page can be written");

@@ -45,7 +45,8 @@ impl Script {
 
 async fn read_checked(file: &Path, engine: &Engine) -> Result<(String, Value)> {
     let text = textfile::read(file)?;
-    let (size, limit) = (text.len().div_ceil(1024), FILE_BYTES_MAX >> 10);
+    let size = text.len().div_ceil(1024);
+    let limit = FILE_BYTES_MAX >> 10;
     ensure!(size <= limit, "it has {size} KiB, and a script may have at most {limit} KiB");
     let request = json!({ "op": "open", "text": text }).to_string();
     let response: Value = serde_json::from_slice(&engine.answer(request.as_bytes()).await?)?;

@@ -97,7 +97,8 @@ impl Lesson {
     pub fn parse(name: &str, text: &str) -> Result<Lesson, String> {
         let mut parts = markdown::parts(text, name).into_iter().peekable();
         let Some(Part::Heading(title)) = parts.next() else { return Err("the title is missing".to_string()) };
-        let (mut intro, mut begin) = (Vec::new(), None);
+        let mut intro = Vec::new();
+        let mut begin = None;
         let mut hidden = Vec::new();
         while let Some(part) = parts.next_if(|part| !matches!(part, Part::Heading(_))) {
             match part {
@@ -111,7 +112,8 @@ impl Lesson {
             }
         }
         let (begin, secret) = begin.ok_or("the block `begin` is missing")?;
-        let (mut sections, mut branch) = (Vec::<Section>::new(), begin.clone());
+        let mut sections = Vec::<Section>::new();
+        let mut branch = begin.clone();
         for part in parts {
             match (part, sections.last_mut()) {
                 (Part::Heading(heading), _) => sections.push(Section::new(heading)?),

@@ -200,7 +200,9 @@ fn primaries(rows: &[Row]) -> Vec<&str> {
 fn messages<N: Node<Message: Debug>>(net: &Net<N>, detail: fn(&N::Message) -> String) -> Vec<Message> {
     let messages = net.queue.iter().map(|sent| {
         let text = format!("{:?}", sent.message);
-        let (from, to, kind) = (sent.from.to_string(), sent.to.to_string(), kind(&text).to_string());
+        let from = sent.from.to_string();
+        let to = sent.to.to_string();
+        let kind = kind(&text).to_string();
         Message { from, to, text, kind, detail: detail(&sent.message), held: false }
     });
     messages.collect()

@@ -46,7 +46,8 @@ fn following_the_text_message_by_message_never_gets_stuck() {
 #[test]
 fn after_wrong_moves_there_is_a_way_that_finishes_the_task_or_a_dead_end() {
     let mut prng = Prng::new(1);
-    let (mut ways, mut dead_ends) = (0, 0);
+    let mut ways = 0;
+    let mut dead_ends = 0;
     for_each_task(|lesson, task, positions| {
         let section = lesson.tasks().nth(task).unwrap();
         let solution = section.solution.as_ref().unwrap();

@@ -76,7 +76,8 @@ impl SnapshotService {
             return Err(invalid(&format!("hold_ms must be between 1 and {CLUSTER_SNAPSHOT_HOLD_MS_MAX}")));
         }
         let turn = self.taking.clone().acquire_owned().await;
-        let (groups, (sender, taken)) = (self.groups.clone(), oneshot::channel());
+        let groups = self.groups.clone();
+        let (sender, taken) = oneshot::channel();
         // A task of its own opens the groups even if the client has gone.
         self.groups.context.env.spawn(async move {
             let _turn = turn;

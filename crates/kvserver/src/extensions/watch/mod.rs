@@ -248,7 +248,8 @@ impl Watcher {
         mut outbox: Outbox,
         responses: &mpsc::Sender<Result<v1::WatchResponse, Status>>,
     ) -> Status {
-        let (mut start, mut held): (_, Option<BacklogPermit>) = (Some(start), None);
+        let mut start = Some(start);
+        let mut held: Option<BacklogPermit> = None;
         let mut membership = Ok(());
         loop {
             // There is room when the client has taken the last response.

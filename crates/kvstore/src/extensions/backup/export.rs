@@ -76,7 +76,8 @@ fn shrink(row: &mut SessionRow) {
 
 /// Splits a page that the writes of transactions have made too large for a log entry.
 fn split(entries: Vec<Entry>) -> Vec<Vec<Entry>> {
-    let (mut runs, mut bytes): (Vec<Vec<Entry>>, usize) = (Vec::new(), 0);
+    let mut runs: Vec<Vec<Entry>> = Vec::new();
+    let mut bytes: usize = 0;
     for entry in entries {
         bytes += entry.bytes();
         match runs.last_mut() {

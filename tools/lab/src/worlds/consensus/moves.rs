@@ -59,7 +59,8 @@ fn timer(id: NodeId, timer: Timer) -> Pending {
     };
     let line =
         if timer == Timer::Election { format!("campaign {id}") } else { format!("expire {id} {timer:?}") };
-    let (title, moves) = (format!("{timer:?} timer"), vec![Move::new("Fire", line)]);
+    let title = format!("{timer:?} timer");
+    let moves = vec![Move::new("Fire", line)];
     Pending { kind: PendingKind::Timer, title, detail: detail.to_string(), moves }
 }
 

@@ -63,7 +63,8 @@ fn facts(net: &Net, id: NodeId) -> Vec<String> {
 }
 
 fn running(net: &Net, life: &ReplicaLifetime) -> Vec<String> {
-    let (replica, membership) = (&life.replica, life.replica.membership());
+    let replica = &life.replica;
+    let membership = replica.membership();
     let state = if replica.state_lost() { "lost".to_string() } else { newest(&life.state) };
     let mut facts = vec![format!("state {state}")];
     if replica.lease_until().is_some_and(|until| net.group.clock(replica.node()) < until) {
@@ -109,7 +110,8 @@ struct Held<'a> {
 fn held(node: &Node, slot: Slot) -> Held<'_> {
     if let Some(ReplicaLifetime { replica, .. }) = &node.life {
         let log = replica.log();
-        let (is_applied, is_compacted) = (slot < replica.applied_end(), slot < log.compacted_end());
+        let is_applied = slot < replica.applied_end();
+        let is_compacted = slot < log.compacted_end();
         return Held { vote: log.vote(slot), chosen: log.chosen(slot), is_applied, is_compacted };
     }
     let durable = node.disk.durable();

@@ -66,7 +66,8 @@ fn master_row(cluster: Inspection<'_>, unsent: &[Message]) -> Row {
         } else {
             (CellState::Chosen, "owner until the move ends", format!("moves to {desired}"))
         };
-        let (label, text) = (shard.to_string(), text::group(owner.group));
+        let label = shard.to_string();
+        let text = text::group(owner.group);
         row.cells.push(Cell { label, text, note, state, meaning, ..Cell::default() });
     }
     if cluster.is_master_up() {
@@ -88,7 +89,8 @@ fn master_row(cluster: Inspection<'_>, unsent: &[Message]) -> Row {
 }
 
 fn group_row(cluster: Inspection<'_>, group: GroupState<'_>, unsent: &[Message]) -> Row {
-    let (store, word) = (group.store, group.group.group.to_string());
+    let store = group.store;
+    let word = group.group.group.to_string();
     let mut row = party_row(cluster, Party::Group(group.group), &word, group.is_up, unsent);
     row.role = "group".to_string();
     row.cells = (0..store.shard_count()).map(|shard| cell(cluster, store, ShardId(shard))).collect();

@@ -173,7 +173,8 @@ fn summary(cluster: Inspection<'_>) -> String {
     for moving in cluster.master().moves() {
         let is_served = cluster.groups().any(|group| group.store.shards().any(|shard| shard == moving.shard));
         let pause = if is_served { "" } else { ", and no group serves it now" };
-        let (from, to) = (text::group(moving.from), text::group(moving.to));
+        let from = text::group(moving.from);
+        let to = text::group(moving.to);
         sentences.push(format!("Shard {} is moving from {from} to {to}{pause}.", moving.shard.0));
     }
     let locking = cluster.groups().filter(|group| group.store.txns().iter().any(|txn| !txn.keys.is_empty()));
