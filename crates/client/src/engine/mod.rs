@@ -557,6 +557,17 @@ impl Engine {
                 self.wakers.extend(call.waker.take());
             }
             Action::FindOwner { owner, leader } => self.find_owner(key, owner, leader, now),
+            // The table may have listed the new members while this node still led, so no newer table need follow.
+            Action::ForgetLeader { owner, leader } => {
+                self.cluster.on_denial(call.group, link, None, now);
+                // The table also lists a new member before that node has created its replica.
+                let members = self.cluster.router.group(call.group).members.len();
+                if call.is_stale_read() && call.retries_mut().skipped_members < members {
+                    self.cluster.want_refresh();
+                    return self.carry_out(Action::SkipMember, key, link, now);
+                }
+                self.find_owner(key, owner, leader, now);
+            }
             Action::FindLeader(hint) => {
                 self.cluster.on_denial(call.group, link, hint, now);
                 self.dispatch(key, now);

@@ -47,6 +47,9 @@ pub(super) enum Action {
     StampAgain,
     /// Send the call to the group that serves the shard. The node may name this group and its leader.
     FindOwner { owner: Option<Owner>, leader: Option<(NodeId, String)> },
+    /// Stop taking the node for the group's leader, because it has no replica of the group. Then continue as for
+    /// [`Action::FindOwner`]. A stale read first tries the other members.
+    ForgetLeader { owner: Option<Owner>, leader: Option<(NodeId, String)> },
     /// Send the call to the leader of the group. The node may name it.
     FindLeader(Option<(NodeId, String)>),
     /// Stop using the node, which is shutting down. Then continue as for [`Action::FindLeader`].
@@ -125,7 +128,7 @@ pub(super) fn refused_by_node(refused: Refused, call: &Call, attempt: Attempt, r
 
         // A retry may overcome all other refusals.
         _ if attempt == Attempt::Superseded => Action::Ignore,
-        Code::WrongGroup => Action::FindOwner { owner, leader },
+        Code::WrongGroup => Action::ForgetLeader { owner, leader },
         Code::Stopping => Action::LeaveNode(leader),
         // A stale read needs no leader. A member refuses it while it loads a snapshot.
         Code::NotLeader | Code::NoLeader if call.is_stale_read() => Action::SkipMember,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvstore::command::{Op, Request, ShardId};
 use kvstore::query::Query;
-use paxos::ids::{ClientId, LogTime, NodeId, Sequence};
+use paxos::ids::{ClientId, GroupId, LogTime, NodeId, Sequence};
 use tokio::time::Instant;
 use wire::v1;
 
@@ -205,6 +205,61 @@ fn refusal(code: v1::Code, leader: Option<(NodeId, String)>) -> Response {
         is_of_tenant: false,
         retry_after_ms: 0,
     }))
+}
+
+/// Returns the id of the first call or probe that the stream of a link sends next.
+fn sent_to(engine: &mut Engine, link: usize, now: Instant) -> Option<u64> {
+    loop {
+        match engine.take(LinkId(link), 1, now, &mut Context::from_waker(Waker::noop())) {
+            NextFrame::Frame(frame) => return Some(frame.calls[0].id),
+            NextFrame::Soon => {}
+            NextFrame::Nothing | NextFrame::End => return None,
+        }
+    }
+}
+
+#[test]
+fn a_stale_read_skips_a_member_that_has_no_replica_yet() {
+    for target in [Target::Shard(ShardId(0)), Target::Group(GroupId(1))] {
+        let mut engine = engine();
+        let now = Instant::now();
+        assert!(connect(&mut engine, 1, 2, 1));
+        let key = engine.begin(target, Kind::Read(Consistency::Stale), 1, None, now).unwrap();
+        engine.submit(key, Bytes::from_static(b"r"), now);
+        let id = sent_to(&mut engine, 0, now).unwrap();
+        engine.on_answers(LinkId(0), vec![(id, refusal(v1::Code::WrongGroup, None))], LogTime(1), now);
+
+        let later = now + Duration::from_millis(100);
+        engine.tick(later);
+        assert_eq!(sent_to(&mut engine, 0, later), None);
+        assert!(sent_to(&mut engine, 1, later).is_some());
+    }
+}
+
+#[test]
+fn a_leader_that_has_dropped_its_replica_is_forgotten_without_a_newer_table() {
+    let read = Kind::Read(Consistency::Linearizable);
+    for target in [Target::Shard(ShardId(0)), Target::Group(GroupId(1))] {
+        let mut engine = engine();
+        let now = Instant::now();
+        assert!(connect(&mut engine, 1, 2, 1));
+        // Node 1 still leads, but the table already lists the members without it.
+        let mut changing = table(2, ["n1:1", "n2:1", "n3:1"]);
+        changing.groups[0].members.remove(0);
+        changing.groups[0].leader = 1;
+        engine.learn(&Routing::from_wire(changing).unwrap(), now);
+        let begin = |engine: &mut Engine| {
+            let key = engine.begin(target, read, 1, None, now).unwrap();
+            engine.submit(key, Bytes::from_static(b"r"), now);
+        };
+        begin(&mut engine);
+        let id = sent_to(&mut engine, 0, now).unwrap();
+        engine.on_answers(LinkId(0), vec![(id, refusal(v1::Code::WrongGroup, None))], LogTime(1), now);
+
+        begin(&mut engine);
+        assert!(sent_to(&mut engine, 1, now).is_some(), "the client probes the members");
+        assert_eq!(engine.cluster.router.groups()[0].leader, None);
+    }
 }
 
 #[test]

@@ -7,7 +7,8 @@ use paxos::rsm::room::Shortage;
 use tokio::time::Instant;
 
 use super::Action::{
-    Fail, FailAsUnknown, FindLeader, FindOwner, Ignore, LeaveNode, Retry, SkipMember, StampAgain,
+    Fail, FailAsUnknown, FindLeader, FindOwner, ForgetLeader, Ignore, LeaveNode, Retry, SkipMember,
+    StampAgain,
 };
 use super::*;
 use crate::engine::call_state::{LockCall, Target};
@@ -80,7 +81,7 @@ fn any_other_refusal_of_a_node_counts_only_for_the_current_attempt() {
     let lock_check = call(READ, Some(LockCall { token: 5, write: None }));
     let wait_for_rate = || Retry(Setback::Throttled(why(), Duration::from_millis(30)));
     for (refused, call, expected) in [
-        (refused(Code::WrongGroup), &put, FindOwner { owner: None, leader: leader() }),
+        (refused(Code::WrongGroup), &put, ForgetLeader { owner: None, leader: leader() }),
         (refused(Code::NotLeader), &put, FindLeader(leader())),
         (refused(Code::NoLeader), &get, FindLeader(leader())),
         (refused(Code::NotLeader), &stale_get, SkipMember),
