@@ -319,6 +319,9 @@ impl Engine {
                 Target::Group(_) => self.finish(key, Ok(Response::Elsewhere)),
             };
         };
+        if let Some(retries) = call.retries.as_mut().filter(|_| call.group != group) {
+            retries.skipped_members = 0;
+        }
         call.group = group;
         // Then find the node. The leader is only a guess, too, which a redirect corrects.
         let route = if call.is_stale_read() {
@@ -561,10 +564,13 @@ impl Engine {
             Action::ForgetLeader { owner, leader } => {
                 self.cluster.on_denial(call.group, link, None, now);
                 // The table also lists a new member before that node has created its replica.
-                let members = self.cluster.router.group(call.group).members.len();
-                if call.is_stale_read() && call.retries_mut().skipped_members < members {
-                    self.cluster.want_refresh();
-                    return self.carry_out(Action::SkipMember, key, link, now);
+                if call.is_stale_read() {
+                    let retries = call.retries_mut();
+                    retries.skipped_members += 1;
+                    if retries.skipped_members <= self.cluster.router.group(call.group).members.len() {
+                        self.cluster.want_refresh();
+                        return self.retry(key, Setback::Unrouted, now);
+                    }
                 }
                 self.find_owner(key, owner, leader, now);
             }

@@ -60,7 +60,8 @@ pub(super) enum Setback {
 /// The failures that a call has met so far.
 #[derive(Debug, Default)]
 pub(super) struct Retries {
-    /// Number of members that have refused this stale read, as they do while they load a snapshot.
+    /// Number of times that members of its current group have refused this stale read, as they do while they load a
+    /// snapshot.
     pub(super) skipped_members: usize,
     /// Number of refusals.
     refusals: u32,

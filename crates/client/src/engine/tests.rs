@@ -237,6 +237,28 @@ fn a_stale_read_skips_a_member_that_has_no_replica_yet() {
 }
 
 #[test]
+fn a_stale_read_tries_the_members_in_turn_and_begins_again_at_a_new_owner() {
+    let mut engine = engine();
+    let mut now = Instant::now();
+    assert!(connect(&mut engine, 1, 2, 1));
+    assert!(connect(&mut engine, 2, 3, 1));
+    let key = engine.begin(Target::Shard(ShardId(0)), Kind::Read(Consistency::Stale), 1, None, now).unwrap();
+    engine.submit(key, Bytes::from_static(b"r"), now);
+    for link in [0, 1, 2, 0, 1, 2, 0] {
+        engine.tick(now);
+        let id = sent_to(&mut engine, link, now).unwrap();
+        engine.on_answers(LinkId(link), vec![(id, refusal(v1::Code::WrongGroup, None))], LogTime(1), now);
+        now += Duration::from_millis(300);
+    }
+
+    let mut moved = v1::Routing { owners: vec![2], epochs: vec![2], ..table(2, ["n1:1", "n2:1", "n3:1"]) };
+    moved.groups[0].id = 2;
+    engine.learn(&Routing::from_wire(moved).unwrap(), now);
+    engine.tick(now);
+    assert!(sent_to(&mut engine, 0, now).is_some());
+}
+
+#[test]
 fn a_leader_that_has_dropped_its_replica_is_forgotten_without_a_newer_table() {
     let read = Kind::Read(Consistency::Linearizable);
     for target in [Target::Shard(ShardId(0)), Target::Group(GroupId(1))] {
