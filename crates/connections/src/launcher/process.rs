@@ -22,6 +22,8 @@ const GONE_POLL: Duration = Duration::from_millis(5);
 
 /// Number of attempts to lock [`PID_FILE`]. Each check of the state locks it for a moment.
 const LOCK_ATTEMPTS: u32 = 400;
+/// Maximum number of checks whether a new child has its arguments. They take ten seconds in all.
+const EXEC_POLLS_MAX: u32 = 2_000;
 /// The file with the pid of a server. It is locked until the server's process ends.
 const PID_FILE: &str = "kvserver.pid";
 /// The file that marks a server as paused.
@@ -56,8 +58,24 @@ pub fn spawn_server(command: &mut Command, config: &Path) -> io::Result<Child> {
     // Unlike the original, this duplicate stays open in the child.
     let _inherited = rustix::io::dup(&file)?;
     let mut child = with_stops_blocked(|| command.spawn())?;
-    fs::write(&path, format!("{}\n", child.id().unwrap_or(0))).inspect_err(|_| drop(child.start_kill()))?;
+    let pid = child.id().unwrap_or(0);
+    fs::write(&path, format!("{pid}\n")).inspect_err(|_| drop(child.start_kill()))?;
+    await_arguments(pid);
     Ok(child)
+}
+
+/// Waits until a new child has its own arguments in `/proc`, or has ended. `spawn` can return while the child still has
+/// the name or the arguments of its parent, and [`state`] would then take it for another program.
+fn await_arguments(pid: u32) {
+    let own = fs::read("/proc/self/cmdline").unwrap_or_default();
+    for _ in 0..EXEC_POLLS_MAX {
+        let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        if state_in(&stat) == State::Gone || (!arguments.is_empty() && arguments != own) {
+            return;
+        }
+        std::thread::sleep(GONE_POLL);
+    }
 }
 
 /// Pauses a server, or lets it continue.
@@ -203,6 +221,22 @@ mod tests {
             }
             child.kill().await.unwrap();
             assert_eq!(state_in_files(pid, &config), State::Gone);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_server_counts_as_running_from_its_start() {
+        let _alone = crate::launcher::DESCRIPTORS.lock().await;
+        let directory = tempfile::tempdir().unwrap();
+        let config = directory.path().join("node.toml");
+        let server = directory.path().join("kvserver");
+        std::os::unix::fs::symlink("/bin/sh", &server).unwrap();
+        let mut command = Command::new(server);
+        command.args(["-c", "read line"]).arg(&config).stdin(std::process::Stdio::piped()).kill_on_drop(true);
+        for round in 0..300 {
+            let mut child = spawn_server(&mut command, &config).unwrap();
+            assert_eq!(state(child.id().unwrap(), &config), State::Running, "round {round}");
+            child.kill().await.unwrap();
         }
     }
 
