@@ -111,7 +111,7 @@ fn state_in_files(pid: u32, config: &Path) -> State {
 fn state_in_proc(pid: u32, config: &Path) -> State {
     let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // Just after its start, a process has a name but no arguments yet.
+    // A process has a name but no arguments just after its start, and again while it ends and still holds its ports.
     if is_server_of(&arguments, config) || arguments.is_empty() && name_in(&stat) == "kvserver" {
         return state_in(&stat);
     }
