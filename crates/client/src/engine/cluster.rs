@@ -604,7 +604,7 @@ impl Cluster {
     /// member. Later ones try the members in turn.
     pub(super) fn route_to_member(&mut self, group: GroupIndex, skipped: usize) -> Result<LinkId, NoRoute> {
         self.require_members(group)?;
-        let members = self.router.group(group).members.iter().filter_map(|node| self.link_to(*node));
+        let members = self.router.group(group).stale_read_order().filter_map(|node| self.link_to(node));
         if skipped == 0
             && let Some(link) = members.clone().find(|link| self.links[link.0].is_usable())
         {
@@ -617,6 +617,15 @@ impl Cluster {
             self.want(link);
         }
         Err(NoRoute::Unreachable)
+    }
+
+    /// Sends the next stale reads of a group to another member, because the replica at `link` lacks a shard. That
+    /// replica may lag behind a move, for example during a network partition, while the others serve the shard.
+    pub(super) fn on_lacking_shard(&mut self, group: GroupIndex, link: LinkId) {
+        self.router.set_lacked_shard(group, self.node_at(link));
+        for link in self.member_links(group) {
+            self.want(link);
+        }
     }
 
     /// Fails if a group is known only from a redirect, and requests the routing table that lists its members.

@@ -490,6 +490,13 @@ impl Engine {
         self.cluster.close_attempt(open.link);
         let is_current = is_newest && matches!(call.phase, Phase::Sent(..));
         let attempt = if is_current { Attempt::Current } else { Attempt::Superseded };
+        let lacks_shard =
+            matches!(response, Response::Found(Answer::WrongGroup { .. } | Answer::Awaiting { .. }));
+        if is_current && lacks_shard && call.is_stale_read() {
+            self.cluster.on_lacking_shard(call.group, link);
+            // The order of the members has changed, so the count of skipped ones no longer applies.
+            call.retries_mut().skipped_members = 0;
+        }
         let action = match response {
             Response::Reply(Reply::Refused(refused)) => refusal::refused_by_log(&refused, call, attempt),
             Response::Refused(refused) => {

@@ -39,12 +39,23 @@ pub(crate) struct GroupRoute {
     /// Empty if the group's current generation is known only from a redirect, or if the group is gone.
     pub(crate) members: Vec<NodeId>,
     pub(crate) leader: Option<NodeId>,
+    /// The member that last lacked the shard of a stale read. Stale reads begin at the member after it.
+    lacked_shard: Option<NodeId>,
     generation: Generation,
     /// The group is neither in the table nor the owner of a shard. Its entry stays, since calls may refer to it.
     gone: bool,
     /// Number of denials since a leader was last confirmed. Their limit stops the client from following two members
     /// that name each other.
     denials: usize,
+}
+
+impl GroupRoute {
+    /// Returns the members in the order in which stale reads try them.
+    pub(crate) fn stale_read_order(&self) -> impl Iterator<Item = NodeId> + Clone {
+        let lacked_at = self.members.iter().position(|node| Some(*node) == self.lacked_shard);
+        let (tried, untried) = self.members.split_at(lacked_at.map_or(0, |place| place + 1));
+        untried.iter().chain(tried).copied()
+    }
 }
 
 /// The owner of a shard.
@@ -170,6 +181,7 @@ impl Router {
                 id,
                 members: Vec::new(),
                 leader: None,
+                lacked_shard: None,
                 generation,
                 gone: false,
                 denials: 0,
@@ -235,6 +247,11 @@ impl Router {
             self.seats[place] = *tabled;
         }
         is_cancelled
+    }
+
+    /// Records that this member's replica lacks the shard of a stale read.
+    pub(crate) fn set_lacked_shard(&mut self, group: GroupIndex, node: Option<NodeId>) {
+        self.groups[group.0].lacked_shard = node;
     }
 
     /// Sets the node to ask as the group's leader.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvstore::command::{Op, Request, ShardId};
-use kvstore::query::Query;
+use kvstore::query::{Answer, Query};
 use paxos::ids::{ClientId, GroupId, LogTime, NodeId, Sequence};
 use tokio::time::Instant;
 use wire::v1;
@@ -256,6 +256,56 @@ fn a_stale_read_tries_the_members_in_turn_and_begins_again_at_a_new_owner() {
     engine.learn(&Routing::from_wire(moved).unwrap(), now);
     engine.tick(now);
     assert!(sent_to(&mut engine, 0, now).is_some());
+}
+
+#[test]
+fn stale_reads_leave_members_that_lag_behind_a_move() {
+    let shard = ShardId(0);
+    let targets = [Target::Shard(shard), Target::Group(GroupId(1))];
+    let answers = [Answer::WrongGroup { shard, owner: None }, Answer::Awaiting { shard }];
+    for (target, answer) in targets.into_iter().flat_map(|target| answers.clone().map(|it| (target, it))) {
+        let mut engine = engine();
+        let mut now = Instant::now();
+        assert!(connect(&mut engine, 1, 2, 1));
+        assert!(connect(&mut engine, 2, 3, 1));
+        // A caller that named the group gets `WrongGroup` as its result, and begins a new call.
+        let ends_call = matches!((target, &answer), (Target::Group(_), Answer::WrongGroup { .. }));
+        for (attempt, link) in [0, 1, 2, 0].into_iter().enumerate() {
+            if attempt == 0 || ends_call {
+                let key = engine.begin(target, Kind::Read(Consistency::Stale), 1, None, now).unwrap();
+                engine.submit(key, Bytes::from_static(b"r"), now);
+            }
+            engine.tick(now);
+            let id = sent_to(&mut engine, link, now).unwrap_or_else(|| panic!("{answer:?}, {attempt}"));
+            engine.on_answers(LinkId(link), vec![(id, Response::Found(answer.clone()))], LogTime(1), now);
+            now += Duration::from_millis(300);
+        }
+    }
+}
+
+#[test]
+fn a_stale_read_reaches_the_last_member_whatever_the_others_lack() {
+    for (lagging, without_replica) in [(0, 1), (1, 0)] {
+        let mut engine = engine();
+        let mut now = Instant::now();
+        assert!(connect(&mut engine, 1, 2, 1));
+        assert!(connect(&mut engine, 2, 3, 1));
+        let shard = ShardId(0);
+        let key = engine.begin(Target::Shard(shard), Kind::Read(Consistency::Stale), 1, None, now).unwrap();
+        engine.submit(key, Bytes::from_static(b"r"), now);
+        let mut answers = [
+            (lagging, Response::Found(Answer::Awaiting { shard })),
+            (without_replica, refusal(v1::Code::WrongGroup, None)),
+        ];
+        answers.sort_by_key(|(link, _)| *link);
+        for (link, answer) in answers {
+            let id = sent_to(&mut engine, link, now).unwrap();
+            engine.on_answers(LinkId(link), vec![(id, answer)], LogTime(1), now);
+            now += Duration::from_millis(300);
+            engine.tick(now);
+        }
+        assert!(sent_to(&mut engine, 2, now).is_some());
+    }
 }
 
 #[test]
