@@ -2,18 +2,23 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { readFile } from "node:fs/promises";
+import { readdir, readFile, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { describe, test } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
 import { Browser } from "../../../tests/console/browser.mjs";
 import { Firefox } from "../../../tests/console/firefox.mjs";
+import { eventually } from "../../../tests/console/page.mjs";
 import { setUp } from "./learner.mjs";
 import { checkLink, clock, HEALTHY, moreWrites, openPlay, set } from "./player.mjs";
 
 const MINUTES = 5;
-/** Maximum growth from minutes 2 and 3 to minutes 4 and 5. Firefox may keep its garbage for a whole minute. */
+/** Maximum growth from minutes 2 and 3 to minutes 4 and 5. */
 const GROWTH_MIB_MAX = 25;
 const FAULTS = ["Crash the leader", "Split the network", "Repair all", "Split the network", "Repair all"];
+/** SIGRTMIN + 1. It makes Firefox collect its garbage, and then write a memory report to the temporary directory. */
+const MINIMIZE_MEMORY = 35;
 
 /** Returns the memory that a process and its descendants have allocated, which includes the engine's worker. */
 async function memoryMib(pid, processes = execFileSync("ps", ["-eo", "pid=,ppid="], { encoding: "utf8" })) {
@@ -22,6 +27,20 @@ async function memoryMib(pid, processes = execFileSync("ps", ["-eo", "pid=,ppid=
   for (const [, child] of processes.matchAll(new RegExp(`(\\d+) +${pid}$`, "gm")))
     sum += await memoryMib(child, processes);
   return sum;
+}
+
+/** Makes a browser collect its garbage. Left to itself, Firefox may keep more garbage than the limit for minutes. */
+async function collectGarbage(browser) {
+  if (browser instanceof Browser) {
+    await browser.send("HeapProfiler.collectGarbage");
+    return;
+  }
+  const { pid } = browser.process;
+  const isReport = (name) => name.startsWith("unified-memory-report-") && name.endsWith(`-${pid}.json.gz`);
+  const findReport = async () => (await readdir(tmpdir())).find(isReport);
+  process.kill(pid, MINIMIZE_MEMORY);
+  await eventually("Firefox has written a memory report", findReport);
+  await rm(join(tmpdir(), await findReport()));
 }
 
 for (const [name, browser] of Object.entries({ Chromium: new Browser(), Firefox: new Firefox() })) {
@@ -33,9 +52,10 @@ for (const [name, browser] of Object.entries({ Chromium: new Browser(), Firefox:
       await openPlay(learner, HEALTHY);
       await set(browser, "select", 1);
       await browser.click(".transport button", "Play");
-      // The minimum of each minute leaves out the garbage that wasn't collected yet.
+      // Each minute begins with a collection, so its minimum leaves out the garbage.
       const lowest = [];
       for (let turn = 0, minute = 0; minute < MINUTES; turn++) {
+        if (lowest[minute] === undefined) await collectGarbage(browser);
         lowest[minute] = Math.min(lowest[minute] ?? Infinity, await memoryMib(browser.process.pid));
         await browser.click("button", FAULTS[turn % FAULTS.length]);
         await pause(2000, null, { signal: t.signal });
