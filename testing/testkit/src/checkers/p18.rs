@@ -6,10 +6,11 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use kvstore::store::Store;
-use paxos::ids::NodeId;
+use paxos::ids::{NodeId, Slot};
 use paxos::invariants::Violation;
 use paxos::io::Input;
 use paxos::message::Message;
+use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 use shardmaster::ids::GroupRef;
 
@@ -39,6 +40,12 @@ pub struct P18 {
     far_behind: BTreeSet<NodeId>,
     /// Whether the leadership was transferred. The entries that were on their way then travel again.
     has_transfer: bool,
+    /// The newest formats that were proposed. When a cluster begins to use newer ones, its nodes connect again.
+    formats: Formats,
+    /// The slots that were in flight then. The old and the new connection may each deliver their Accepts.
+    interrupted: BTreeSet<(GroupRef, Slot)>,
+    /// For each of these Accepts that a replica has received, the size of its second copy, or 0.
+    second_copies: BTreeMap<(At, Slot), u64>,
 }
 
 impl P18 {
@@ -50,6 +57,10 @@ impl P18 {
             snapshots: BTreeMap::new(),
             far_behind: BTreeSet::new(),
             has_transfer: false,
+            // A new cluster uses these formats from its start.
+            formats: Formats::BUNDLES,
+            interrupted: BTreeSet::new(),
+            second_copies: BTreeMap::new(),
         }
     }
 
@@ -65,7 +76,9 @@ impl P18 {
             snapshot_time += self.resources.transfer_time(snapshot_bytes);
             let copies = if self.has_transfer || self.far_behind.contains(node) { 2 } else { 1 };
             let needed = copies * puts * bytes + snapshot_bytes;
-            if *received as f64 > BYTES_FACTOR_MAX * needed as f64 + background {
+            let copies_of_node = self.second_copies.iter().filter(|((at, _), _)| at.node == *node);
+            let received = received.saturating_sub(copies_of_node.map(|(_, bytes)| bytes).sum());
+            if received as f64 > BYTES_FACTOR_MAX * needed as f64 + background {
                 return Some(format!("{node} has received {received} bytes, and needed {needed}"));
             }
         }
@@ -101,7 +114,22 @@ impl Checker for P18 {
             Observation::Stepped { at, input: Input::Installed(..), .. } => {
                 *self.snapshots.entry(at).or_default() += 1
             }
+            Observation::Stepped { at, input: Input::Propose(batch), replica, .. }
+                if Formats::needed_by(&batch.0) > self.formats =>
+            {
+                self.formats = Formats::needed_by(&batch.0);
+                let in_flight = (replica.chosen_end().0..).map(Slot).take(replica.in_flight());
+                self.interrupted.extend(in_flight.map(|slot| (at.group, slot)));
+            }
             Observation::Stepped { at, input: Input::Receive(envelope), replica, .. } => {
+                if let Message::Accept { slot, ref entry, .. } = envelope.message
+                    && self.interrupted.contains(&(at.group, slot))
+                {
+                    self.second_copies
+                        .entry((at, slot))
+                        .and_modify(|bytes| *bytes = entry.bytes())
+                        .or_insert(0);
+                }
                 self.has_transfer |= matches!(envelope.message, Message::Transfer { .. });
                 if let Message::Accept { slot, chosen_end, .. } = envelope.message
                     && replica.chosen_end() < chosen_end
@@ -119,6 +147,8 @@ impl Checker for P18 {
                 self.snapshots.clear();
                 self.far_behind.clear();
                 self.has_transfer = false;
+                self.interrupted.clear();
+                self.second_copies.clear();
             }
             Observation::LoadEnded(cost) => {
                 if let Some(waste) = self.find_waste(cost) {
