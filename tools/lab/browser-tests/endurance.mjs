@@ -7,6 +7,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { describe, test } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
+import { gunzipSync } from "node:zlib";
 import { Browser } from "../../../tests/console/browser.mjs";
 import { Firefox } from "../../../tests/console/firefox.mjs";
 import { eventually } from "../../../tests/console/page.mjs";
@@ -29,21 +30,34 @@ async function memoryMib(pid, processes = execFileSync("ps", ["-eo", "pid=,ppid=
   return sum;
 }
 
-/** Makes a browser collect its garbage. Left to itself, Firefox may keep more garbage than the limit for minutes. */
-async function collectGarbage(browser) {
-  if (browser instanceof Browser) {
-    await browser.send("HeapProfiler.collectGarbage");
-    return;
-  }
+/** Returns Chromium's memory after it has collected its garbage. */
+async function chromiumMib(browser) {
+  await browser.send("HeapProfiler.collectGarbage");
+  return memoryMib(browser.process.pid);
+}
+
+/** Returns the page's allocations after a garbage collection. Firefox's resident memory varies by more than the limit. */
+async function firefoxMib(browser) {
   const { pid } = browser.process;
   const isReport = (name) => name.startsWith("unified-memory-report-") && name.endsWith(`-${pid}.json.gz`);
   const findReport = async () => (await readdir(tmpdir())).find(isReport);
   process.kill(pid, MINIMIZE_MEMORY);
   await eventually("Firefox has written a memory report", findReport);
-  await rm(join(tmpdir(), await findReport()));
+  const file = join(tmpdir(), await findReport());
+  const { reports } = JSON.parse(gunzipSync(await readFile(file)).toString());
+  await rm(file);
+  const allocations = reports.filter(
+    (it) => it.process.startsWith("webIsolated") && it.path.startsWith("explicit/"),
+  );
+  return allocations.reduce((sum, { amount }) => sum + amount, 0) / 2 ** 20;
 }
 
-for (const [name, browser] of Object.entries({ Chromium: new Browser(), Firefox: new Firefox() })) {
+const BROWSERS = [
+  { name: "Chromium", browser: new Browser(), measure: chromiumMib },
+  { name: "Firefox", browser: new Firefox(), measure: firefoxMib },
+];
+
+for (const { name, browser, measure } of BROWSERS) {
   describe(name, () => {
     const { learner } = setUp(browser);
     test("five minutes of faults keep the memory flat, and a link replays them", {
@@ -52,22 +66,20 @@ for (const [name, browser] of Object.entries({ Chromium: new Browser(), Firefox:
       await openPlay(learner, HEALTHY);
       await set(browser, "select", 1);
       await browser.click(".transport button", "Play");
-      // Each minute begins with a collection, so its minimum leaves out the garbage.
-      const lowest = [];
+      const sizes = [];
       for (let turn = 0, minute = 0; minute < MINUTES; turn++) {
-        if (lowest[minute] === undefined) await collectGarbage(browser);
-        lowest[minute] = Math.min(lowest[minute] ?? Infinity, await memoryMib(browser.process.pid));
+        sizes[minute] ??= await measure(browser);
         await browser.click("button", FAULTS[turn % FAULTS.length]);
         await pause(2000, null, { signal: t.signal });
         assert.equal(await browser.text(".notice"), "");
         minute = Math.floor(((await clock(browser)) - 2) / 60);
       }
       t.diagnostic(
-        `MiB in each minute: ${lowest.map(Math.round).join(", ")}. ${await browser.text(".score")}`,
+        `MiB in each minute: ${sizes.map(Math.round).join(", ")}. ${await browser.text(".score")}`,
       );
       assert.ok(
-        lowest[1] > 0 && Math.min(...lowest.slice(3)) - Math.min(...lowest.slice(1, 3)) < GROWTH_MIB_MAX,
-        lowest.join(),
+        sizes[1] > 0 && Math.min(...sizes.slice(3)) - Math.min(...sizes.slice(1, 3)) < GROWTH_MIB_MAX,
+        sizes.join(),
       );
       await browser.click("button", "Repair all");
       await moreWrites(browser);
