@@ -78,6 +78,8 @@ struct OutboxState {
     bytes: usize,
     waker: Option<Waker>,
     connected: bool,
+    /// The number of the stream that may take frames. An earlier one can outlive its call while it drains its buffers.
+    stream: u64,
     closed: bool,
 }
 
@@ -153,16 +155,18 @@ impl Outbox {
         (state.bytes > 0 && state.filled_at?.elapsed() >= SATURATED_AFTER).then_some(state.bytes as u64)
     }
 
-    /// Called when a stream starts or ends. Removes all queued messages.
-    fn set_connected(&self, connected: bool) {
+    /// Called when a stream starts or ends. Removes all queued messages, and returns the number for a new stream.
+    fn set_connected(&self, connected: bool) -> u64 {
         let mut state = self.state.lock();
         state.connected = connected;
+        state.stream += 1;
         state.envelopes.clear();
         state.in_transit = InTransit::default();
         state.holds.clear();
         state.supplied_groups.clear();
         state.catch_ups.clear();
         state.bytes = 0;
+        state.stream
     }
 
     pub(crate) fn close(&self) {
@@ -178,9 +182,10 @@ impl Outbox {
         self.state.lock().closed
     }
 
-    fn poll_frame(&self, context: &mut Context<'_>) -> Poll<Option<v1::PeerFrame>> {
+    fn poll_frame(&self, stream: u64, context: &mut Context<'_>) -> Poll<Option<v1::PeerFrame>> {
         let mut state = self.state.lock();
-        if state.closed || !state.connected {
+        // Nobody reads the receipts of an earlier stream, so its messages would count as on their way forever.
+        if state.closed || !state.connected || stream != state.stream {
             return Poll::Ready(None);
         }
         let has_notices = state.in_transit.wants_receipt()
@@ -225,6 +230,7 @@ const WARN_AFTER: Duration = Duration::from_secs(10);
 struct Frames {
     first: Option<v1::PeerFrame>,
     outbox: Arc<Outbox>,
+    stream: u64,
     rooms: Arc<Rooms>,
 }
 
@@ -234,7 +240,7 @@ impl Stream for Frames {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<v1::PeerFrame>> {
         match self.first.take() {
             Some(first) => Poll::Ready(Some(first)),
-            None => self.outbox.poll_frame(context),
+            None => self.outbox.poll_frame(self.stream, context),
         }
         .map(|frame| frame.map(|frame| v1::PeerFrame { room: Some(self.rooms.encode_own()), ..frame }))
     }
@@ -374,12 +380,12 @@ async fn keep_sending(network: Arc<Network>, peer: NodeId, outbox: Arc<Outbox>, 
 
 async fn send(network: &Network, peer: NodeId, found: Found, outbox: &Arc<Outbox>) -> Result<(), String> {
     let Found { mut client, boot, sends_receipts } = found;
-    outbox.set_connected(true);
+    let stream = outbox.set_connected(true);
     outbox.state.lock().in_transit = InTransit::new(sends_receipts);
     let holds = network.held.lock().iter().map(encode_promise).collect();
     let mut upgrade_changed = std::pin::pin!(network.upgrade_changed.notified());
     let first = v1::PeerFrame { hello: Some(network.hello(Some(peer))), holds, ..v1::PeerFrame::default() };
-    let frames = Frames { first: Some(first), outbox: outbox.clone(), rooms: network.rooms.clone() };
+    let frames = Frames { first: Some(first), outbox: outbox.clone(), stream, rooms: network.rooms.clone() };
     let mut request = Request::new(frames);
     network.upgrade().write_to(request.metadata_mut());
     let answers = client.connect(request).await;
@@ -500,6 +506,12 @@ impl PeerAddresses {
 #[cfg(test)]
 mod tests {
     use paxos::ids::Slot;
+    use tokio::net::TcpListener;
+    use tokio::sync::mpsc;
+    use tokio_stream::wrappers::TcpListenerStream;
+    use tonic::Streaming;
+    use tonic::transport::Server;
+    use wire::v1::peer_server::{Peer, PeerServer};
 
     use super::*;
 
@@ -515,17 +527,89 @@ mod tests {
             assert!(outbox.push(envelope, Some(id), usize::MAX));
             outbox.state.lock().envelopes.len()
         };
-        outbox.set_connected(true);
+        let stream = outbox.set_connected(true);
         assert_eq!(push(1), 1);
         tokio::time::advance(Duration::from_secs(60)).await;
         assert_eq!([push(1), push(2)], [1, 2]);
-        assert!(outbox.poll_frame(&mut Context::from_waker(Waker::noop())).is_ready());
+        assert!(outbox.poll_frame(stream, &mut Context::from_waker(Waker::noop())).is_ready());
         tokio::time::advance(Duration::from_millis(999)).await;
         assert_eq!(push(1), 0);
         tokio::time::advance(Duration::from_millis(1)).await;
         assert_eq!(push(1), 1);
         outbox.set_connected(true);
         assert_eq!(push(1), 1, "a new stream has lost everything");
+    }
+
+    #[test]
+    fn an_earlier_stream_ends_and_takes_nothing_from_the_next() {
+        let outbox = Outbox::default();
+        let poll = |stream| outbox.poll_frame(stream, &mut Context::from_waker(Waker::noop()));
+        let earlier = outbox.set_connected(true);
+        outbox.set_connected(false);
+        let next = outbox.set_connected(true);
+        assert_eq!(poll(earlier), Poll::Ready(None), "it must not wait for the next message");
+        assert!(outbox.push(v1::PeerEnvelope::default(), None, usize::MAX));
+        assert_eq!(poll(earlier), Poll::Ready(None));
+        assert!(matches!(poll(next), Poll::Ready(Some(frame)) if frame.envelopes.len() == 1));
+    }
+
+    /// A peer that passes its streams to the test, without reading them.
+    struct SlowPeer(mpsc::UnboundedSender<Streaming<v1::PeerFrame>>);
+
+    #[tonic::async_trait]
+    impl Peer for SlowPeer {
+        type ConnectStream = tokio_stream::Pending<Result<v1::PeerHello, Status>>;
+        type SnapshotStream = tokio_stream::Pending<Result<v1::SnapshotChunk, Status>>;
+
+        async fn connect(
+            &self,
+            request: Request<Streaming<v1::PeerFrame>>,
+        ) -> Result<Response<Self::ConnectStream>, Status> {
+            self.0.send(request.into_inner()).unwrap();
+            Ok(Response::new(tokio_stream::pending()))
+        }
+
+        async fn snapshot(
+            &self,
+            _: Request<v1::SnapshotRequest>,
+        ) -> Result<Response<Self::SnapshotStream>, Status> {
+            Err(Status::unimplemented("snapshot"))
+        }
+
+        async fn identify(&self, _: Request<v1::IdentifyRequest>) -> Result<Response<v1::PeerHello>, Status> {
+            Err(Status::unimplemented("identify"))
+        }
+    }
+
+    #[tokio::test]
+    async fn a_blocked_stream_that_outlives_its_call_sends_no_later_message() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = format!("http://{}", listener.local_addr().unwrap());
+        let (streams, mut accepted) = mpsc::unbounded_channel();
+        let service = PeerServer::new(SlowPeer(streams));
+        tokio::spawn(Server::builder().serve_with_incoming(service, TcpListenerStream::new(listener)));
+
+        let outbox = Arc::new(Outbox::default());
+        let push = |bytes| {
+            let envelope = v1::PeerEnvelope { message: vec![0; bytes].into(), ..Default::default() };
+            assert!(outbox.push(envelope, None, usize::MAX));
+        };
+        let stream = outbox.set_connected(true);
+        (0..16).for_each(|_| push(FRAME_BYTES));
+        let frames = Frames { first: None, outbox: outbox.clone(), stream, rooms: Arc::default() };
+        let channel = Endpoint::from_shared(address).unwrap().connect().await.unwrap();
+        drop(PeerClient::new(channel).connect(frames).await.unwrap());
+        assert!(outbox.state.lock().bytes > 0, "flow control blocks the stream");
+
+        outbox.set_connected(false);
+        outbox.set_connected(true);
+        push(1);
+        // The stream goes on when the peer reads, although its call was dropped.
+        let mut earlier = accepted.recv().await.unwrap();
+        while let Some(frame) = earlier.message().await.unwrap() {
+            assert_eq!(frame.envelopes[0].message.len(), FRAME_BYTES);
+        }
+        assert_eq!(outbox.state.lock().bytes, 1);
     }
 
     #[test]
