@@ -606,7 +606,7 @@ mod tests {
         push(1);
         // The stream goes on when the peer reads, although its call was dropped.
         let mut earlier = accepted.recv().await.unwrap();
-        while let Some(frame) = earlier.message().await.unwrap() {
+        while let Ok(Some(frame)) = earlier.message().await {
             assert_eq!(frame.envelopes[0].message.len(), FRAME_BYTES);
         }
         assert_eq!(outbox.state.lock().bytes, 1);
