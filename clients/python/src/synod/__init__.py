@@ -25,7 +25,7 @@ from ._txn import Txn, TxnResult
 from ._values import Consistency, Entry
 from ._watch import Event, EventKind, Watch
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 __all__ = [
     "AccessError",
