@@ -11,6 +11,13 @@ import synod
 from synod.testing import Cluster
 
 
+@pytest.fixture(autouse=True)
+def patient_survey(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A slow machine doesn't make a client overlook an endpoint."""
+    monkeypatch.setattr("synod._survey.GRACE_S", TIMEOUT_S)
+    monkeypatch.setattr("synod._survey.MIRROR_GRACE_S", TIMEOUT_S)
+
+
 @pytest.fixture(scope="session")
 def shared() -> Iterator[Cluster]:
     with tempfile.TemporaryDirectory() as directory, Cluster(directory, "--nodes", "1", "--shards", "8") as cluster:

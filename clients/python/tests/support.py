@@ -20,6 +20,8 @@ from synod.generated import synod_pb2 as pb
 PACKAGE = Path(__file__).parents[1]
 # Only a test that fails waits this long.
 TIMEOUT_S = 120
+# The calls with which a client checks a node.
+PROBES = ("Check", "Connect")
 
 
 def until(condition: Callable[[], object]) -> None:
@@ -61,6 +63,7 @@ class Fault:
 
     status: grpc.StatusCode = grpc.StatusCode.UNAVAILABLE
     code: str = ""
+    outcome: str = "not executed"
     executes: bool = False
     hangs: bool = False
     metadata: tuple[tuple[str, str], ...] = ()
@@ -69,12 +72,16 @@ class Fault:
 
 
 class Relay(grpc.GenericRpcHandler):
-    """Passes calls on to a node. Each write takes the next fault, and all calls of `broken` methods fail."""
+    """Passes calls on to a node. Each write takes the next fault, and all calls of `broken` methods fail.
+
+    It passes on no headers, so a client sees a node of release 0.6.0.
+    """
 
     def __init__(self, node: str) -> None:
         self.faults: deque[Fault] = deque()
         self.broken: dict[str, Fault] = {}
         self.writes: list[bytes] = []
+        self.change_greeting: Callable[[pb.ServerFrame], object] = lambda _: None
         # The method and the client's address of each call.
         self.calls: list[tuple[str, str]] = []
         self.channel = grpc.insecure_channel(node, [("grpc.enable_http_proxy", 0)])
@@ -101,7 +108,7 @@ class Relay(grpc.GenericRpcHandler):
         method = path.rpartition("/")[2]
         self.calls.append((method, context.peer()))
         fault = self.broken.get(method)
-        if method not in ("Check", "Get", "Wait"):
+        if method not in (*PROBES, "Get", "Wait"):
             self.writes.append(request)
             fault = self.faults.popleft() if self.faults else fault
         call: grpc.UnaryStreamMultiCallable[bytes, bytes] = self.channel.unary_stream(path)
@@ -109,6 +116,10 @@ class Relay(grpc.GenericRpcHandler):
             try:
                 passed: Any = call(request)
                 context.add_callback(passed.cancel)
+                if method == "Connect":
+                    frame = pb.ServerFrame.FromString(next(passed))
+                    self.change_greeting(frame)
+                    passed = [frame.SerializeToString()]
                 yield from passed
             except grpc.RpcError as error:
                 details: Any = error.trailing_metadata()
@@ -123,6 +134,6 @@ class Relay(grpc.GenericRpcHandler):
         if fault.hangs:
             until(lambda: not context.is_active())
         if fault.code:
-            refusal = (("synod-code", fault.code), ("synod-outcome", "not executed"))
+            refusal = (("synod-code", fault.code), ("synod-outcome", fault.outcome))
             context.set_trailing_metadata(refusal + fault.metadata)
         context.abort(fault.status, "injected")

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from grpc import StatusCode
-from support import TIMEOUT_S, Fault, Relay, next_event, until
+from support import PROBES, TIMEOUT_S, Fault, Relay, next_event, until
 
 import synod
 from synod import Batch, Client, Outcome, Txn
@@ -95,11 +95,11 @@ def test_a_retry_tries_an_unreachable_node_last(
 ) -> None:
     monkeypatch.setattr("synod._routes._SILENT_S", math.inf)
     first, unreachable, last = relays
-    unreachable.broken["Check"] = Fault()
+    unreachable.broken["Connect"] = Fault()
     for failing in (first, last, first):
         failing.faults.append(Fault(code="NO_LEADER"))
         client.incr(key)
-    assert unreachable.count("Check") == 1
+    assert unreachable.count("Connect") == 1
 
 
 def test_calls_with_two_attempts_each_find_the_only_node_that_serves() -> None:
@@ -120,7 +120,7 @@ def test_retries_large_requests_and_watches_leave_the_main_connection_free(relay
         client.incr(key + b"n")
         client.delete(key)
         next_event(watch)
-    watched, large, first, retry, later = (peer for method, peer in relay.calls if method != "Check")
+    watched, large, first, retry, later = (peer for method, peer in relay.calls if method not in PROBES)
     assert len({watched, large, first, retry}) == 4
     assert later == first
 
@@ -142,13 +142,13 @@ def test_a_call_avoids_a_connection_full_of_stuck_calls(
     assert peers["Put"] != peers["Get"]
 
 
-def test_threads_that_begin_together_share_a_connection(relay: Relay, key: bytes) -> None:
-    relay.broken["Check"] = Fault(hangs=True)
+def test_threads_that_begin_together_share_a_greeting(relay: Relay, key: bytes) -> None:
+    relay.broken["Connect"] = Fault(hangs=True)
     with ThreadPoolExecutor(4) as pool, Client(relay.address, timeout=TIMEOUT_S) as client:
         for _ in range(4):
             pool.submit(client.get, key)
-        until(lambda: relay.count("Check") == 4)
-    assert len(set(relay.calls)) == 1
+        until(lambda: relay.calls and len(client._caller._running) == 4)
+    assert len(relay.calls) == 1
 
 
 def test_stuck_calls_make_no_other_wait_for_a_batch(relay: Relay, key: bytes, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -54,11 +54,18 @@ def _send(transport: Transport, replies: list[Reply], deadline: float) -> None:
 
 
 def _attempt(transport: Transport, route: Route, replies: list[Reply], deadline: float) -> list[Error]:
+    lane = route.choose_lane(sum(len(reply.key) for reply in replies))
+    if not transport.log_time.is_fresh(route.node.address):
+        try:
+            transport.greet(route.node, lane, TIMEOUT_S, deadline - now())
+        except Error as error:
+            return [error]
     request = pb.BatchRequest()
     for reply in replies:
         txn = request.operations.add().txn
         txn.compares.add(key=reply.key, present=True)
         reply.session.stamp_acknowledgement(txn.session)
+        transport.log_time.stamp(txn.session)
         assert txn.session.ack_through >= reply.sequence, "only a reply that is due is acknowledged"
     errors = []
 
@@ -68,6 +75,5 @@ def _attempt(transport: Transport, route: Route, replies: list[Reply], deadline:
         else:
             replies[index].is_acknowledged = True
 
-    time_left = deadline - now()
-    Exchange(transport, route.node, request, record).run(route.choose_lane(request.ByteSize()), TIMEOUT_S, time_left)
+    Exchange(transport, route.node, request, record).run(lane, TIMEOUT_S, deadline - now())
     return errors

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable
+from functools import partial
 from operator import attrgetter
 from typing import Any
 
 from . import _sessions
-from ._calls import Attempts, Caller
+from ._calls import Attempts, Caller, Write
 from ._clock import now
 from ._errors import BatchError, ClosedError, Error, LimitError, Outcome
-from ._exchange import OPERATIONS_MAX, Exchange, set_session
+from ._exchange import OPERATIONS_MAX, Exchange, find_write, set_session
 from ._routes import Route, may_pass_elsewhere
 from ._values import Data, Seconds, encode, to_ms
 from .generated import synod_pb2 as pb
@@ -135,7 +136,9 @@ async def _run(caller: Caller, request: pb.BatchRequest, size: int) -> list[Any]
     deadline = now() + caller.timeout
     timeout = caller.first_attempt_s(size)
     route = Route(transport.nodes)
-    results = await _attempt(caller, route, request, timeout, deadline)
+    first_write = next(filter(None, map(find_write, request.operations)), None)
+    unsent = [(first_write, request.session)] if first_write else []
+    results = await _attempt(caller, route, lambda: request, unsent, timeout, deadline)
     pending = {index: Attempts(caller, timeout, deadline) for index, it in enumerate(results) if isinstance(it, Error)}
     transport.retry_budget.record_success(took_token=False, count=len(results) - len(pending))
     for index, attempts in pending.items():
@@ -152,9 +155,11 @@ async def _run(caller: Caller, request: pb.BatchRequest, size: int) -> list[Any]
             elif attempts.try_begin():
                 due.append(index)
         if due:
-            again = pb.BatchRequest(operations=[request.operations[index] for index in due])
+            writes = (find_write(request.operations[index]) for index in due if pending[index].may_stamp())
+            unsent = [(write, write.session) for write in writes if write]
+            again = partial(pb.BatchRequest, operations=[request.operations[index] for index in due])
             timeout = max(pending[index].timeout for index in due)
-            for index, result in zip(due, await _attempt(caller, route, again, timeout, deadline), strict=True):
+            for index, result in zip(due, await _attempt(caller, route, again, unsent, timeout, deadline), strict=True):
                 if isinstance(result, Error):
                     pending[index].record_failure(result)
                 else:
@@ -164,9 +169,28 @@ async def _run(caller: Caller, request: pb.BatchRequest, size: int) -> list[Any]
 
 
 async def _attempt(
-    caller: Caller, route: Route, request: pb.BatchRequest, timeout: float, deadline: float
+    caller: Caller,
+    route: Route,
+    build: Callable[[], pb.BatchRequest],
+    unsent: list[tuple[Write, pb.Session]],
+    timeout: float,
+    deadline: float,
 ) -> list[Any]:
-    """Returns the response or the error of each operation. The route moves on if that may help one of them."""
+    """Returns the response or the error of each operation. The route moves on if that may help one of them.
+
+    `unsent` has the writes that certainly haven't run, each with the session that gets the time before `build` runs.
+    """
+    log_time = caller.transport.log_time
+    try:
+        if unsent:
+            # The failure of one operation's group must not stop the others.
+            await caller.learn_time(route, unsent[0][0], timeout, deadline)
+    except Error as error:
+        route.record_failure(error)
+        return [copy.copy(error) for _ in build().operations]
+    for _, session in unsent:
+        log_time.stamp(session)
+    request = build()
     results: list[Any] = [None] * len(request.operations)
     exchange = Exchange(caller.transport, route.node, request, results.__setitem__)
     lane = route.choose_lane(request.ByteSize())
@@ -174,6 +198,7 @@ async def _attempt(
         await caller.offload(lambda: exchange.run(lane, timeout, deadline - now()), deadline)
     except Error as error:
         return [copy.copy(error) for _ in results]
+    log_time.hear_response(route.node.address, next((it for it in results if hasattr(it, "log_time")), None))
     movable = [it for it in results if isinstance(it, Error) and may_pass_elsewhere(it)]
     if len(movable) < len(results):
         route.record_service()

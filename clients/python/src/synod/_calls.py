@@ -12,12 +12,12 @@ from . import _acknowledgements, _gather, _releases, _replies, _sessions
 from ._clock import backoff, now
 from ._errors import Error, LimitError, Outcome
 from ._retries import Retries
-from ._routes import Connection, Lane, Node, Route
+from ._routes import Connection, Lane, Node, Route, may_pass_elsewhere
 from ._threads import Result, Signal
 from ._transport import MESSAGE_BYTES_MAX, Transport
 from .generated import synod_pb2 as pb
 
-# Maximum timeout of a call. The cluster recognizes a retry for 50 minutes.
+# Maximum timeout of a call. The cluster accepts a retry for an hour of log time.
 TIMEOUT_S_MAX = 1800
 # Timeout of the first attempt. It doubles each time that it is exceeded.
 ATTEMPT_S = 2.0
@@ -101,6 +101,33 @@ class Caller:
         """Runs a cleanup that a cancellation must not stop."""
         return await cleanup
 
+    async def learn_time(
+        self, route: Route, write: Write | pb.TxnRequest, timeout: float, deadline: float
+    ) -> Error | None:
+        """Asks for the log time, unless the route's node has reported it lately. Fails if that doesn't greet.
+
+        A node without a replica must ask the write's group. If that fails, the time may be old, and the result is why.
+        """
+        log_time = self.transport.log_time
+        address = route.node.address
+        if not log_time.is_fresh(address):
+            await self._greet(route.node, route.choose_lane(0), timeout, deadline)
+        if log_time.is_fresh(address):
+            return None
+        # This transaction only reads, and needs no right that the write doesn't need.
+        key = _replies.find_first_key(write) if isinstance(write, pb.TxnRequest) else write.key
+        probe = pb.TxnRequest(compares=[pb.TxnCompare(key=key, present=True)])
+        try:
+            response = await self._attempt(route, "Txn", probe, pb.TxnResponse, timeout, deadline)
+        except Error as error:
+            error.outcome = Outcome.NOT_EXECUTED
+            return error
+        log_time.hear(address, response.log_time)
+        return None
+
+    async def _greet(self, node: Node, lane: Lane, timeout: float, deadline: float) -> None:
+        self.transport.greet(node, lane, timeout, deadline - now())
+
     async def _transact(self, request: pb.TxnRequest) -> pb.TxnResponse:
         """Runs a transaction whose reply may be large. Even its failure may make the replies of others due."""
         deadline = now() + self.timeout
@@ -143,10 +170,10 @@ class Caller:
         timeout = self.first_attempt_s(size)
         route = Route(self.transport.nodes)
         try:
-            result = await self._attempt(route, method, request, response, timeout, deadline)
+            result = await self._stamp_and_attempt(route, method, request, response, timeout, deadline, may_stamp=True)
         except Error as error:
             route.record_failure(error)
-            attempts = Attempts(self, timeout, deadline)
+            attempts = Attempts(self, timeout, deadline, only_reads=_only_reads(request))
             attempts.record_failure(error)
         else:
             route.record_service()
@@ -176,7 +203,10 @@ class Caller:
                 movable.stamp(request.session)
             if attempts.try_begin():
                 try:
-                    result = await self._attempt(route, method, request, response, attempts.timeout, attempts.deadline)
+                    timeout, deadline, may_stamp = attempts.timeout, attempts.deadline, attempts.may_stamp()
+                    result = await self._stamp_and_attempt(
+                        route, method, request, response, timeout, deadline, may_stamp=may_stamp
+                    )
                 except Error as error:
                     route.record_failure(error)
                     attempts.record_failure(error)
@@ -184,6 +214,27 @@ class Caller:
                     route.record_service()
                     attempts.record_success()
                     return result
+
+    async def _stamp_and_attempt(
+        self,
+        route: Route,
+        method: str,
+        request: Message,
+        response: type[Response],
+        timeout: float,
+        deadline: float,
+        *,
+        may_stamp: bool,
+    ) -> Response:
+        log_time = self.transport.log_time
+        if may_stamp and isinstance(request, Write | pb.TxnRequest):
+            failure = await self.learn_time(route, request, timeout, deadline)
+            if failure and may_pass_elsewhere(failure):
+                raise failure
+            log_time.stamp(request.session)
+        result = await self._attempt(route, method, request, response, timeout, deadline)
+        log_time.hear_response(route.node.address, result)
+        return result
 
     async def _attempt(
         self, route: Route, method: str, request: Message, response: type[Response], timeout: float, deadline: float
@@ -221,7 +272,7 @@ class Caller:
         def send(connection: Connection, timeout: float) -> bytes:
             call: grpc.UnaryUnaryMultiCallable[bytes, bytes] = connection.channel.unary_unary(f"/synod.v1.Kv/{method}")
             response, finished = call.with_call(request, timeout, self.transport.metadata + mark)
-            self.transport.adopt_timeline(finished)
+            self.transport.read_headers(connection, finished)
             return response
 
         try:
@@ -231,16 +282,21 @@ class Caller:
             raise
 
 
+def _only_reads(request: Message) -> bool:
+    return not _replies.is_stored(request) if isinstance(request, pb.TxnRequest) else not isinstance(request, Write)
+
+
 class Attempts:
     """The retries of one operation. Its caller waits until `next_start`, and then asks whether to go on."""
 
-    def __init__(self, caller: Caller, timeout: float, deadline: float) -> None:
+    def __init__(self, caller: Caller, timeout: float, deadline: float, *, only_reads: bool = False) -> None:
         self.timeout = timeout
         self.deadline = deadline
         self.next_start = 0.0
         self._last_start = deadline
         self._caller = caller
         self._retries = Retries(caller.transport.endpoint_count)
+        self._only_reads = only_reads
         self._may_be_executed = False
         self._needs_token = False
         self._is_session_refused = False
@@ -252,7 +308,8 @@ class Attempts:
         self._is_session_refused = error.code == "BUSY" and error._status is grpc.StatusCode.RESOURCE_EXHAUSTED
         is_throttled = error.code == "THROTTLED"
         pause = self._retries.choose_pause(error)
-        if pause is None or (is_throttled and not self._caller.retries_throttled):
+        has_expired = error.code == "SESSION_EXPIRED" and not self.may_stamp()
+        if pause is None or has_expired or (is_throttled and not self._caller.retries_throttled):
             self.next_start = self._last_start = now()
             return
         self.next_start = min(now() + pause, self.deadline)
@@ -266,6 +323,10 @@ class Attempts:
 
     def record_success(self) -> None:
         self._caller.transport.retry_budget.record_success(took_token=self._needs_token)
+
+    def may_stamp(self) -> bool:
+        """Whether the next attempt may have a new time. The shard may have forgotten an attempt that ran (P9)."""
+        return self._only_reads or not self._may_be_executed
 
     def may_change_session(self) -> bool:
         """Whether the last attempt found no room for its session, and no attempt ran or will ever run (P9)."""

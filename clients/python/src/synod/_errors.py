@@ -26,6 +26,10 @@ class Error(Exception):
 
     # The status of the attempt, if gRPC or a node has reported this error.
     _status: grpc.StatusCode | None = None
+    # The log time that the node has reported with this error.
+    _log_time: int | None = None
+    # Whether the endpoint leads to an unrelated cluster. Unlike a failover, that doesn't end the client.
+    _is_foreign = False
 
     def __init__(self, code: str, message: str, outcome: Outcome = Outcome.NOT_EXECUTED) -> None:
         super().__init__(code, message)
@@ -82,7 +86,7 @@ _BY_CODE: dict[str, type[Error]] = {
     **dict.fromkeys(["TOO_LARGE", "STATE_FULL", "DISK_FULL", "QUOTA_EXCEEDED"], LimitError),
     **dict.fromkeys(["NOT_AUTHENTICATED", "NOT_ALLOWED"], AccessError),
     **dict.fromkeys(["ALREADY_ACKNOWLEDGED", "MISMATCHED_REPLY"], Error),
-    # Nodes set the timestamps of writes, so another attempt gets a better one.
+    # A later call has a better stamp.
     **dict.fromkeys(["SESSION_EXPIRED", "FROM_THE_FUTURE"], UnavailableError),
 }
 _BY_STATUS: dict[grpc.StatusCode, type[Error]] = {
@@ -106,6 +110,12 @@ def translate(status: grpc.StatusCode, message: str | None, details: Iterable[An
         message = "the server doesn't know this call: check the endpoint, or upgrade the node to a newer release"
     error = kind(code, f"{address}: {message}", outcome)
     error._status = status
+    error._is_foreign = code == "ANOTHER_CLUSTER" and "synod-cluster" in metadata
+    if (log_time := metadata.get("synod-log-time", "")).isdecimal():
+        error._log_time = int(log_time)
+        # A node that reports its time has ruled out an effect of this attempt. It doesn't know of earlier ones.
+        if code == "SESSION_EXPIRED":
+            error.outcome = Outcome.NOT_EXECUTED
     if "synod-operation" in metadata:
         error.operation = int(metadata["synod-operation"])
     error.tenant = metadata.get("synod-tenant")

@@ -71,7 +71,7 @@ class Exchange:
                 for response in call:
                     connection.answered_at = now()
                     if not has_begun:
-                        self._transport.adopt_timeline(call)
+                        self._transport.read_headers(connection, call)
                         has_begun = True
                     for result in pb.BatchResponse.FromString(response).results:
                         self._finish(result.index, self._decode(result))
@@ -96,7 +96,7 @@ class Exchange:
             for index, (call, response) in enumerate(calls):
                 try:
                     response.ParseFromString(b"".join(call))
-                    self._transport.adopt_timeline(call)
+                    self._transport.read_headers(connection, call)
                     self._finish(index, response)
                 except grpc.RpcError as failure:
                     self._finish(index, self._translate(failure.code(), failure.details(), failure.trailing_metadata()))
@@ -115,7 +115,7 @@ class Exchange:
         )
 
     def _translate(self, status: grpc.StatusCode, message: str | None, details: Any) -> Error:
-        return self._transport.record(translate(status, message, details, self._node.address))
+        return self._transport.record(self._node, translate(status, message, details, self._node.address))
 
     def _finish(self, index: int, result: object) -> None:
         self._missing.remove(index)
@@ -124,7 +124,12 @@ class Exchange:
 
 def set_session(operation: pb.BatchOperation, shared: pb.Session, index: int) -> None:
     """Gives a write the session that it has at this index of a batch, unless it has its own."""
-    name = operation.WhichOneof("request")
-    if name not in ("get", "ttl") and not (write := getattr(operation, name)).HasField("session"):
+    if (write := find_write(operation)) and not write.HasField("session"):
         write.session.CopyFrom(shared)
         write.session.sequence += index
+
+
+def find_write(operation: pb.BatchOperation) -> Any:
+    """Returns the request of an operation, or `None` if it needs no session."""
+    name = operation.WhichOneof("request")
+    return None if name in ("get", "ttl") else getattr(operation, name)

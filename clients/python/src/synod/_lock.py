@@ -62,7 +62,7 @@ class BaseLock:
         transport = self._caller.transport
         if transport.is_forked():
             return False
-        if transport.closed.is_set() or transport.has_failed_over or now() - self._renewed >= self._ttl * 0.75:
+        if transport.closed.is_set() or transport.identity.has_failed_over or now() - self._renewed >= self._ttl * 0.75:
             self._ended.set()
         return not self._ended.is_set() and self._was_held is None
 
@@ -112,6 +112,8 @@ class BaseLock:
             # After a release, a request that was in flight no longer matters.
             if self._was_held is None:
                 self._report(request, error)
+            if error.code == "ANOTHER_CLUSTER":
+                self._ended.set()
         return True
 
     def _start_renewals(self) -> None:

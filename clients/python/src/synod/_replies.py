@@ -46,7 +46,7 @@ class Replies:
     def add(self, ticket: Ticket, request: pb.TxnRequest, size: int) -> None:
         if size <= _TINY_BYTES_MAX:
             return
-        reply = Reply(ticket.session, ticket.sequences[0], _find_first_key(request))
+        reply = Reply(ticket.session, ticket.sequences[0], find_first_key(request))
         self._recent.append(reply)
         if size > SMALL_REPLY_BYTES_MAX:
             self._large.add(reply)
@@ -104,12 +104,14 @@ def measure(response: pb.TxnResponse) -> int:
     return response.ByteSize() + len(response.results) * _RESULT_BYTES
 
 
-def _find_first_key(request: pb.TxnRequest) -> bytes:
+def find_first_key(request: pb.TxnRequest) -> bytes:
     """Follows the order of the nodes: conditions, expiries, and then the operations of both branches."""
     if request.compares:
         return request.compares[0].key
     if request.expiries:
         return request.expiries[0].key
+    if not (request.then or request.otherwise):
+        return b""
     operation = (request.then or request.otherwise)[0]
     fields = getattr(operation, operation.WhichOneof("op"))
     return fields if isinstance(fields, bytes) else bytes(fields.key)

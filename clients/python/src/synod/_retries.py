@@ -50,8 +50,8 @@ _SILENT = ("UNAVAILABLE", "TIMEOUT")
 
 
 def _is_rejection(error: Error) -> bool:
-    """Whether a node doesn't allow or doesn't know the call."""
-    return isinstance(error, AccessError) or error.code == "UNIMPLEMENTED"
+    """Whether a node doesn't allow or doesn't know the call, or belongs to another cluster."""
+    return isinstance(error, AccessError) or error.code == "UNIMPLEMENTED" or error._is_foreign
 
 
 def _is_barrier(error: Error) -> bool:

@@ -24,6 +24,8 @@ _SMALL_BYTES_MAX = 128 << 10
 _CROWD_CALLS = 200
 # Minimum age of a crowded connection that is replaced. Many calls that aren't stuck then cause few handshakes.
 _CROWD_S = 0.25
+# Minimum time that it takes to replace a node by one of another cluster.
+_REPLACEMENT_S_MIN = 1.0
 
 
 class Lane(enum.Enum):
@@ -42,8 +44,16 @@ class Connection:
     channel: grpc.Channel
     opened_at: float = field(default_factory=now)
     answered_at: float = -math.inf
+    # Whether its last greeting has shown a node that may serve the client.
+    is_admitted: bool = False
+    # Whether its node checks the cluster that a call names, which release 0.6.0 doesn't.
+    checks_cluster: bool = False
     # One item for each call in progress. Changes of a list are atomic.
     calls: list[None] = field(default_factory=list)
+
+    def needs_greeting(self) -> bool:
+        """gRPC reconnects unnoticed, so another cluster may answer after a pause."""
+        return not (self.is_admitted and (self.checks_cluster or now() - self.answered_at < _REPLACEMENT_S_MIN))
 
 
 @dataclass(eq=False)
@@ -138,7 +148,7 @@ def may_pass_elsewhere(error: Error) -> bool:
     """A tenant's rate is the same through every node, but new credentials and releases reach the nodes one by one."""
     if error.code == "THROTTLED":
         return False
-    return isinstance(error, UnavailableError | AccessError) or error.code == "UNIMPLEMENTED"
+    return isinstance(error, UnavailableError | AccessError) or error.code == "UNIMPLEMENTED" or error._is_foreign
 
 
 def _rank(node: Node) -> tuple[bool, float]:

@@ -5,7 +5,7 @@ ticket with its numbers until it has a result, or its caller gives up. These rul
 
 1. No number is used twice. A forked child has new sessions.
 2. A write acknowledges only numbers whose tickets are closed, so a shard keeps each reply that a retry may ask for.
-3. All attempts of a write carry the same numbers, unless each one so far was certainly not executed.
+3. All attempts of a write carry the same numbers and time, unless each one so far was certainly not executed.
 
 These rules keep a stuck write from delaying others. The client doesn't know the shard of a key, so they treat all
 writes as if they had one shard:

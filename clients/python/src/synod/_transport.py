@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import math
+import copy
 import os
 import re
 import threading
 import weakref
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -17,19 +17,21 @@ import grpc
 from . import _replies, _streams
 from ._budget import RetryBudget
 from ._clock import now
-from ._errors import ClosedError, Error, Outcome, PreconditionError, translate
+from ._errors import ClosedError, Error, Outcome, UnavailableError, translate
+from ._identity import CLUSTER_KEY, TIMELINE_KEY, Identity
+from ._log_time import LogTime
 from ._routes import Connection, Lane, Node, Nodes
+from ._survey import Greeting, Survey
 from ._threads import Flag, Result, shield
 from ._tls import Tls, read_pems
+from .generated import synod_pb2 as pb
 
 # Maximum size of a message, as in the nodes. Every valid request and response fits.
 MESSAGE_BYTES_MAX = 18 << 20
-# Minimum time that a deadline must leave for a health check, if its timeout is to show that the node is silent.
+# Minimum time that a deadline must leave for a probe, if its timeout is to show that the node is silent.
 _SILENCE_S_MIN = 0.5
 _HEALTH_CHECK = "/grpc.health.v1.Health/Check"
 _FORK_VARIABLE = "GRPC_ENABLE_FORK_SUPPORT"
-_TIMELINE_KEY = "synod-timeline"
-_FAILED_OVER = "the mirror has failed over, and may lack writes that this client has seen: create a new client"
 _OPTIONS = [
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
     ("grpc.enable_http_proxy", 0),
@@ -62,9 +64,9 @@ class Transport:
         self._authorization = (("authorization", f"Bearer {token.strip()}"),) if token else ()
         addresses = frozenset(node.address for node in self.nodes.all)
         self.replies = _replies.find((addresses, self._pems, self._authorization))
-        self._timeline: str | bytes | None = None
-        # It stays set, so that the client never returns to an old primary that is still running.
-        self.has_failed_over = False
+        self.identity = Identity()
+        self.log_time = LogTime()
+        self._survey: Survey | None = None
         self.retry_budget = RetryBudget()
         self.closed = Flag()
         # Only shielded work takes it. It is reentrant for a signal handler in a process that can start no worker.
@@ -76,27 +78,22 @@ class Transport:
 
     @property
     def metadata(self) -> _streams.Metadata:
-        if self._timeline is None:
-            return self._authorization
-        return (*self._authorization, (_TIMELINE_KEY, self._timeline))
+        return self._authorization + self.identity.metadata
 
-    def adopt_timeline(self, call: grpc.Call) -> None:
-        """Keeps the timeline of the first response. Calls that began before it had none, so no node checked them."""
-        timeline = dict(call.initial_metadata() or ()).get(_TIMELINE_KEY)
-        with self._mutex:
-            if self._timeline is None:
-                self._timeline = timeline
-            elif timeline not in (None, self._timeline):
-                self.has_failed_over = True
-                raise PreconditionError("ANOTHER_CLUSTER", _FAILED_OVER, Outcome.UNKNOWN)
+    def read_headers(self, connection: Connection, call: grpc.Call) -> None:
+        """Fails if a response comes from another timeline."""
+        headers = dict(call.initial_metadata() or ())
+        connection.checks_cluster = CLUSTER_KEY in headers
+        if TIMELINE_KEY in headers:
+            with self._mutex:
+                self.identity.adopt_timeline(int(headers[TIMELINE_KEY]))
 
     def check_open(self) -> None:
         if self.is_forked():
             raise ClosedError("FORKED", "gRPC doesn't survive a fork: fork before the first call, or use 'spawn'")
         if self.closed.is_set():
             raise ClosedError("CANCELLED", "the client is closed")
-        if self.has_failed_over:
-            raise PreconditionError("ANOTHER_CLUSTER", _FAILED_OVER)
+        self.identity.check()
 
     def is_forked(self) -> bool:
         return Transport._grpc_pid not in (None, os.getpid())
@@ -106,13 +103,13 @@ class Transport:
     ) -> Result:
         """Runs `send` with a connection and its timeout, and translates its failure.
 
-        A node must first answer a health check, as gRPC doesn't report whether it has sent a failed request. Only small
-        first attempts on a proven connection go without one.
+        A node must first answer a greeting or a health check, as gRPC doesn't report whether it has sent a failed
+        request. Only small first attempts on a proven connection go without either.
         """
         self.check_open()
         deadline = now() + time_left
         connection = node.find_connection(lane)
-        if not (connection and lane is Lane.FIRST and connection.answered_at > -math.inf):
+        if not (connection and lane is Lane.FIRST and not connection.needs_greeting()):
             connection = shield(lambda: self._connect(node, lane, timeout, deadline))
 
         def run() -> Result:
@@ -121,10 +118,17 @@ class Transport:
 
         return shield(run)
 
-    def record(self, error: Error) -> Error:
-        """Notices if an error ends all calls of the client, and returns it."""
-        if error.code == "ANOTHER_CLUSTER":
-            self.has_failed_over = True
+    def greet(self, node: Node, lane: Lane, timeout: float, time_left: float) -> None:
+        """Learns the log time from a node, unless it has no replica."""
+        self.check_open()
+        deadline = now() + time_left
+        shield(lambda: self._connect(node, lane, timeout, deadline, must_greet=True))
+
+    def record(self, node: Node, error: Error) -> Error:
+        """Notices if an error ends all calls of the client or corrects its log time, and returns it."""
+        if error.code == "ANOTHER_CLUSTER" and not error._is_foreign:
+            self.identity.has_failed_over = True
+        self.log_time.hear_error(node.address, error)
         return error
 
     def close(self) -> None:
@@ -141,27 +145,109 @@ class Transport:
         spare = Transport([first.address, *others], None, None)
         spare._pems = self._pems
         spare._authorization = self._authorization
-        spare._timeline = self._timeline
-        spare.has_failed_over = self.has_failed_over
+        spare._mutex = self._mutex
+        spare.identity = self.identity
+        spare.log_time = self.log_time
         return spare
 
-    def _connect(self, node: Node, lane: Lane, timeout: float, deadline: float) -> Connection:
-        began = now()
+    def _connect(
+        self, node: Node, lane: Lane, timeout: float, deadline: float, *, must_greet: bool = False
+    ) -> Connection:
+        greeting = None if self.identity.id else self._await_survey(node, lane, timeout, deadline)
         connection = self._open(node, lane)
-        check: grpc.UnaryUnaryMultiCallable[bytes, bytes] = connection.channel.unary_unary(_HEALTH_CHECK)
+        if greeting and greeting.connection is connection:
+            self._admit(node, greeting)
+        elif must_greet or connection.needs_greeting():
+            self._admit(node, self._probe(node, lane, connection, timeout, deadline, self._read_greeting))
+        else:
+            self._probe(node, lane, connection, timeout, deadline, _check_health)
+        return connection
+
+    def _await_survey(self, node: Node, lane: Lane, timeout: float, deadline: float) -> Greeting:
+        """Chooses the client's cluster if any endpoint answers. Returns the greeting of `node`."""
+
+        def greet(other: Node) -> Greeting:
+            connection = self._open(other, lane)
+            try:
+                return self._probe(other, lane, connection, timeout, deadline, self._read_greeting)
+            finally:
+                if other is not node:
+                    self._drop(other, lane, connection)
+
+        new = Survey(self.nodes.all, timeout)
+        with self._mutex:
+            survey = self._survey = new if not self._survey or self._survey.is_over() else self._survey
+        if survey is new:
+            survey.begin(greet, self._admit_late)
+        survey.wait(min(now() + timeout, deadline))
+        with self._mutex:
+            if not self.identity.id and survey.is_over() and (greetings := survey.find_greetings()):
+                self.identity.choose({other.address: it.hello for other, it in greetings.items()})
+                self._survey = None
+                for other in self.nodes.all:
+                    if other in greetings:
+                        self._admit_late(other, greetings[other])
+                    else:
+                        other.silent_at = now()
+        result = survey.results.get(node)
+        if isinstance(result, Error):
+            raise copy.copy(result)
+        if not (result and self.identity.id):
+            raise UnavailableError("TIMEOUT", f"{node.address}: no answer in time")
+        return result
+
+    def _admit_late(self, node: Node, greeting: Greeting) -> None:
+        """Learns from a greeting for which no call waits. It may show a failover."""
+        with self._mutex, suppress(Error):
+            if self.identity.id:
+                self._admit(node, greeting)
+
+    def _admit(self, node: Node, greeting: Greeting) -> None:
+        connection, hello, log_time = greeting
+        with self._mutex:
+            try:
+                self.identity.admit(node.address, hello)
+            except Error:
+                connection.is_admitted = False
+                raise
+            connection.is_admitted = True
+        # A node without a replica hears the time only in the answers to the calls that it forwards.
+        has_replica = any(it.node == hello.node for group in hello.routing.groups for it in group.members)
+        self.log_time.hear(node.address, log_time, is_current=has_replica)
+
+    def _read_greeting(self, connection: Connection, timeout: float) -> Greeting:
+        """Every user may open the stream of the Rust client, in every release."""
+        channel = connection.channel
+        with _streams.stream(channel, "Connect", b"", timeout, self._authorization, "synod.v1.Client") as call:
+            frame = pb.ServerFrame.FromString(next(call, b""))
+        if not frame.hello.cluster:
+            raise UnavailableError("NO_LEADER", "the cluster doesn't exist yet: start a majority of its nodes")
+        return Greeting(connection, frame.hello, frame.log_time)
+
+    def _probe(
+        self,
+        node: Node,
+        lane: Lane,
+        connection: Connection,
+        timeout: float,
+        deadline: float,
+        send: Callable[[Connection, float], Result],
+    ) -> Result:
+        """Runs a call without an effect, which shows whether the node is silent."""
+        began = now()
         try:
             with self._translating(node, lane, connection):
-                check(b"", min(timeout, deadline - began))
+                result = send(connection, min(timeout, deadline - began))
         except Error as error:
             error.outcome = Outcome.NOT_EXECUTED
             had_time = error.code != "TIMEOUT" or deadline - began >= min(timeout, _SILENCE_S_MIN)
-            if had_time and node.served_at < began:
+            if had_time and max(node.served_at, connection.answered_at) < began:
                 node.silent_at = now()
                 node.avoid()
             raise
-        # A check with less time may have given the connection up.
+        # A probe with less time may have given the connection up.
         node.connections.setdefault(lane, connection)
-        return connection
+        return result
 
     @contextmanager
     def _translating(self, node: Node, lane: Lane, connection: Connection) -> Iterator[None]:
@@ -175,10 +261,8 @@ class Transport:
             if any(item.key == "synod-code" for item in details):
                 connection.answered_at = now()
             elif failure.code() is not grpc.StatusCode.DEADLINE_EXCEEDED or connection.answered_at < began:
-                with self._mutex:
-                    if node.connections.get(lane) is connection:
-                        node.connections.pop(lane, None)
-            raise self.record(translate(failure.code(), failure.details(), details, node.address)) from None
+                self._drop(node, lane, connection)
+            raise self.record(node, translate(failure.code(), failure.details(), details, node.address)) from None
         except ValueError:
             # This is how gRPC reports a closed channel.
             if not self.closed.is_set():
@@ -202,6 +286,11 @@ class Transport:
             connection = node.connections[lane] = Connection(channel)
             return connection
 
+    def _drop(self, node: Node, lane: Lane, connection: Connection) -> None:
+        with self._mutex:
+            if node.connections.get(lane) is connection:
+                node.connections.pop(lane, None)
+
     def _close_channels(self) -> None:
         with self._mutex:
             channels = list(self._channels)
@@ -210,10 +299,17 @@ class Transport:
             channel.close()
 
 
+def _check_health(connection: Connection, timeout: float) -> None:
+    check: grpc.UnaryUnaryMultiCallable[bytes, bytes] = connection.channel.unary_unary(_HEALTH_CHECK)
+    check(b"", timeout)
+
+
 def _parse(endpoints: str | Iterable[str]) -> list[str]:
     parts = endpoints.split(",") if isinstance(endpoints, str) else endpoints
     addresses = [str(part).strip() for part in parts]
     for address in addresses or [""]:
+        if address.lower().startswith("https://"):
+            raise ValueError(f"an endpoint is HOST:PORT, not {address!r}: for TLS, pass tls='ca.pem' or synod.Tls()")
         match = re.fullmatch(r"(?:[\w.-]+|\[[\w:.%]+\]):(\d+)", address)
         if not match or not 0 < int(match[1]) < 65536:
             raise ValueError(f"an endpoint is HOST:PORT, such as 127.0.0.1:7101, not {address!r}")

@@ -227,7 +227,7 @@ class _Reader:
             with stream(connection.channel, "Watch", request, None, self._transport.metadata) as call:
                 self._call = call
                 self.check_open()
-                self._read(call)
+                self._read(connection, call)
         except grpc.RpcError:
             # A closed watch is no reason to give the connection up.
             self.check_open()
@@ -235,11 +235,11 @@ class _Reader:
         finally:
             self._call = None
 
-    def _read(self, call: Any) -> None:
+    def _read(self, connection: Connection, call: Any) -> None:
         is_served = False
         for number, response in enumerate(map(pb.WatchResponse.FromString, call)):
             if number == 0:
-                self._transport.adopt_timeline(call)
+                self._transport.read_headers(connection, call)
             # Even a node without a leader confirms a cursor, so that response doesn't end an outage.
             if not is_served and (number or response.events or not self._request.cursor):
                 is_served = True

@@ -1,6 +1,7 @@
 """Makes the shared retries wait on the event loop."""
 
 import asyncio
+import copy
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
@@ -13,7 +14,7 @@ from .. import _acknowledgements
 from .._calls import Caller, Response, Write
 from .._clock import now
 from .._errors import Error, UnavailableError
-from .._routes import Route
+from .._routes import Lane, Node, Route
 from .._threads import Result, Signal
 from ..generated import synod_pb2 as pb
 from ._admission import Admission
@@ -41,6 +42,7 @@ class _LoopState:
         self.cleanups: set[asyncio.Task[Any]] = set()
         self._queue: deque[tuple[Callable[[], object], asyncio.Future[Any], asyncio.TimerHandle]] = deque()
         self._threads = 0
+        self.greetings: dict[Node, asyncio.Future[None]] = {}
 
     def offload(self, work: Callable[[], Result], deadline: float) -> asyncio.Future[Result]:
         result: asyncio.Future[Result] = self.loop.create_future()
@@ -130,6 +132,20 @@ class AsyncCaller(Caller):
             return await call(replace(self, timeout=self.timeout - min(now() - began, self.timeout * _PATIENCE)))
         finally:
             admission.leave(place)
+
+    async def _greet(self, node: Node, lane: Lane, timeout: float, deadline: float) -> None:
+        """Tasks that begin together share a greeting, and so also a batch."""
+        greetings = self._find_state().greetings
+        greeting = greetings.get(node)
+        if not greeting:
+            greeting = greetings[node] = in_thread(lambda: self.transport.greet(node, lane, timeout, deadline - now()))
+            # asyncio would log an exception that no task is left to receive.
+            greeting.add_done_callback(lambda _: greetings.pop(node).exception())
+        await asyncio.wait([greeting], timeout=min(timeout, deadline - now()))
+        if not greeting.done():
+            raise UnavailableError("TIMEOUT", f"{node.address}: no answer in time")
+        if error := greeting.exception():
+            raise copy.copy(error)
 
     async def _attempt(
         self, route: Route, method: str, request: Message, response: type[Response], timeout: float, deadline: float
