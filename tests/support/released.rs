@@ -35,10 +35,12 @@ pub const V0_3: Release = Release { version: "0.3.0", commit: "653577e" };
 pub const V0_4: Release = Release { version: "0.4.0", commit: "823103c" };
 /// The release that added holds and marks, large transactions, `synod.v2` and the client for asyncio.
 pub const V0_5: Release = Release { version: "0.5.0", commit: "050cc13" };
+/// The release that added formats 12, queues of locks and saved routing tables.
+pub const V0_6: Release = Release { version: "0.6.0", commit: "a01d0f0" };
 /// All releases, oldest first.
-pub const ALL: [Release; 5] = [V0_1, V0_2, V0_3, V0_4, V0_5];
+pub const ALL: [Release; 6] = [V0_1, V0_2, V0_3, V0_4, V0_5, V0_6];
 /// The release whose nodes can be in one cluster with those of this build.
-pub const PREVIOUS: Release = V0_5;
+pub const PREVIOUS: Release = V0_6;
 
 /// The data directories of a cluster of three nodes after `kill -9`.
 pub struct Data {
@@ -64,7 +66,7 @@ impl Release {
     /// Unpacks its data directories. They have checkpoints, recycled log segments, a group that joined and one
     /// that left, a long value, and the empty key. From 0.2.0 on, they also have keys that expire, a watched
     /// prefix, a replaced node and a drained one, from 0.3.0 on a full tenant, and from 0.4.0 on bundles.
-    /// The nodes of 0.5.0 have a hold that keeps the formats of 0.4.0.
+    /// The nodes of 0.5.0 have a hold that keeps the formats of 0.4.0, and those of 0.6.0 use formats 12.
     ///
     /// # Panics
     /// If the archive is damaged, or the temporary directory can't be written.

@@ -30,7 +30,8 @@ type Log = (u32, u64, Vec<(Vec<u8>, u128)>);
 /// Those of 0.3.0 come from a mirror with full tenants, which switched over, failed over, rejoined and was removed, and
 /// from a node that trimmed its changelogs. Those of 0.4.0 come from simulated clusters with bundles, deadlines, large
 /// transactions, tenants and mirrors. Those of 0.5.0 come from a node behind a gateway, with large transactions, moves,
-/// and writes to a full store.
+/// and writes to a full store. Those of 0.6.0 come from a node in formats 12, with expired sessions and keys, large
+/// values, a full tenant, a full store and moves.
 #[test]
 fn released_log_entries_give_the_same_state() {
     let founders: Vec<_> = (1..=3).map(|node| (NodeId(node), Incarnation(u64::from(node)))).collect();
@@ -379,7 +380,7 @@ fn a_held_mirror_uses_every_released_feature_and_goes_back_node_by_node_under_lo
             assert_eq!(upgrade(&clusters[cluster], "hold")["already"], true);
         }
         if (cluster, id) == (0, 1) {
-            assert!(kvctl(&source, &["status"]).contains("the nodes run different releases: 0.5.0 on n2 n3"));
+            assert!(kvctl(&source, &["status"]).contains("the nodes run different releases: 0.6.0 on n2 n3"));
         }
     }
     // The hold also survives a restart of an upgraded node.
@@ -431,7 +432,7 @@ fn a_marked_cluster_goes_back_to_a_release_that_reads_its_formats() {
         restart(&mut nodes, id, Some(released::binaries(Profile::Dev).join("kvserver")));
         kvctl(&endpoints, &["swap", "c", "d"]);
     }
-    assert!(kvctl(&endpoints, &["status"]).contains("the cluster can't go back to 0.4.0"));
+    assert_can_go_back(&upgrade(&nodes, "status"), 11, "0.5.0");
     assert_eq!(kvctl(&endpoints, &["get", "b"]), "1\n");
     nodes.await_agreement(&nodes.ids());
 }
@@ -461,6 +462,11 @@ fn a_single_node_holds_from_its_start_until_the_operator_finishes() {
     assert_can_go_back(&status, 11, "0.5.0");
 }
 
+/// Whether the identity file of node 1 has the version that carries a mark.
+fn is_marked(nodes: &Nodes) -> bool {
+    std::fs::read(nodes.node(1).data().join("identity")).unwrap()[8..10] == 2_u16.to_le_bytes()
+}
+
 /// Lets the first client's session expire. The timestamp of each later write moves log time on by almost a minute.
 async fn outlive_a_session(endpoint: &str) {
     let channel = client::Access::default().channel(endpoint, TIMEOUT).await.unwrap();
@@ -477,7 +483,7 @@ async fn outlive_a_session(endpoint: &str) {
 
 #[test]
 #[ignore = "upgrade: builds the previous release"]
-fn expired_sessions_prevent_rollback_except_under_a_hold() {
+fn expired_sessions_mark_the_directory_except_under_a_hold() {
     let old = released::binaries(Profile::Dev).join("kvserver");
     let mut nodes = released_cluster(Plan { groups: 1, ..Plan::new(1) });
     let endpoints = nodes.endpoints();
@@ -487,6 +493,7 @@ fn expired_sessions_prevent_rollback_except_under_a_hold() {
     nodes.await_serving(TIMEOUT);
     runtime().block_on(outlive_a_session(&endpoints[0]));
     assert_can_go_back(&upgrade(&nodes, "status"), 10, "0.4.0");
+    assert!(!is_marked(&nodes));
     restart(&mut nodes, 1, Some(old.clone()));
 
     restart(&mut nodes, 1, None);
@@ -494,14 +501,9 @@ fn expired_sessions_prevent_rollback_except_under_a_hold() {
     until("the idle node begins formats 12", TIMEOUT, || {
         (upgrade(&nodes, "status")["formats_in_use"] == 12).then_some(())
     });
-    assert_eq!(upgrade(&nodes, "status")["can_go_back"], false);
-    nodes.stop(1);
-    nodes.node_mut(1).program = Some(old);
-    nodes.start_node(1);
-    until("the release ends", TIMEOUT, || nodes.ended(1));
-    assert!(nodes.node(1).log().contains("has data of formats 12"));
-    nodes.node_mut(1).program = None;
-    nodes.start_node(1);
+    until("the directory is marked", TIMEOUT, || is_marked(&nodes).then_some(()));
+    assert_can_go_back(&upgrade(&nodes, "status"), 12, "0.6.0");
+    restart(&mut nodes, 1, Some(old));
     assert_eq!(kvctl(&endpoints, &["get", "first"]), "\n");
 }
 

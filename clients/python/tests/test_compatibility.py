@@ -14,7 +14,7 @@ import synod
 from synod import aio, pytest_plugin
 from synod.testing import Cluster
 
-VERSIONS = ["0.3.0", "0.4.0", "0.5.0"]
+VERSIONS = ["0.3.0", "0.4.0", "0.5.0", "0.6.0"]
 # The last one is written again if RECORD_RELEASE is set.
 RELEASES = [PACKAGE / "../../tests/fixtures/releases" / version / "python.json" for version in VERSIONS]
 

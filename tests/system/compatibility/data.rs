@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use paxos::rsm::work::LARGE_VALUE_BYTES;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tests::nodes::{TIMEOUT, until};
@@ -14,9 +15,10 @@ use tests::released::{self, Data, Release};
 use super::{Process, first_line_with};
 
 /// The releases whose data has a backup and a recording.
-const WITH_BACKUPS: [Release; 4] = [released::V0_2, released::V0_3, released::V0_4, released::V0_5];
+const WITH_BACKUPS: [Release; 5] =
+    [released::V0_2, released::V0_3, released::V0_4, released::V0_5, released::V0_6];
 /// The releases that have usage samples and a service.
-const WITH_SERVICES: [Release; 3] = [released::V0_3, released::V0_4, released::V0_5];
+const WITH_SERVICES: [Release; 4] = [released::V0_3, released::V0_4, released::V0_5, released::V0_6];
 
 /// The nodes of a release's data, started with the programs of this build.
 struct Cluster {
@@ -215,6 +217,48 @@ fn data_of_0_5_opens_whole_and_stays_unmarked_until_its_hold_ends() {
     });
     assert_eq!(cluster.upgrade("status"), json!([false, 11, "0.5.0"]));
     assert_eq!(cluster.upgrade("hold"), json!([true, 11, "0.5.0"]));
+}
+
+#[test]
+fn data_of_0_6_opens_whole_and_can_go_back_with_formats_12() {
+    let cluster = Cluster::start(released::V0_6);
+    cluster.assert_whole();
+    cluster.assert_cursor_continues();
+    cluster.assert_tenant_is_limited();
+    cluster.assert_mirror_switches_over();
+    cluster.kvmirror(&["switchover", "--to", "source", "--max-pause", "40s"]);
+    assert_eq!(cluster.upgrade("status"), json!([false, 12, "0.6.0"]));
+    assert_eq!(cluster.identity_versions(), [2; 3]);
+}
+
+/// A node starts without a table that it can't read, so only its log shows that.
+#[test]
+fn the_saved_routing_table_of_0_6_is_read() {
+    const WARNING: &str = "failed to read the saved routing table";
+    let data = released::V0_6.data();
+    let _lock = lock_addresses("data");
+    let home = data.dir.path().join("n4");
+    let log_of_a_start = || {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let mut command = Command::new(tests::binaries().join("kvserver"));
+        command.args(["--config", "node.toml"]).current_dir(&home).stdin(Stdio::null());
+        let mut node =
+            Process(command.env("KVSERVER_LOG", "warn").stderr(log.reopen().unwrap()).spawn().unwrap());
+        // The node answers this request only after it has read the table.
+        until("the node has started", TIMEOUT, || {
+            tests::page("127.0.0.1:27424", "/metrics", "").contains(" 200 ").then_some(())
+        });
+        // Unlike a kill, this lets the node write its whole log.
+        kill_process(Pid::from_child(&node.0), Signal::TERM).unwrap();
+        until("the node ends", TIMEOUT, || node.0.try_wait().unwrap());
+        log
+    };
+    let intact = fs::read_to_string(log_of_a_start()).unwrap();
+    assert!(!intact.contains(WARNING), "{intact}");
+
+    fs::write(home.join("data/routing"), "damaged").unwrap();
+    let damaged = fs::read_to_string(log_of_a_start()).unwrap();
+    assert!(damaged.contains(WARNING), "{damaged}");
 }
 
 #[test]

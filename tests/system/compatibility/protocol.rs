@@ -76,10 +76,12 @@ fn messages_and_services_are_as_they_were() {
     for release in released::ALL {
         assert_unchanged(release, "protocol.bin", wire::DESCRIPTORS);
     }
-    for release in [released::V0_3, released::V0_4, released::V0_5] {
+    for release in [released::V0_3, released::V0_4, released::V0_5, released::V0_6] {
         assert_unchanged(release, "service-protocol.bin", wire::service::DESCRIPTORS);
     }
-    assert_unchanged(released::V0_5, "protocol-v2.bin", wire::v2::DESCRIPTORS);
+    for release in [released::V0_5, released::V0_6] {
+        assert_unchanged(release, "protocol-v2.bin", wire::v2::DESCRIPTORS);
+    }
 }
 
 /// The definitions of a package by name, without their comments. Each is a message, an enum or a service.

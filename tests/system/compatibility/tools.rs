@@ -15,7 +15,7 @@ use super::recorded::{self, Answer, Recorded, metrics_of, pages_of, stdout_of, w
 use super::{NODE, Process};
 
 /// The releases that have these programs.
-const RELEASES: [Release; 3] = [released::V0_3, released::V0_4, released::V0_5];
+const RELEASES: [Release; 4] = [released::V0_3, released::V0_4, released::V0_5, released::V0_6];
 /// The pages of every program with metrics.
 const PAGES: [&str; 4] = ["/livez", "/readyz", "/metrics", "/nowhere"];
 

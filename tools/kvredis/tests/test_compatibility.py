@@ -15,7 +15,7 @@ from servers import ENV, HOST, KVREDIS, PATIENT, Gateway, start_gateway
 from support import until
 
 # The file `kvredis.json` of the last one is written again if RECORD_RELEASE is set.
-RELEASES = [Path(__file__).parents[3] / "tests/fixtures/releases" / version for version in ["0.4.0", "0.5.0"]]
+RELEASES = [Path(__file__).parents[3] / "tests/fixtures/releases" / it for it in ["0.4.0", "0.5.0", "0.6.0"]]
 # The address of the node in the released data.
 RELEASED_NODE = f"{HOST}:27601"
 # Numbers of elements: the collections of one size fit into their heads, and the others have pages.

@@ -14,9 +14,9 @@ use crate::node::context::NodeContext;
 use crate::node::directory::{Directory, NodeEntry};
 
 /// The release that reads [`Formats::PREVIOUS`].
-const PREVIOUS_RELEASE: &str = "0.5.0";
-/// The oldest release whose formats a hold can keep. It reads [`Formats::BUNDLES`].
-const OLDEST_HELD_RELEASE: &str = "0.4.0";
+const PREVIOUS_RELEASE: &str = "0.6.0";
+/// The releases before it whose formats a hold can keep, oldest first, with the newest formats that each reads.
+const HELD_RELEASES: [(&str, Formats); 2] = [("0.4.0", Formats::BUNDLES), ("0.5.0", Formats::ROOM)];
 /// Minimum number of refused writes that counts as an overload. Single writes also expire after a pause or an election.
 const OVERLOAD_WRITES_MIN: u64 = 10;
 
@@ -80,7 +80,8 @@ fn overload_of(replica: &ReplicaStatus) -> Option<v2::Overload> {
 
 fn encode(upgrade: &Upgrade) -> v2::Upgrade {
     // A hold may last through several upgrades, and still keeps the way back to the release that it began with.
-    let release = if upgrade.in_use <= Formats::BUNDLES { OLDEST_HELD_RELEASE } else { PREVIOUS_RELEASE };
+    let oldest = HELD_RELEASES.into_iter().find(|(_, readable)| upgrade.in_use <= *readable);
+    let release = oldest.map_or(PREVIOUS_RELEASE, |(release, _)| release);
     v2::Upgrade {
         formats: upgrade.readable.0.into(),
         formats_in_use: upgrade.in_use.0.into(),

@@ -63,7 +63,7 @@ impl Formats {
     /// Adds the rule that a batch without a [share](crate::rsm::room::Room::share_bytes) of the room may add no data.
     pub const EMPTY_SHARES: Formats = Formats(12);
     /// The newest formats that the previous release can read. Equals [`Formats::NEWEST`] if this release adds none.
-    pub const PREVIOUS: Formats = Formats::ROOM;
+    pub const PREVIOUS: Formats = Formats::BACKLOG;
     /// The newest formats that this release can read.
     pub const NEWEST: Formats = Formats::BACKLOG;
 
