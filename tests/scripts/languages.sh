@@ -40,7 +40,7 @@ python3 -m venv venv
 block Python sh | PIP_DISABLE_PIP_VERSION_CHECK=1 bash -e
 block Python python >store.py
 kvctl fault isolate n1
-expect Python "$(python3 store.py "$addresses")" $'hello\n1'
+expect Python "$(python3 store.py "$addresses")" $'hello\n50'
 kvctl fault heal
 PYTHONPATH=$PWD python3 -B "$root/tests/scripts/python/watch_test.py"
 
@@ -66,11 +66,11 @@ func init()                                            { encoding.RegisterCodec(
 GO
 export GO111MODULE=off GOPATH=$work:/usr/share/gocode GOCACHE=${GOCACHE:-$work/cache} GOFLAGS=
 kvctl fault isolate n1
-expect Go "$(go run . "$addresses")" $'1\n2\n3'
+expect Go "$(go run . "$addresses")" 51
 
 cd "$work/node"
 # Without this file, npm would install into a project above this directory.
 echo '{}' >package.json
 block Node.js sh | bash -e
 block Node.js js >store.mjs
-expect Node.js "$(node store.mjs "$addresses")" $'1\n2\n3'
+expect Node.js "$(node store.mjs "$addresses")" 51

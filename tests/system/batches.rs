@@ -47,7 +47,7 @@ fn get(key: impl Into<Bytes>) -> Request {
 /// A batch in the session of a client.
 pub(crate) fn batch(client: u8, requests: impl IntoIterator<Item = Request>) -> v1::BatchRequest {
     let operations = requests.into_iter().map(|it| v1::BatchOperation { request: Some(it) }).collect();
-    let session = v1::Session { client: vec![client; 16].into(), sequence: 1, ..Default::default() };
+    let session = v1::Session { client: vec![client; 16].into(), sequence: 1, ack_through: 0, sent_at: 1 };
     v1::BatchRequest { operations, session: Some(session), max_response_bytes: 0 }
 }
 

@@ -326,10 +326,10 @@ async fn counts_are_right_while_calls_are_cancelled_and_leaders_change() {
         let kv = caller.clone();
         tokio::spawn(async move {
             for sequence in 1..=WRITES {
-                // As the .proto file describes it: each write only needs a number.
+                // The cluster is new, so its log time is still near 0.
                 let client = vec![client; 16].into();
                 let ack_through = sequence - 1;
-                let session = v1::Session { client, sequence, ack_through, sent_at: 0 };
+                let session = v1::Session { client, sequence, ack_through, sent_at: 1 };
                 until_answered(kv.clone(), incr("exact", Some(session))).await;
             }
         })

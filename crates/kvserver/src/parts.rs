@@ -216,7 +216,6 @@ impl Parts {
     /// Returns the task that frees the node's leftovers without any request (P22).
     pub(crate) fn expire_leftovers(&self) -> impl Future<Output = ()> + Send + use<> {
         let lender = self.lender.clone();
-        let executor = self.executor.clone();
         let groups = self.groups.clone();
         let relay_channels = self.relay.channels.clone();
         async move {
@@ -224,7 +223,6 @@ impl Parts {
                 sleep(EXPIRY_INTERVAL).await;
                 let now = Instant::now();
                 lender.expire(now);
-                executor.expire_dates(now);
                 groups.channels.expire(now);
                 relay_channels.expire(now);
             }

@@ -64,9 +64,6 @@ impl Handlers {
             }
         };
         let leader = context.leader_of(group);
-        if leader.is_none_or(|leader| leader == context.directory.node) {
-            self.executor.time.prepare_probe(&call).await;
-        }
         let span = traceparent.and_then(|header| self.stats.spans.begin(&context.env, op, header));
         let result = CallSpan::scope(span.clone(), self.executor.execute(group, call, cost)).await;
         if let Some(span) = span {

@@ -6,8 +6,7 @@
 //! its request is refused as expired. A row may be dropped only when this holds for its newest stamp. No
 //! client is evicted to make room. A refused request leaves no trace.
 //!
-//! That stops only retries with the stamp of their first try. If nodes stamp each try, they must keep the outcome
-//! from expiring early (ADR 66).
+//! That stops only retries with the stamp of their first try. So only the sender stamps a write (ADR 66).
 //!
 //! A sweep passes over the rows in steps, and drops the expired ones. Its position is replicated. A pass starts only when
 //! `oldest`, a lower bound on the newest stamps of all rows, has expired. Log time drives the sweep (see `backlog`). In

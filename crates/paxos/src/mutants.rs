@@ -303,21 +303,21 @@ seeded! {
     124 GuessedMembersTrusted "guessed-members-trusted" in "crates/paxos/src/replica/acceptor.rs":
         "A replica without its state judges a candidate by the members that it has guessed." against "P4: a promise hides no change of the members";
     125 ClockLeadUnbounded "clock-lead-unbounded" in "crates/runtime/src/node/clock.rs":
-        "A replica's clock counts any time since the last batch." against "P9: log time doesn't jump at a change of leader";
+        "A replica's clock counts any time since the last batch." against "P10: a retry gets its reply after an outage";
     126 IdleTimeNotLogged "idle-time-not-logged" in "crates/runtime/src/node/clock.rs":
-        "An idle leader proposes no batches." against "P9: an idle group keeps pace with the others";
-    127 StampUnconfirmed "stamp-unconfirmed" in "crates/kvserver/src/clients/unary.rs":
-        "A node stamps a request with the last log time that it has received." against "P9: a node's timestamp is recent";
+        "An idle leader proposes no batches." against "P10: an idle group keeps pace with the others";
+    127 NodeStampsWrite "node-stamps-write" in "crates/kvserver/src/clients/unary.rs":
+        "A node stamps a write whose session has no timestamp." against "P9: only the sender stamps a write";
     128 OtherGroupsNotAsked "other-groups-not-asked" in "crates/kvserver/src/clients/cluster_time.rs":
-        "A node doesn't ask for the log time of other groups." against "P9: a timestamp is recent in every group that its shard may move to";
-    129 StampWithoutMargin "stamp-without-margin" in "crates/kvserver/src/clients/sessions.rs":
-        "Timestamps are always rounded down." against "P9: a reply is stored for 50 minutes in spite of the errors of clocks";
+        "A node doesn't ask for the log time of other groups." against "P10: a group accepts a timestamp from another group";
+    129 OldTimeTold "old-time-told" in "crates/kvserver/src/clients/unary.rs":
+        "A node gives a caller the last log time that it has received." against "P10: a caller can retry for an hour";
     130 WrongStampRaisesTime "wrong-stamp-raises-time" in "crates/kvserver/src/clients/cluster_time.rs":
-        "A unary call that is refused as from the future advances log time." against "P9: one caller's mistake ends no other session";
+        "A unary call that is refused as from the future advances log time." against "P10: one caller's mistake ends no other session";
     131 UnsureWriteRestamped "unsure-write-restamped" in "crates/kvserver/src/clients/unary.rs":
         "A node stamps an expired write again, although a try may have run." against "P9: only a write that never ran gets a new timestamp";
-    132 DateOlderThanStamp "date-older-than-stamp" in "crates/kvserver/src/clients/sessions.rs":
-        "A transaction keeps its first date under a new timestamp." against "P10: a transaction with a recent timestamp doesn't expire";
+    132 LostReplyCalledExpired "lost-reply-called-expired" in "crates/kvserver/src/clients/unary.rs":
+        "A node tells a caller that its write has expired, although a try of the node may have run." against "P9: only a write that never ran gets a new timestamp";
     133 ResentWriteNotExecuted "resent-write-not-executed" in "crates/kvserver/src/clients/unary.rs":
         "A busy or stopping node ignores that a gRPC library has sent a write before." against "P9: an outcome holds for all tries";
     0 Canary "canary" in "crates/paxos/src/replica.rs":

@@ -132,11 +132,6 @@ pub enum Observation<'a> {
     },
     /// A fault is in force, or the layout begins to change.
     Disturbed,
-    /// A caller sends the first try of a write without a timestamp. Its session has no other write.
-    SentUnstamped {
-        /// The request.
-        id: RequestId,
-    },
     /// An event of a client's watch.
     Watched {
         /// The number of the client in the plan.

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{Hash, Hasher};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use paxos::ids::{Ballot, MonotonicTime, NodeId, Slot};
@@ -11,7 +10,6 @@ use paxos::invariants::Violation;
 use paxos::io::{Input, Output, Write};
 use paxos::message::{Entry, Envelope, Payload};
 use paxos::replica::Replica;
-use paxos::rsm::state_machine::RequestId;
 use paxos::trace;
 use runtime::observe::{GroupInstance, Observer};
 use shardmaster::ids::GroupRef;
@@ -147,11 +145,6 @@ impl RunObserver {
     /// Whether the watch of a client hasn't reported all changes yet.
     pub fn watchers_lag(&self) -> bool {
         self.state.lock().checkers.watchers_lag()
-    }
-
-    /// The part of its time for retries that a write has lost through faults.
-    pub fn shortfall(&self, id: RequestId) -> Duration {
-        self.state.lock().checkers.shortfall(id)
     }
 
     /// Stops the checkers that a failover would trip.

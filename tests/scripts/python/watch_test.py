@@ -75,7 +75,7 @@ class Cluster:
 
     def put(self, key: bytes, value: bytes, node: int) -> None:
         self.sequence += 1
-        session = pb.Session(client=self.client, sequence=self.sequence, ack_through=self.sequence - 1)
+        session = pb.Session(client=self.client, sequence=self.sequence, ack_through=self.sequence - 1, sent_at=1)
         request = pb.PutRequest(key=key, value=value, session=session)
 
         def is_acknowledged() -> bool:

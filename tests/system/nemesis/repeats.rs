@@ -328,7 +328,7 @@ fn a_duplicate_after_its_session_expired_is_refused() {
     };
     let log_time =
         |nodes: &Nodes| until("a leader", TIMEOUT, || nodes.replica(nodes.await_leader(1), 1)).log_time;
-    let old = incr(1, 1, log_time(&nodes));
+    let old = incr(1, 1, log_time(&nodes).max(1));
     assert_eq!(ask(&nodes, old.clone()).unwrap(), 1);
     assert_eq!(ask(&nodes, old.clone()).unwrap(), 1, "a duplicate is answered from the table");
     // Log time advances with the timestamps of requests, by at most a minute each. This replaces waiting for

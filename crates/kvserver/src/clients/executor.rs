@@ -3,28 +3,24 @@
 
 use std::sync::Arc;
 
-use kvstore::command::Reply;
-use kvstore::machine::{self, Machine};
+use kvstore::machine::Machine;
 use paxos::ids::GroupId;
 use runtime::api::{Call, CallResult, Refused, RefusedReason};
-use tokio::time::Instant;
 
 use crate::clients::cluster_time::ClusterTime;
-use crate::clients::sessions::Dates;
 use crate::clients::ticket::Gate;
 use crate::extensions;
 use crate::stats::cost::Cost;
 
-/// Executes unary calls, and dates their transactions.
+/// Executes unary calls.
 pub(crate) struct Executor {
     gate: Gate,
-    pub(super) dates: Dates,
-    pub(crate) time: Arc<ClusterTime>,
+    time: Arc<ClusterTime>,
 }
 
 impl Executor {
     pub(crate) fn new(gate: Gate) -> Executor {
-        Executor { time: ClusterTime::new(gate.groups.clone()), gate, dates: Dates::default() }
+        Executor { time: ClusterTime::new(gate.groups.clone()), gate }
     }
 
     /// Executes a client's call on the local replica. Returns `None` if the node stops first.
@@ -47,31 +43,8 @@ impl Executor {
             Ok(ticket) => ticket,
             Err(refusal) => return Some(extensions::throttled(refusal)),
         };
-        let mut result = self.ask_dated(group, call).await?;
+        let mut result = self.gate.groups.context.ask(group, call).await?;
         ticket.settle(&mut result, &self.gate.stats.usage);
         Some(result)
-    }
-
-    /// Drops the dates of abandoned transactions.
-    pub(crate) fn expire_dates(&self, now: Instant) {
-        self.dates.expire(now);
-    }
-
-    async fn ask_dated(&self, group: GroupId, call: Call<Machine>) -> Option<CallResult<Machine>> {
-        let context = &self.gate.groups.context;
-        let Some(dated) = self.dates.date(&call, context.log_time()) else {
-            return context.ask(group, call).await;
-        };
-        let answer = context.ask(group, dated).await;
-        if let Some(CallResult::Refused(Refused { reason: RefusedReason::OldRelease(_), .. })) = answer {
-            return context.ask(group, call).await;
-        }
-        if let (Call::Write { id, .. }, Some(CallResult::Reply(machine::Reply::Store(reply)))) =
-            (&call, &answer)
-            && !matches!(reply, Reply::Refused(_))
-        {
-            self.dates.forget(id);
-        }
-        answer
     }
 }

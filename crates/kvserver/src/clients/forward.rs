@@ -174,7 +174,7 @@ impl CallBudget {
         self.sent_before = false;
     }
 
-    pub(crate) fn time_left(&self) -> Duration {
+    fn time_left(&self) -> Duration {
         self.until.saturating_duration_since(Instant::now())
     }
 
@@ -242,7 +242,7 @@ impl GroupAnswer {
 #[derive(Clone)]
 pub(crate) struct Forwarder {
     groups: Arc<GroupClient>,
-    pub(super) executor: Arc<Executor>,
+    executor: Arc<Executor>,
     context: Arc<NodeContext>,
     /// Each kind of call has messages of its own, or small answers would wait behind large values and pages.
     reads: Arc<ForwardQueue>,

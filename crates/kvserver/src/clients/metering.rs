@@ -157,9 +157,7 @@ fn classify(code: Code, headers: &HeaderMap) -> ResultCode {
         (Code::Aborted, _) => ResultCode::Conflict,
         (Code::Cancelled, _) => ResultCode::Cancelled,
         // A status without a name comes from the gRPC library, which couldn't read the request.
-        (Code::InvalidArgument | Code::FailedPrecondition, _) | (_, None | Some("ALREADY_ACKNOWLEDGED")) => {
-            ResultCode::Invalid
-        }
+        (Code::InvalidArgument | Code::FailedPrecondition, _) | (_, None) => ResultCode::Invalid,
         _ => ResultCode::Unavailable,
     }
 }

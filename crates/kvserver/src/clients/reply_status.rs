@@ -13,6 +13,9 @@ const OPERATION_KEY: &str = "synod-operation";
 /// Metadata key of the version of the value that a cas found.
 const VERSION_KEY: &str = "synod-version";
 
+/// Metadata key of the log time with which the caller can stamp a write.
+const LOG_TIME_KEY: &str = "synod-log-time";
+
 const AWAITING: &str = "the group is still waiting for the shard, from another group or from a backup";
 
 /// Returns the status of a write that failed in the state machine. `only_try` means that this request was
@@ -70,7 +73,7 @@ pub(crate) fn status_of_session(refusal: &Refusal, only_try: bool) -> Status {
     let forgotten = if only_try { v1::Outcome::NotExecuted } else { v1::Outcome::Unknown };
     let not = v1::Outcome::NotExecuted;
     let (code, name, outcome) = match refusal {
-        Refusal::AlreadyAcknowledged => (Code::Unknown, "ALREADY_ACKNOWLEDGED", forgotten),
+        Refusal::AlreadyAcknowledged => (Code::FailedPrecondition, "ALREADY_ACKNOWLEDGED", forgotten),
         Refusal::SessionExpired => (Code::FailedPrecondition, "SESSION_EXPIRED", forgotten),
         Refusal::FromTheFuture => (Code::FailedPrecondition, "FROM_THE_FUTURE", not),
         Refusal::SequenceReused => (Code::InvalidArgument, "SEQUENCE_REUSED", not),
@@ -88,12 +91,30 @@ pub(crate) fn status_of_session(refusal: &Refusal, only_try: bool) -> Status {
     status(code, &message, name, outcome)
 }
 
+/// The status of a write whose session has no timestamp.
+pub(crate) fn status_no_sent_at() -> Status {
+    let message = "session.sent_at is 0: set it to the metadata synod-log-time of this error, and keep it in all retries. \
+        If you use the Python client, upgrade it to 0.7.0 or later";
+    status(Code::FailedPrecondition, message, "NO_SENT_AT", v1::Outcome::NotExecuted)
+}
+
+/// Adds the node's log time to the status of a write. The time is never 0, so it is a valid timestamp.
+pub(crate) fn with_log_time(mut status: Status, log_time: u64) -> Status {
+    insert_text(status.metadata_mut(), LOG_TIME_KEY, &log_time.max(1).to_string());
+    status
+}
+
 #[cfg(test)]
 mod tests {
     use daemon::refusal::{CODE_KEY, OUTCOME_KEY};
 
     use super::*;
     use crate::fake::meta;
+
+    #[test]
+    fn a_new_cluster_returns_a_valid_timestamp() {
+        assert_eq!(meta(&with_log_time(status_no_sent_at(), 0), LOG_TIME_KEY), "1");
+    }
 
     #[test]
     fn a_failed_compare_returns_the_version() {

@@ -1,25 +1,17 @@
-//! Sessions, timestamps and ages for unary calls whose clients provide none.
+//! Sessions for unary calls whose clients have none of their own.
 //!
 //! A call without a session uses one of the node's own [`Sessions`]. A short-lived program borrows a session
-//! from the [`Lender`]. A request without a timestamp gets one from [`stamp`], and a transaction of unknown
-//! age gets its date from [`Dates`].
+//! from the [`Lender`].
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use kvstore::command::{Op, Request, ShardId};
-use kvstore::limits::{Limits, SESSION_WINDOW};
-use kvstore::machine::Machine;
+use kvstore::limits::SESSION_WINDOW;
 use parking_lot::Mutex;
-use paxos::codec;
 use paxos::ids::{ClientId, LogTime, Sequence};
-use paxos::limits::CLOCK_LEAD_MS_MAX;
-use paxos::mutants::{self, Mutant};
-use paxos::rsm::formats::Formats;
-use paxos::rsm::state_machine::RequestId;
 use rand::{Rng, RngExt};
-use runtime::api::{Call, WriteFlags};
 use tokio::time::Instant;
 
 /// How long a client may use a borrowed session.
@@ -33,22 +25,6 @@ const LENT_MAX: usize = 100_000;
 const FREE_FOR: Duration = Duration::from_secs(65 * 60);
 /// Number of sequence numbers that each borrower may use.
 const SEQUENCES: u64 = 1 << 32;
-/// Timestamps are rounded to multiples of this, in ms. All releases must agree on it. A request can be repeated for the
-/// lifetime of a session, less one step.
-const STEP_MS: u64 = 600_000;
-/// Maximum amount by which a timestamp is rounded up, in ms. A reply is stored this much longer than promised, which
-/// covers the errors of clocks. Groups accept a lead of five minutes.
-const ROUND_UP_MS: u64 = 180_000;
-/// Maximum age of the log time from which a node derives a timestamp or a date, in ms.
-pub(super) const FRESH_MS: u64 = 30_000;
-const _: () =
-    assert!(FRESH_MS + CLOCK_LEAD_MS_MAX < ROUND_UP_MS, "P9: a reply outlasts the retries of its request");
-/// Minimum time for which the date of a transaction is kept. Clients retry within this time.
-const DATED_FOR: Duration = Duration::from_secs(60);
-/// Maximum time for which a date is kept. It exceeds the hour in which a client may repeat a request.
-const DATED_FOR_MAX: Duration = Duration::from_secs(2 * 3600);
-/// Maximum number of dates. If it is reached, further transactions are as old as their last try.
-const DATES_MAX: usize = 16_384;
 
 /// Sessions of the node for calls without one: one per shard, so that a slow shard doesn't delay calls to
 /// others. Clients can't repeat requests in these sessions, since every call gets a new sequence number (P9).
@@ -118,33 +94,6 @@ impl Drop for PendingRequest {
     fn drop(&mut self) {
         self.session.lock().unanswered.remove(&self.sequence);
     }
-}
-
-/// Returns the timestamp for a request that arrives now, in a session of its caller.
-///
-/// A shard recognises a repeated request by a hash of all its bytes, including the timestamp. So the
-/// timestamp is the rounded log time, and a repeated request usually gets the same one. If it doesn't,
-/// the shard reports that the sequence number was used for another request, and the node tries the
-/// [`other_stamps`] that the request may have had.
-pub(crate) fn stamp(log_time: u64) -> u64 {
-    let round_up_ms = if mutants::is_on(Mutant::StampWithoutMargin) { 0 } else { ROUND_UP_MS };
-    (log_time + round_up_ms) / STEP_MS * STEP_MS
-}
-
-/// Whether a timestamp may come from [`stamp`].
-pub(super) fn is_rounded(sent_at: u64) -> bool {
-    sent_at.is_multiple_of(STEP_MS)
-}
-
-/// Returns the other timestamps that the request may have got before, if its shard still remembers it: from
-/// this node earlier, or from a node whose log time is ahead. The oldest come first, so that no timestamp
-/// newer than the right one is tried, and a request that is being forgotten at this moment can't be mistaken
-/// for a new one.
-pub(crate) fn other_stamps(log_time: u64) -> impl Iterator<Item = u64> {
-    let now = stamp(log_time);
-    let lifetime = Limits::default().session_ttl_ms;
-    let oldest = now.saturating_sub(lifetime);
-    (oldest..=now + STEP_MS).step_by(STEP_MS as usize).filter(move |stamp| *stamp != now)
 }
 
 /// A session that may be used from this sequence number on.
@@ -238,87 +187,17 @@ pub(crate) fn random_client(mut rng: impl Rng) -> ClientId {
     ClientId(rng.random::<u128>().max(1))
 }
 
-/// Dates transactions whose clients provide no date, by the time when they first arrived.
-///
-/// Of two conflicting transactions, the younger one gives way. Sessions of unary clients mostly have no
-/// timestamp, or always the same one. Then the client with the lower id would always count as the older one,
-/// and would block others as long as it sends transactions. So the leader's node dates such a transaction
-/// when it first arrives, and remembers the date for its retries.
-///
-/// The shard also expires a transaction by its date. So a date is never older than the log time from which the timestamp
-/// can have been rounded, and a transaction whose timestamp has expired gets none (P9).
-#[derive(Debug, Default)]
-pub(crate) struct Dates {
-    known: Mutex<HashMap<RequestId, (LogTime, Instant)>>,
-}
-
-impl Dates {
-    /// Returns the same call with its date; `None` if it needs none.
-    pub(crate) fn date(&self, call: &Call<Machine>, log_time: u64) -> Option<Call<Machine>> {
-        let Call::Write { id, request, flags, .. } = call else { return None };
-        let Ok((_, _, _, LogTime(sent_at))) = codec::decode_prefix::<(u128, u64, u64, LogTime)>(request)
-        else {
-            return None;
-        };
-        let has_expired = log_time.saturating_sub(sent_at) > Limits::default().session_ttl_ms;
-        if !is_rounded(sent_at) || has_expired {
-            return None;
-        }
-        let mut dated = Request::read(request).ok()?;
-        let Op::Txn(txn) = &mut dated.op else { return None };
-        let mut since = self.first_asked(*id, LogTime(log_time));
-        if !mutants::is_on(Mutant::DateOlderThanStamp) {
-            since = since.max(LogTime(sent_at.saturating_sub(ROUND_UP_MS)));
-        }
-        dated.op = Op::TxnSince(since, std::mem::take(txn));
-        let flags = WriteFlags { formats: flags.formats.max(Formats::DATED_TXNS), ..*flags };
-        let request = codec::encode(&dated).into();
-        Some(Call::Write { id: *id, request, sent_at: log_time, flags })
-    }
-
-    /// Drops the date of a transaction that won't be retried.
-    pub(crate) fn forget(&self, id: &RequestId) {
-        self.known.lock().remove(id);
-    }
-
-    /// Drops the dates of abandoned transactions.
-    ///
-    /// This keeps P9, as a change of the leader does. A later retry gets a new date, which only makes it younger in
-    /// conflicts. The shard still recognises it as a repetition, and [`Dates::date`] still checks its timestamp.
-    pub(crate) fn expire(&self, now: Instant) {
-        let mut known = self.known.lock();
-        known.retain(|_, (_, at)| now < *at + DATED_FOR_MAX);
-        known.shrink_to_fit();
-    }
-
-    fn first_asked(&self, id: RequestId, now: LogTime) -> LogTime {
-        let mut known = self.known.lock();
-        if known.len() >= DATES_MAX && !known.contains_key(&id) {
-            known.retain(|_, (_, at)| at.elapsed() < DATED_FOR);
-            if known.len() >= DATES_MAX {
-                return now;
-            }
-        }
-        known.entry(id).or_insert((now, Instant::now())).0
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use kvstore::command::{Refusal, Reply};
-    use kvstore::key::shard_of;
-    use kvstore::machine;
+    use kvstore::limits::Limits;
     use kvstore::store::Store;
-    use kvstore::txn::{Conflict, Txn, TxnOp, TxnReply};
-    use paxos::ids::{GroupId, NodeId, Slot};
+    use paxos::codec;
+    use paxos::ids::Slot;
     use paxos::rsm::batch::BatchBuilder;
     use paxos::rsm::state_machine::StateMachine;
-    use runtime::api::{CallResult, Refused, RefusedReason};
 
     use super::*;
-    use crate::clients::admission::admit_write;
-    use crate::fake::FakeNode;
-    use crate::parts::Parts;
 
     #[test]
     fn acks_stop_below_the_first_unanswered_request() {
@@ -352,24 +231,6 @@ mod tests {
         let sessions = Sessions::new(2, rand::rng());
         let client = |shard| sessions.next(ShardId(shard)).unwrap().client;
         assert_ne!(client(0), client(1));
-    }
-
-    const MINUTE: u64 = 60_000;
-
-    #[test]
-    fn a_stamp_holds_for_ten_minutes_and_is_at_most_three_ahead() {
-        assert_eq!(
-            [0, 7 * MINUTE - 1, 7 * MINUTE, 125 * MINUTE].map(stamp),
-            [0, 0, 10 * MINUTE, 120 * MINUTE]
-        );
-    }
-
-    #[test]
-    fn the_others_go_back_a_lifetime_and_begin_with_the_oldest() {
-        let minutes = |log_time| other_stamps(log_time).map(|stamp| stamp / MINUTE).collect::<Vec<_>>();
-        assert_eq!(minutes(0), [10]);
-        assert_eq!(minutes(25 * MINUTE), [0, 10, 30]);
-        assert_eq!(minutes(125 * MINUTE), [60, 70, 80, 90, 100, 110, 130]);
     }
 
     const NOBODY_NEW: fn() -> ClientId = || panic!("another session");
@@ -474,72 +335,5 @@ mod tests {
             apply(&mut store, &late).iter().all(|reply| *reply == refused),
             "P9: a late copy was executed"
         );
-    }
-
-    fn call(sequence: u64, sent_at: u64) -> Call<Machine> {
-        let txn = Txn { then: vec![TxnOp::Delete { key: b"k".to_vec() }], ..Txn::default() };
-        let request = Request {
-            client: ClientId(7),
-            sequence: Sequence(sequence),
-            ack_through: Sequence(0),
-            sent_at: LogTime(sent_at),
-            shard: shard_of(b"k", 256),
-            op: Op::<Vec<u8>>::Txn(Box::new(txn)),
-        };
-        admit_write(256, codec::encode(&request).into()).ok().unwrap().call
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_date_of_an_abandoned_transaction_expires() {
-        let Parts { executor, .. } = FakeNode::parts(&Arc::default(), |_| {});
-        assert!(executor.dates.date(&call(1, 0), 5_000).is_some());
-        executor.expire_dates(Instant::now() + DATED_FOR);
-        assert_eq!(executor.dates.known.lock().len(), 1);
-        executor.expire_dates(Instant::now() + DATED_FOR_MAX);
-        assert!(executor.dates.known.lock().is_empty());
-    }
-
-    #[tokio::test]
-    async fn a_transaction_keeps_its_first_date_until_it_has_run() {
-        let node = Arc::new(FakeNode::default());
-        let Parts { context, executor, .. } = FakeNode::parts(&node, |_| {});
-        let seen: Arc<Mutex<Vec<Option<u64>>>> = Arc::default();
-        let says: Arc<Mutex<Vec<CallResult<Machine>>>> = Arc::default();
-        let noted = seen.clone();
-        let answers = says.clone();
-        *node.respond.lock() = Some(Box::new(move |(_, call, _)| {
-            let Call::Write { request, .. } = call else { panic!("a read") };
-            noted.lock().push(match Request::read(request).unwrap().op {
-                Op::TxnSince(LogTime(since), _) => Some(since),
-                _ => None,
-            });
-            answers.lock().pop().unwrap()
-        }));
-        let reply = |reply| CallResult::Reply(machine::Reply::Store(reply));
-        let conflict = || reply(Reply::Refused(Refusal::Conflict(Conflict::Older)));
-        let ran = || reply(Reply::Txn(Box::new(TxnReply { held: true, results: Vec::new() })));
-        let reason = RefusedReason::OldRelease(NodeId(3));
-        let too_old = || CallResult::Refused(Refused { reason, leader: None, outcome_unknown: false });
-        let ask = async |sequence, sent_at, log_time, answers: Vec<CallResult<Machine>>| {
-            context.raise_log_time(log_time);
-            *says.lock() = answers;
-            executor
-                .execute(GroupId(1), call(sequence, sent_at), crate::stats::cost::Cost::FREE)
-                .await
-                .unwrap();
-            std::mem::take(&mut *seen.lock())
-        };
-        assert_eq!(ask(1, 0, 5_000, vec![conflict()]).await, [Some(5_000)]);
-        assert_eq!(ask(1, 0, 6_000, vec![ran()]).await, [Some(5_000)], "the same one, tried again");
-        assert_eq!(ask(2, 0, 7_000, vec![ran()]).await, [Some(7_000)]);
-        assert!(executor.dates.known.lock().is_empty());
-        assert_eq!(ask(3, 6_999, 7_000, vec![ran()]).await, [None], "its client dates it");
-        assert_eq!(ask(4, 0, 7_000, vec![ran(), too_old()]).await, [Some(7_000), None]);
-        assert_eq!(
-            ask(4, 70 * MINUTE, 71 * MINUTE, vec![ran()]).await,
-            [Some(67 * MINUTE)],
-            "a new timestamp"
-        );
-        assert_eq!(ask(5, 10 * MINUTE, 71 * MINUTE, vec![ran()]).await, [None], "a late copy stays expired");
     }
 }

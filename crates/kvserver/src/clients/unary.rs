@@ -13,7 +13,9 @@ use daemon::lifecycle::Phase;
 use daemon::ports::access::{caller_of, restricted_caller};
 use daemon::ports::backlog::{BacklogPermit, Unfinished};
 use daemon::ports::connections::Connection;
-use daemon::refusal::{Rejected, refusal_of, retry_after, status, status_denied, status_invalid, status_of};
+use daemon::refusal::{
+    Rejected, refusal_of, retry_after, status, status_denied, status_invalid, status_of, status_of_timeout,
+};
 use futures_util::future::join_all;
 use kvstore::command::{BusyReason, Op, Refusal, Reply, Request as Write, ShardId};
 use kvstore::key::{shard_of, shard_of_prefix};
@@ -28,7 +30,7 @@ use rand::RngExt;
 use runtime::api::{CallResult, ReadConsistency};
 use security::policy::Right;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 use wire::client_faults::ClientFaults;
@@ -42,11 +44,9 @@ use crate::clients::forward::{CallBudget, Destination, Forwarder, GroupAnswer};
 use crate::clients::large::{LargeAnswers, bytes_of, connection_of, with_room};
 use crate::clients::page::{Merge, fit_page, scan_response};
 use crate::clients::rate_limit::Large;
-use crate::clients::reply_status::{status_of_reply, status_of_session};
+use crate::clients::reply_status::{status_no_sent_at, status_of_reply, status_of_session, with_log_time};
 use crate::clients::results::Results;
-use crate::clients::sessions::{
-    LENT_FOR, Lender, Lent, PendingRequest, Sessions, other_stamps, random_client, stamp,
-};
+use crate::clients::sessions::{LENT_FOR, Lender, Lent, PendingRequest, Sessions, random_client};
 use crate::clients::unary_txn::{TxnOptions, response_of, txn_of};
 use crate::extensions::{
     Feeds, RefusalReason, Responses, begin_watch, check_watch_cursor, check_write, require,
@@ -239,7 +239,7 @@ impl Unary {
                     self.sessions.next(shard).ok_or_else(|| refuse(self.rejected(&Rejected::Busy)))?;
                 let is_stored = !matches!(&op, Op::Txn(txn) if txn.is_read_only());
                 let request = ticket.request(shard, self.context.log_time(), op);
-                let (reply, _) = self.execute_in_time(request, |log_time| log_time, &mut budget).await?;
+                let reply = self.execute_in_time(request, &mut budget).await?;
                 drop(ticket);
                 if is_stored && reply.is_large() {
                     self.acknowledge(shard, head.budget()).await;
@@ -251,7 +251,10 @@ impl Unary {
         match reply {
             Reply::Written { .. } | Reply::Deleted { .. } | Reply::Number { .. } => {}
             Reply::Txn(_) | Reply::Expires { .. } => {}
-            reply => return Err(budget.end(status_of_reply(&reply, !has_session && budget.is_only_try()))),
+            reply => {
+                let status = status_of_reply(&reply, !has_session && budget.is_only_try());
+                return Err(budget.end(with_log_time(status, self.context.log_time())));
+            }
         }
         if reply_loss.is_some_and(ClientFaults::take_reply) { Err(faults::lost_reply()) } else { Ok(reply) }
     }
@@ -263,7 +266,8 @@ impl Unary {
         let _best_effort = tokio::time::timeout(ACK_TIMEOUT, self.execute(&request, &mut budget)).await;
     }
 
-    /// Executes a write in the caller's session. Adds a timestamp if the caller didn't.
+    /// Executes a write in the caller's session. Only the caller stamps it: with a timestamp of a node, the retry of a
+    /// forgotten write would look like a new write (P9).
     async fn write_in(
         &self,
         session: v1::Session,
@@ -272,100 +276,55 @@ impl Unary {
         budget: &mut CallBudget,
     ) -> Result<Reply, Status> {
         let mut request = request_of(session, shard, op)?;
-        // With the caller's own timestamp, each retry has the same bytes.
-        if request.sent_at != LogTime(0) {
-            return self.execute(&request, budget).await;
-        }
-        // Otherwise this node stamps the write. An old timestamp would let the stored reply expire early (P9).
-        let time = &self.forwarder.executor.time;
-        if !time.is_confirmed() && !mutants::is_on(Mutant::StampUnconfirmed) {
+        if request.sent_at == LogTime(0) {
             // Otherwise every call would need the memory of this large future.
-            Box::pin(self.await_confirmation(&request, budget)).await?;
-        } else if time.take_renewal() {
-            self.renew_confirmation(request.shard);
+            let log_time = Box::pin(self.read_log_time(shard, budget)).await?;
+            if !mutants::is_on(Mutant::NodeStampsWrite) {
+                return Err(with_log_time(status_no_sent_at(), log_time));
+            }
+            request.sent_at = LogTime(log_time);
         }
-        request.sent_at = LogTime(stamp(self.context.log_time()));
-        let (mut reply, mut request) = self.execute_in_time(request, stamp, budget).await?;
-        // An earlier try may have got another timestamp, and then the shard takes this one for a different request. Try
-        // the other possible timestamps, to get the stored reply.
-        let mut others = other_stamps(self.context.log_time());
-        while reply == Reply::Refused(Refusal::SequenceReused)
-            && let Some(sent_at) = others.next()
-        {
-            request.sent_at = LogTime(sent_at);
-            reply = self.execute(&request, budget).await?;
+        let reply = self.execute(&request, budget).await?;
+        // A caller may stamp an expired write again if none of its own attempts can have run. It can't know the tries of
+        // this node, so for the caller, this attempt has lost its answer (P9).
+        let may_have_run = budget.is_unsure() && !mutants::is_on(Mutant::LostReplyCalledExpired);
+        if reply == Reply::Refused(Refusal::SessionExpired) && may_have_run {
+            return Err(status_of_timeout(v1::Outcome::Unknown));
         }
         Ok(reply)
     }
 
-    /// Waits until the log time is confirmed. Concurrent writes to a group share one confirmation.
-    async fn await_confirmation(&self, request: &Write, budget: &mut CallBudget) -> Result<(), Status> {
-        // An invalid request fails at once, even if its group is down.
+    /// Returns a log time that isn't behind that of the shard's group, so that a caller gets the whole hour for retries.
+    async fn read_log_time(&self, shard: ShardId, budget: &mut CallBudget) -> Result<u64, Status> {
         let shards = self.context.directory.shards();
-        admit_write(shards, codec::encode(request).into()).map_err(|rejected| self.rejected(&rejected))?;
-        let time = &self.forwarder.executor.time;
-        // If the group is down, the other half of the time gets this call an error of its own.
-        let _turn = timeout(budget.time_left() / 2, time.take_turn(request.shard)).await;
-        if time.is_confirmed() {
-            return Ok(());
-        }
-        self.confirm_time(request.shard, budget).await
-    }
-
-    fn renew_confirmation(&self, shard: ShardId) {
-        let unary = self.clone();
-        self.context.env.spawn(async move {
-            // After a failure, the confirmation expires, and the next write waits for a new one.
-            let _failed = unary.confirm_time(shard, &mut CallBudget::new(&MetadataMap::new())).await;
-        });
-    }
-
-    /// Learns the log time of the shard's group from a quorum read, and then that of the other groups. A retry gets a
-    /// new timestamp, so only the stored reply keeps it from running again. With an old timestamp, that reply would
-    /// expire early (P9).
-    async fn confirm_time(&self, shard: ShardId, budget: &mut CallBudget) -> Result<(), Status> {
-        let shards = self.context.directory.shards();
-        let read_at = self.context.env.now();
         let mut probe = admit_query(shards, cluster_time::probe(shard), ReadConsistency::Quorum)
             .map_err(|rejected| self.rejected(&rejected))?;
         probe.cost = Cost::FREE;
-        let refusal = match self.forwarder.ask(Destination::Shard(shard), &probe, budget).await? {
-            GroupAnswer::Reply(Reply::Refused(refusal)) => refusal,
-            GroupAnswer::Found(Answer::WrongGroup { .. }) => Refusal::WrongGroup { owner: None },
-            GroupAnswer::Found(Answer::Awaiting { .. }) => Refusal::Awaiting,
-            GroupAnswer::Found(_) => {
-                self.forwarder.executor.time.confirm(read_at).await;
-                return Ok(());
-            }
-            GroupAnswer::Reply(_) | GroupAnswer::Large { .. } => return Err(mismatched()),
-        };
-        Err(status_of_session(&refusal, true))
+        if !mutants::is_on(Mutant::OldTimeTold) {
+            self.forwarder.ask(Destination::Shard(shard), &probe, budget).await?;
+        }
+        Ok(self.context.log_time())
     }
 
-    /// Executes a request with a timestamp of this node. If that has expired, the refusal brings the current log time,
-    /// and the request gets a new timestamp. It gets none if a try may have been executed, because the shard may have
+    /// Executes a request in a session of this node. If its timestamp has expired, the refusal brings the current log
+    /// time, and the request gets a new timestamp. It gets none if a try may have been executed, because the shard may have
     /// forgotten that try (P9).
-    async fn execute_in_time(
-        &self,
-        mut request: Write,
-        stamp: fn(u64) -> u64,
-        budget: &mut CallBudget,
-    ) -> Result<(Reply, Write), Status> {
+    async fn execute_in_time(&self, mut request: Write, budget: &mut CallBudget) -> Result<Reply, Status> {
         let reply = self.execute(&request, budget).await?;
         let may_have_run = budget.is_unsure() && !mutants::is_on(Mutant::UnsureWriteRestamped);
         if reply != Reply::Refused(Refusal::SessionExpired) || may_have_run {
-            return Ok((reply, request));
+            return Ok(reply);
         }
         // The replica on this node may lag behind the leader.
-        while LogTime(stamp(self.context.log_time())) <= request.sent_at {
+        while LogTime(self.context.log_time()) <= request.sent_at {
             if budget.is_over_after(PAUSE_MAX) {
-                return Ok((reply, request));
+                return Ok(reply);
             }
             tokio::time::sleep(PAUSE_MIN).await;
             let _heard = self.context.status().await;
         }
-        request.sent_at = LogTime(stamp(self.context.log_time()));
-        Ok((self.execute(&request, budget).await?, request))
+        request.sent_at = LogTime(self.context.log_time());
+        self.execute(&request, budget).await
     }
 
     /// Executes a request. After a conflict, a transaction is retried as the same request. So it becomes

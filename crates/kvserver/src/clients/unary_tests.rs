@@ -9,7 +9,7 @@ use runtime::api::{Call, Refused, RefusedReason};
 
 use super::*;
 use crate::extensions::QuotaRefusal;
-use crate::fake::{FakeNode, run};
+use crate::fake::{FakeNode, meta, run};
 use crate::node::Numbered;
 
 fn service(respond: impl Fn(&Numbered) -> CallResult<Machine> + Send + 'static) -> Unary {
@@ -169,35 +169,49 @@ fn a_write_whose_leader_was_lost_is_sent_again_as_it_was() {
     assert!(tries.iter().all(|request| *request == tries[0]));
 }
 
-/// Simulates a shard that remembers one request, as the session table does, while log time advances.
 #[tokio::test]
-async fn a_session_without_stamps_is_never_too_old_and_its_repetitions_are_recognised() {
-    const MINUTE: u64 = 60_000;
-    let known: Arc<Mutex<Option<Write>>> = Arc::default();
-    let table = known.clone();
-    let kv = service(move |call| {
-        if matches!(call.1, Call::Read { .. }) {
-            return found(Answer::Page(Vec::new()));
-        }
-        let request = sent(call);
-        let known = table.lock().get_or_insert_with(|| request.clone()).clone();
-        replied(if known == request {
-            Reply::Written { length: 1, version: 5 }
-        } else {
-            Reply::Refused(Refusal::SequenceReused)
-        })
+async fn a_session_without_a_timestamp_is_refused_and_gets_the_time() {
+    let kv = service(|call| {
+        assert!(matches!(call.1, Call::Read { .. }), "P9: the write has reached its group");
+        found(Answer::Page(Vec::new()))
     });
-    let unstamped = || put(Some(v1::Session { sent_at: 0, ..session(&[1; 16]) }));
-    kv.context.raise_log_time(125 * MINUTE);
-    let first = kv.put(unstamped()).await.unwrap().into_inner();
-    assert_eq!(first, v1::WriteResponse { length: 1, version: 5, log_time: 125 * MINUTE, ttl_ms: None });
-    assert_eq!(known.lock().as_ref().unwrap().sent_at, LogTime(120 * MINUTE));
-    kv.context.raise_log_time(150 * MINUTE);
-    assert_eq!(kv.put(unstamped()).await.unwrap().into_inner().version, 5);
-    let mut other = unstamped();
-    other.get_mut().value = "another".into();
-    let status = kv.put(other).await.unwrap_err();
-    assert_eq!(status.metadata().get("synod-code").unwrap(), "SEQUENCE_REUSED");
+    let status = kv.put(put(Some(v1::Session { sent_at: 0, ..session(&[1; 16]) }))).await.unwrap_err();
+    assert_eq!((status.code(), outcome(&status)), (Code::FailedPrecondition, "not executed"));
+    assert_eq!(meta(&status, "synod-code"), "NO_SENT_AT");
+    assert_eq!(meta(&status, "synod-log-time"), "1000", "the time of the group's answer");
+}
+
+#[tokio::test]
+async fn a_transaction_keeps_a_round_timestamp() {
+    let kv = service(|call| {
+        let request = sent(call);
+        assert!(matches!(request.op, Op::Txn(_)), "P9: the node has changed the request");
+        assert_eq!(request.sent_at, LogTime(600_000));
+        replied(Reply::Txn(Box::new(TxnReply { held: true, results: Vec::new() })))
+    });
+    kv.context.raise_log_time(570_000);
+    let incr = v1::TxnOp { op: Some(v1::txn_op::Op::Incr(v1::TxnIncr { key: "k".into(), by: 1 })) };
+    let session = Some(v1::Session { sent_at: 600_000, ..session(&[1; 16]) });
+    kv.txn(Request::new(v1::TxnRequest { then: vec![incr], session, ..Default::default() })).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_refusal_that_no_retry_changes_has_a_final_status() {
+    for refusal in [Refusal::AlreadyAcknowledged, Refusal::SessionExpired] {
+        let kv = service(move |_| replied(Reply::Refused(refusal.clone())));
+        kv.context.raise_log_time(9_000);
+        let status = kv.put(put(Some(session(&[1; 16])))).await.unwrap_err();
+        assert_eq!((status.code(), outcome(&status)), (Code::FailedPrecondition, "unknown"));
+        assert_eq!(meta(&status, "synod-log-time"), "9000");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_expires_after_a_lost_reply_isnt_called_expired() {
+    let replies = Mutex::new(vec![replied(Reply::Refused(Refusal::SessionExpired)), refused(1, true)]);
+    let kv = service(move |_| replies.lock().pop().unwrap());
+    let status = kv.put(put(Some(session(&[1; 16])))).await.unwrap_err();
+    assert_eq!((meta(&status, "synod-code").as_str(), outcome(&status)), ("TIMEOUT", "unknown"));
 }
 
 #[tokio::test]

@@ -54,8 +54,8 @@ impl NodeContext {
         }
     }
 
-    /// Returns the highest log time received from any group. Clients receive it. It may be old, so
-    /// `clients::cluster_time` confirms it before a request in a caller's session is stamped with it.
+    /// Returns the highest log time received from any group. Clients receive it. It is old if no call has reached a
+    /// group for a long time.
     pub(crate) fn log_time(&self) -> u64 {
         self.log_time.load(Ordering::Relaxed)
     }

@@ -1,6 +1,6 @@
 //! The two times that a leader writes into its batches.
 //!
-//! - *Log time* is a timestamp that never goes back. It ends sessions, so it must not jump (P9). A clock runs at most
+//! - *Log time* is a timestamp that never goes back. It ends sessions, so a jump would fail retries (P10). A clock runs at most
 //!   [`CLOCK_LEAD_MS_MAX`] ahead of the log, and an idle leader logs the time well before that.
 //! - *Led time* is the sum of *ticks*, and ends keys and locks. A tick is the time since the same leader's previous batch.
 //!

@@ -109,7 +109,7 @@ async fn a_follower_that_was_away_fetches_each_entry_from_one_peer() {
 async fn an_impatient_unary_caller_has_its_put_replicated_once() {
     let rig = Rig::start(1).await;
     let mut kv = rig.unary(rig.leader).await;
-    let session = Some(v1::Session { client: vec![1; 16].into(), sequence: 1, ..Default::default() });
+    let session = Some(v1::Session { client: vec![1; 16].into(), sequence: 1, ack_through: 0, sent_at: 1 });
     let put =
         v1::PutRequest { key: "a".into(), value: vec![7; 3 * MB].into(), session, ..Default::default() };
     let work = async {

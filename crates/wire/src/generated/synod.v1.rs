@@ -198,10 +198,10 @@ pub struct Member {
 /// nodes, it is executed once, and every answer is that of this execution. Without a Session, a repeated write
 /// is executed again.
 ///
-/// The simplest way, for a client that sends one write at a time: generate 16 random bytes when the client
-/// starts, count its writes from 1, and for write number n send
+/// The simplest way is to give each session one write at a time, and concurrent writes different sessions. Generate
+/// 16 random bytes for a session, count its writes from 1, and for write number n send
 ///
-///    Session { client: <the 16 bytes>, sequence: n, ack_through: n - 1 }
+///    Session { client: <the 16 bytes>, sequence: n, ack_through: n - 1, sent_at: <a recent log time> }
 ///
 /// If there is no answer, or the answer is UNAVAILABLE, send the same request again, unchanged.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -218,10 +218,9 @@ pub struct Session {
     /// arrive.
     #[prost(uint64, tag = "3")]
     pub ack_through: u64,
-    /// Time at which the write was first sent: the `log_time` of any earlier answer. The write can be retried
-    /// for an hour from then on; later retries are refused with SESSION_EXPIRED. With 0, the node uses the
-    /// current time. In that case, don't retry the write after more than 50 minutes, since it could be executed
-    /// again.
+    /// The cluster's log time when the write was first sent, such as the `log_time` of an answer of the last minute.
+    /// Keep it in all retries. The write can be retried for an hour from then on; later retries are refused with
+    /// SESSION_EXPIRED. With 0, the write is refused with NO_SENT_AT, and the metadata `synod-log-time` has the value.
     #[prost(uint64, tag = "4")]
     pub sent_at: u64,
 }
@@ -3142,6 +3141,7 @@ pub mod kv_client {
     ///   synod-version    for a Cas that found another value: the version of that value.
     ///   synod-operation  for a failed transaction: the index of the operation, from 0.
     ///   synod-tenant     the tenant whose limit caused the refusal.
+    ///   synod-log-time   for NO_SENT_AT, SESSION_EXPIRED and FROM_THE_FUTURE: a value for `Session.sent_at`.
     ///   grpc-retry-pushback-ms  for THROTTLED: the pause before the next attempt.
     ///
     /// The gRPC status tells you what to do, and synod-code gives the reason:
@@ -3154,11 +3154,12 @@ pub mod kv_client {
     ///   INVALID_ARGUMENT     The request is invalid. Don't retry it. INVALID, TOO_LARGE, SEQUENCE_REUSED.
     ///   FAILED_PRECONDITION  The request doesn't fit the state of the data, the session or the cluster. MISMATCH
     ///                        (Cas), NOT_A_NUMBER (Incr), TOO_LARGE (the resulting value), SESSION_EXPIRED,
-    ///                        FROM_THE_FUTURE (`sent_at`), OLD_RELEASE, ANOTHER_CLUSTER (a mirror has failed over
-    ///                        since the `synod-timeline` that the call repeats from an earlier response).
+    ///                        NO_SENT_AT, FROM_THE_FUTURE (`sent_at`), ALREADY_ACKNOWLEDGED, OLD_RELEASE,
+    ///                        ANOTHER_CLUSTER (a mirror has failed over since the `synod-timeline` that the call
+    ///                        repeats from an earlier response).
     ///   ABORTED              Conflicts with other transactions lasted until the deadline. CONFLICT.
     ///   DEADLINE_EXCEEDED    No answer in time. TIMEOUT.
-    ///   UNKNOWN              The call may have been executed. Any code; ALREADY_ACKNOWLEDGED.
+    ///   UNKNOWN              The call may have been executed. Any code.
     ///   UNAUTHENTICATED      The credentials are missing, or belong to no user. NOT_AUTHENTICATED.
     ///   PERMISSION_DENIED    No role of the user allows the call. NOT_ALLOWED.
     ///
@@ -3773,6 +3774,7 @@ pub mod kv_server {
     ///   synod-version    for a Cas that found another value: the version of that value.
     ///   synod-operation  for a failed transaction: the index of the operation, from 0.
     ///   synod-tenant     the tenant whose limit caused the refusal.
+    ///   synod-log-time   for NO_SENT_AT, SESSION_EXPIRED and FROM_THE_FUTURE: a value for `Session.sent_at`.
     ///   grpc-retry-pushback-ms  for THROTTLED: the pause before the next attempt.
     ///
     /// The gRPC status tells you what to do, and synod-code gives the reason:
@@ -3785,11 +3787,12 @@ pub mod kv_server {
     ///   INVALID_ARGUMENT     The request is invalid. Don't retry it. INVALID, TOO_LARGE, SEQUENCE_REUSED.
     ///   FAILED_PRECONDITION  The request doesn't fit the state of the data, the session or the cluster. MISMATCH
     ///                        (Cas), NOT_A_NUMBER (Incr), TOO_LARGE (the resulting value), SESSION_EXPIRED,
-    ///                        FROM_THE_FUTURE (`sent_at`), OLD_RELEASE, ANOTHER_CLUSTER (a mirror has failed over
-    ///                        since the `synod-timeline` that the call repeats from an earlier response).
+    ///                        NO_SENT_AT, FROM_THE_FUTURE (`sent_at`), ALREADY_ACKNOWLEDGED, OLD_RELEASE,
+    ///                        ANOTHER_CLUSTER (a mirror has failed over since the `synod-timeline` that the call
+    ///                        repeats from an earlier response).
     ///   ABORTED              Conflicts with other transactions lasted until the deadline. CONFLICT.
     ///   DEADLINE_EXCEEDED    No answer in time. TIMEOUT.
-    ///   UNKNOWN              The call may have been executed. Any code; ALREADY_ACKNOWLEDGED.
+    ///   UNKNOWN              The call may have been executed. Any code.
     ///   UNAUTHENTICATED      The credentials are missing, or belong to no user. NOT_AUTHENTICATED.
     ///   PERMISSION_DENIED    No role of the user allows the call. NOT_ALLOWED.
     ///

@@ -32,7 +32,6 @@ mod fixture;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use kvstore::command::ShardId;
 use kvstore::genesis::Genesis;
@@ -45,7 +44,7 @@ use paxos::invariants::Violation;
 use paxos::message::Entry;
 use paxos::replica::FIRST_SLOT;
 use paxos::rsm::batch::BatchView;
-use paxos::rsm::state_machine::{RequestId, StateMachine};
+use paxos::rsm::state_machine::StateMachine;
 use shardmaster::ids::{Epoch, GroupRef};
 
 pub use canary::Canary;
@@ -210,11 +209,6 @@ impl Checkers {
     /// Whether an open watch hasn't reported all changes yet.
     pub fn watchers_lag(&self) -> bool {
         self.pair.lock().p11.lacks().is_some()
-    }
-
-    /// The part of its time for retries that a write has lost through faults.
-    pub fn shortfall(&self, id: RequestId) -> Duration {
-        self.log_time.as_ref().map_or(Duration::ZERO, |rules| rules.shortfall(id))
     }
 
     /// Sets the figures that follow from the logs.

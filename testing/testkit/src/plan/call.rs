@@ -22,9 +22,9 @@ pub struct Call {
 pub enum Caller {
     /// Tries once, without a session, like `grpcurl`.
     Plain,
-    /// Has a session, and leaves the timestamp to the nodes, like the Python client.
+    /// Has a session, and takes its timestamp from the refusal of its first try.
     Session,
-    /// Takes its timestamp from the last answer to any caller.
+    /// Takes its timestamp from the last answer to any caller, however old that is.
     Stamped,
     /// Mistakes the timestamp for Unix time.
     UnixTime,

@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use client::{Transaction, TxnReply, TxnResult};
 use history::Outcome;
-use paxos::ids::{ClientId, Sequence};
-use paxos::rsm::state_machine::RequestId;
 use testcluster::Recorder;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -17,8 +15,8 @@ use wire::v1::batch_operation::Request;
 use wire::v1::batch_result::Response;
 use wire::v1::kv_client::KvClient;
 
+use super::attempts::{Attempts, Next};
 use super::cluster::Cluster;
-use super::retry_window::RetryWindow;
 use crate::plan::Step;
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,15 +26,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 struct Pending {
     request: Request,
     outcome: oneshot::Sender<Outcome>,
-    may_be_executed: bool,
-    /// Set for a write.
-    window: Option<RetryWindow>,
-}
-
-impl Pending {
-    fn may_send(&self, cluster: &Cluster) -> bool {
-        !self.may_be_executed || self.window.is_none_or(|window| window.is_open(cluster))
-    }
+    attempts: Attempts,
 }
 
 /// Runs steps as a batch with a session of its own. `token` is unique to the batch.
@@ -49,9 +39,7 @@ pub(super) async fn run(cluster: &Cluster, recorder: &Recorder, steps: &[Step], 
             v1::Session { client: id.to_be_bytes().to_vec().into(), sequence, ..Default::default() };
         let (request, txn) = encode(step, token.replace(';', &format!("/{sequence};")), Some(session));
         let (outcome, known) = oneshot::channel();
-        let request_id = RequestId { client: ClientId(id), sequence: Sequence(sequence) };
-        let window = (!matches!(step, Step::Get(_))).then(|| RetryWindow::open(cluster, request_id));
-        pending.insert(sequence, Pending { request, outcome, may_be_executed: false, window });
+        pending.insert(sequence, Pending { request, outcome, attempts: Attempts::default() });
         let recorder = recorder.clone();
         records.spawn(async move {
             let known = async { known.await.unwrap_or(Outcome::Unknown) };
@@ -67,8 +55,6 @@ pub(super) async fn run(cluster: &Cluster, recorder: &Recorder, steps: &[Step], 
         // The first pause lets the records begin.
         sleep(pause).await;
         pause = PAUSE;
-        // An operation that is dropped here has an unknown outcome.
-        pending.retain(|_, operation| operation.may_send(cluster));
         let _failed = timeout(ATTEMPT_TIMEOUT, attempt(cluster, address, &mut pending, &mut pause)).await;
     }
     let calm = Duration::from_micros(cluster.now_us().saturating_sub(began_us.max(cluster.calm_us)));
@@ -77,8 +63,8 @@ pub(super) async fn run(cluster: &Cluster, recorder: &Recorder, steps: &[Step], 
     if !pending.is_empty() && calm > cluster.bound() && !has_rates {
         cluster.violated("P10", format!("operations {:?} of batch {token} have no result", pending.keys()));
     }
-    for Pending { outcome, may_be_executed, .. } in pending.into_values() {
-        let _recorded = outcome.send(Outcome::of_error(None, !may_be_executed));
+    for Pending { outcome, attempts, .. } in pending.into_values() {
+        let _recorded = outcome.send(Outcome::of_error(None, !attempts.may_have_run));
     }
     records.join_all().await;
 }
@@ -95,13 +81,16 @@ async fn attempt(
     let mut request = tonic::Request::new(v1::BatchRequest::default());
     request.set_timeout(ATTEMPT_TIMEOUT);
     for (sequence, operation) in pending.iter_mut() {
-        sent.push(Some((*sequence, std::mem::replace(&mut operation.may_be_executed, true))));
-        request.get_mut().operations.push(v1::BatchOperation { request: Some(operation.request.clone()) });
+        sent.push(Some((*sequence, operation.attempts)));
+        // This stays if no result arrives.
+        operation.attempts.may_have_run = true;
+        let stamped = stamp(operation.request.clone(), operation.attempts.sent_at);
+        request.get_mut().operations.push(v1::BatchOperation { request: Some(stamped) });
     }
     let mut responses = node.batch(request).await.ok()?.into_inner();
     while let Some(response) = responses.message().await.ok()? {
         for v1::BatchResult { index, response } in response.results {
-            let (sequence, was_unsure) = sent[index as usize].take().expect("an operation has one result");
+            let (sequence, mut attempts) = sent[index as usize].take().expect("an operation has one result");
             match decode(response?) {
                 Ok(results) => {
                     let reply = Outcome::Replied(TxnReply { held: true, results });
@@ -115,8 +104,12 @@ async fn attempt(
                     let detail = |key: &str| {
                         failure.metadata.iter().find(|it| it.key == key).map(|it| it.value.as_str())
                     };
-                    let is_refused = detail("synod-outcome") == Some("not executed");
-                    pending.get_mut(&sequence)?.may_be_executed = was_unsure || !is_refused;
+                    if attempts.on_failure(detail) == Next::GiveUp {
+                        // An operation that is dropped has an unknown outcome.
+                        pending.remove(&sequence);
+                        continue;
+                    }
+                    pending.get_mut(&sequence)?.attempts = attempts;
                     let asked_ms = detail("grpc-retry-pushback-ms").and_then(|ms| ms.parse().ok());
                     *pause = Duration::from_millis(asked_ms.unwrap_or(0)).max(*pause);
                 }
@@ -124,6 +117,19 @@ async fn attempt(
         }
     }
     Some(())
+}
+
+/// Sets the timestamp of a request that has a session.
+pub(super) fn stamp(mut request: Request, sent_at: u64) -> Request {
+    if let Request::Put(v1::PutRequest { session: Some(session), .. })
+    | Request::Append(v1::AppendRequest { session: Some(session), .. })
+    | Request::Delete(v1::DeleteRequest { session: Some(session), .. })
+    | Request::Incr(v1::IncrRequest { session: Some(session), .. })
+    | Request::Txn(v1::TxnRequest { session: Some(session), .. }) = &mut request
+    {
+        session.sent_at = sent_at;
+    }
+    request
 }
 
 /// Returns the request of a step, and its equivalent for the history.

@@ -9,19 +9,18 @@ use client::{Channel, TxnReply, TxnResult};
 use history::{Operation, Outcome};
 use kvstore::query::SCAN_PAIRS_MAX;
 use parking_lot::Mutex;
-use paxos::ids::{ClientId, Sequence};
-use paxos::rsm::state_machine::RequestId;
 use testcluster::Recorder;
 use tokio::time::{sleep, sleep_until, timeout};
 use tonic::Status;
+use tonic::metadata::MetadataValue;
 use wire::v1;
 use wire::v1::batch_operation::Request;
 use wire::v1::batch_result::Response;
 use wire::v1::kv_client::KvClient;
 
-use super::batches::{decode, encode};
+use super::attempts::{Attempts, Next, detail};
+use super::batches::{decode, encode, stamp};
 use super::cluster::Cluster;
-use super::retry_window::RetryWindow;
 use crate::plan::{Call, CallOp, Caller, Step};
 
 /// Timeout of a caller that tries once.
@@ -32,6 +31,9 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// Number of pages of a scan that have the limit of its plan. The next page has the highest limit, so a leader reads it
 /// from a clone, although plans have few keys (ADR 75).
 const SHORT_PAGES: u32 = 2;
+/// Minimum time for which a write can be retried with the time from a refusal, in ms. The rest of the hour covers the
+/// minute in which an idle group logs no time, and the lead of clocks.
+const RETRIED_MS_MIN: u64 = 55 * 60_000;
 const UNIX_TIME_MS: u64 = 1_750_000_000_001;
 
 /// The state that all callers share.
@@ -51,7 +53,8 @@ impl Callers {
     pub(super) async fn run(self: Arc<Self>, index: usize) {
         let call = &self.cluster.plan.calls[index];
         sleep_until(self.cluster.began + Duration::from_millis(call.at_ms)).await;
-        let mut tries = Tries { callers: &self, call, node: call.node, window: None, may_have_run: false };
+        let mut tries =
+            Tries { callers: &self, call, node: call.node, attempts: Attempts::default(), stamped_ms: None };
         match &call.op {
             CallOp::Step(step) => self.run_step(&mut tries, step, index).await,
             CallOp::Scan(prefix, limit) => self.scan(&mut tries, prefix, *limit).await,
@@ -60,25 +63,21 @@ impl Callers {
 
     async fn run_step(&self, tries: &mut Tries<'_>, step: &Step, index: usize) {
         let call = tries.call;
-        let id = RequestId { client: ClientId(index as u128 + 1), sequence: Sequence(1) };
-        let sent_at = match call.caller {
-            Caller::Plain => None,
-            Caller::Session => Some(0),
-            Caller::Stamped => Some(self.log_time.load(Ordering::Relaxed)),
-            Caller::UnixTime => Some(UNIX_TIME_MS),
+        tries.attempts.sent_at = match call.caller {
+            Caller::Plain | Caller::Session => 0,
+            Caller::Stamped => self.log_time.load(Ordering::Relaxed),
+            Caller::UnixTime => UNIX_TIME_MS,
         };
-        if sent_at == Some(0) && !call.op.is_read() {
-            tries.window = Some(RetryWindow::open(&self.cluster, id));
-        }
-        let client = id.client.0.to_be_bytes().to_vec().into();
-        let session = sent_at.map(|sent_at| v1::Session { client, sequence: 1, ack_through: 0, sent_at });
+        let has_session = call.caller != Caller::Plain;
+        let client = (index as u128 + 1).to_be_bytes().to_vec().into();
+        let session = has_session.then_some(v1::Session { client, sequence: 1, ..Default::default() });
         let (request, txn) = encode(step, format!("<{index}>"), session);
-        let send = |node, limit| self.send(node, request.clone(), limit);
-        let mut again = call.again_ms.filter(|_| sent_at.is_some()).map(Duration::from_millis);
+        let send = |node, limit, sent_at| self.send(node, stamp(request.clone(), sent_at), limit);
+        let mut again = call.again_ms.filter(|_| has_session).map(Duration::from_millis);
         let answer = async {
             match tries.until_answered(&send, &mut again).await {
                 Some(results) => Outcome::Replied(TxnReply { held: true, results }),
-                None => Outcome::of_error(None, !tries.may_have_run),
+                None => Outcome::of_error(None, !tries.attempts.may_have_run),
             }
         };
         let outcome =
@@ -129,7 +128,7 @@ impl Callers {
                 request.limit = SCAN_PAIRS_MAX;
             }
             pages += 1;
-            let send = |mut node: KvClient<Channel>, limit| {
+            let send = |mut node: KvClient<Channel>, limit, _| {
                 let request = limited(request.clone(), limit);
                 async move { Ok(node.scan(request).await?.into_inner()) }
             };
@@ -161,29 +160,43 @@ struct Tries<'a> {
     callers: &'a Callers,
     call: &'a Call,
     node: u32,
-    /// Set for a write that nodes stamp.
-    window: Option<RetryWindow>,
-    may_have_run: bool,
+    attempts: Attempts,
+    /// The start of the try whose refusal has brought the timestamp.
+    stamped_ms: Option<u64>,
 }
 
 impl Tries<'_> {
     /// Returns `None` if the caller gives up. The first failure takes `delay`, and waits that long.
     async fn until_answered<T, F: Future<Output = Result<T, Status>>>(
         &mut self,
-        send: &impl Fn(KvClient<Channel>, Duration) -> F,
+        send: &impl Fn(KvClient<Channel>, Duration, u64) -> F,
         delay: &mut Option<Duration>,
     ) -> Option<T> {
         let mut began_ms = self.now_ms();
-        while self.may_send() {
+        loop {
             let tried_ms = self.now_ms();
             let status = match self.try_once(send).await {
-                Ok(answer) => return Some(answer),
+                Ok(answer) => {
+                    // A later try acts as if this answer was lost.
+                    self.attempts.may_have_run = true;
+                    return Some(answer);
+                }
                 Err(status) => status,
             };
             self.check_failure(&status, began_ms, tried_ms);
-            let is_final = matches!(detail(&status, "synod-code"), "SESSION_EXPIRED" | "FROM_THE_FUTURE");
-            if is_final || self.call.caller == Caller::Plain {
-                break;
+            if self.call.caller == Caller::UnixTime
+                && detail(&status, "synod-code") == Some("FROM_THE_FUTURE")
+            {
+                return None;
+            }
+            match self.attempts.on_failure(|key| detail(&status, key)) {
+                _ if self.call.caller == Caller::Plain => return None,
+                Next::GiveUp => return None,
+                Next::Stamp => {
+                    self.stamped_ms = Some(tried_ms);
+                    continue;
+                }
+                Next::Retry => {}
             }
             if let Some(delay) = delay.take() {
                 sleep(delay).await;
@@ -192,25 +205,22 @@ impl Tries<'_> {
                 sleep(PAUSE).await;
                 self.choose_next_node();
             } else {
-                break;
+                return None;
             }
         }
-        None
     }
 
     async fn try_once<T, F: Future<Output = Result<T, Status>>>(
         &mut self,
-        send: &impl Fn(KvClient<Channel>, Duration) -> F,
+        send: &impl Fn(KvClient<Channel>, Duration, u64) -> F,
     ) -> Result<T, Status> {
         let cluster = &self.callers.cluster;
         let limit = if self.call.caller == Caller::Plain { CALL_TIMEOUT } else { TRY_TIMEOUT };
         let channel = cluster.access.channel(&cluster.endpoints[self.node as usize - 1], limit).await;
-        let node = KvClient::new(channel.map_err(|error| Status::unavailable(error.to_string()))?);
-        let result = timeout(limit, send(node, limit))
+        let node = KvClient::new(channel.map_err(|error| unsent(&error.to_string()))?);
+        let result = timeout(limit, send(node, limit, self.attempts.sent_at))
             .await
             .unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
-        self.may_have_run |=
-            !result.as_ref().is_err_and(|status| detail(status, "synod-outcome") == "not executed");
         cluster.observer.count(|figures| figures.unary_calls += u64::from(result.is_ok()));
         cluster.observer.trace_line(|| {
             format!(
@@ -223,18 +233,18 @@ impl Tries<'_> {
         result
     }
 
-    /// Whether another try is safe by the documented rules.
-    fn may_send(&self) -> bool {
-        !self.may_have_run || self.window.is_none_or(|window| window.is_open(&self.callers.cluster))
-    }
-
     /// Reports a failed try that no fault explains (P10).
     fn check_failure(&self, status: &Status, began_ms: u64, tried_ms: u64) {
         let cluster = &self.callers.cluster;
         let plan = &cluster.plan;
         let period = tried_ms..self.now_ms();
-        let is_wrong = match detail(status, "synod-code") {
-            "SESSION_EXPIRED" => self.window.is_some() && plan.skipped_ms(&period) == 0,
+        let is_wrong = match detail(status, "synod-code").unwrap_or_default() {
+            "NO_SENT_AT" => self.attempts.sent_at != 0,
+            // A node's time is as old as its group's. That lags only if faults have kept the group from the others.
+            "SESSION_EXPIRED" => self.stamped_ms.is_some_and(|stamped_ms| {
+                let since_ms = if plan.is_connected(&(0..period.end)) { stamped_ms } else { 0 };
+                period.end - since_ms + plan.skipped_ms(&(since_ms..period.end)) < RETRIED_MS_MIN
+            }),
             "FROM_THE_FUTURE" => self.call.caller != Caller::UnixTime && plan.is_connected(&period),
             // A rate serves its callers in no order, so one of them may wait for any time.
             _ if plan.rate.is_some() => false,
@@ -263,8 +273,11 @@ fn limited<T>(message: T, limit: Duration) -> tonic::Request<T> {
     request
 }
 
-fn detail<'a>(status: &'a Status, key: &str) -> &'a str {
-    status.metadata().get(key).and_then(|value| value.to_str().ok()).unwrap_or_default()
+/// The failure of a try that has found no connection.
+fn unsent(message: &str) -> Status {
+    let mut status = Status::unavailable(message);
+    status.metadata_mut().insert("synod-outcome", MetadataValue::from_static("not executed"));
+    status
 }
 
 /// Whether a page has only wanted keys, in order, and lets the scan go on.

@@ -1,6 +1,7 @@
 //! Runs a plan with the shipped nodes and clients in a simulated world, and checks all properties. The run
 //! has one thread and a simulated clock, and its seed decides everything that is random.
 
+mod attempts;
 mod batches;
 mod bursts;
 mod callers;
@@ -16,7 +17,6 @@ mod mirror;
 mod night;
 mod panics;
 pub mod retries;
-mod retry_window;
 mod snapshots;
 mod tenants;
 mod upgrade;

@@ -10,15 +10,14 @@ use std::time::Duration;
 use kvstore::machine::Machine;
 use runtime::api::Call;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
-use wire::v1;
+use tokio::time::sleep;
 
+use crate::clients::cluster_time;
 use crate::groups::client::GroupClient;
-use crate::node::context::cluster_bytes;
 
 /// Lead of a timestamp at which the other nodes are asked, in ms. Groups accept a lead of five minutes.
 const LEAD_MS: u64 = 30_000;
-/// Maximum wait for another node, and pause between two rounds.
+/// Pause between two polls.
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Limits the timestamps of writes.
@@ -45,18 +44,9 @@ impl StampLimit {
 
     /// Asks the other nodes for their log time whenever this one seems to lag.
     pub(crate) async fn run(self: Arc<StampLimit>) {
-        let context = &self.groups.context;
-        let own = context.directory.node;
         loop {
             self.lags.notified().await;
-            for node in context.directory.table().nodes.keys().filter(|node| **node != own) {
-                let request =
-                    v1::LogTimeRequest { from: own.0, cluster: cluster_bytes(context.node.cluster()) };
-                let ask = async { self.groups.reach(*node).await?.log_time(request).await.ok() };
-                if let Ok(Some(response)) = timeout(INTERVAL, ask).await {
-                    context.raise_log_time(response.get_ref().log_time);
-                }
-            }
+            cluster_time::poll(&self.groups, u64::MAX).await;
             sleep(INTERVAL).await;
         }
     }

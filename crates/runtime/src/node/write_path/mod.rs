@@ -212,7 +212,7 @@ impl<S: StateMachine> Node<S> {
             self.hosted
                 .iter()
                 .any(|it| !it.has_state() || time.0 <= it.machine.log_time().0 + CLOCK_LEAD_MS_MAX),
-            "P9: a node's clock stays close to a log time that was chosen"
+            "P10: a node's clock stays close to a log time that was chosen"
         );
         time
     }
