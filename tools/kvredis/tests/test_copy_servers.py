@@ -24,7 +24,7 @@ class Valkey:
         self.stack = stack.enter_context(ExitStack())
         self.port = free_port()
         self.flags = ("--port", str(self.port), "--repl-diskless-sync-delay", "0", "--enable-debug-command", "local")
-        self.flags += flags
+        self.flags += ("--repl-ping-replica-period", "1", *flags)
         self.url = f"redis://{HOST}:{self.port}"
         self.start()
 
@@ -171,12 +171,43 @@ def test_a_replica_counts_only_while_it_follows_the_same_primary(valkey: Start) 
     assert target.keys(1) == {b"precious", b"newer"}
 
 
-def test_prune_refuses_a_replica_that_hides_its_link(valkey: Start) -> None:
-    primary, replica, target = valkey(), valkey(*HIDDEN_INFO), valkey()
+@pytest.mark.parametrize("flag", ["--prune", "--replace"])
+def test_a_replica_changes_nothing_if_a_server_hides_its_replication(valkey: Start, flag: str) -> None:
+    primary, replica, hidden = valkey(*HIDDEN_INFO), valkey(), valkey(*HIDDEN_INFO)
+    target = valkey()
     prepare_prune(primary, target)
     replica.follow(primary)
-    copy(replica.url, target.url, "--prune", code=1)
+    hidden.follow(primary)
+    assert "may be outdated" in refusal(hidden.url, target.url, flag, code=1)
+    assert "may be its primary" in refusal(replica.url, primary.url, flag, code=1)
     assert target.keys() == {b"a", b"extra"}
+
+
+def test_servers_with_one_history_of_replication_are_one_database(valkey: Start) -> None:
+    primary, replica, sibling = valkey(), valkey(), valkey()
+    primary.run("SET a 1", "ACL SETUSER writer on >secret ~* +@all")
+    replica.follow(primary)
+    sibling.follow(primary)
+    as_writer = f"redis://writer:secret@{HOST}:{primary.port}"
+    for source, target in [(replica.url, primary.url), (replica.url, as_writer), (primary.url, replica.url)]:
+        assert "same keys" in refusal(source, target, "--replace", "--prune", code=2)
+    assert copy(replica.url, primary.url, "--compare") == ({}, {"equal": 1})
+    sibling.run("REPLICAOF NO ONE")
+    assert "same keys" in refusal(replica.url, sibling.url, "--replace", code=2)
+    assert copy(primary.url, sibling.url, "--replace") == ({}, {"equal": 1})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("flag", ["--prune", "--replace", "--compare"])
+def test_a_replica_that_applies_nothing_is_not_trusted(valkey: Start, flag: str) -> None:
+    primary, replica, target = valkey(), valkey(), valkey()
+    primary.run("SET a old")
+    replica.follow(primary)
+    replica.run("CLIENT PAUSE 600000 WRITE")
+    for server in [primary, target]:
+        server.run("MSET a new b new")
+    assert "replica" in refusal(replica.url, target.url, flag, code=5)
+    assert target.call("MGET a b") == [b"new", b"new"]
 
 
 def test_a_loading_source_ends_the_run(valkey: Start) -> None:

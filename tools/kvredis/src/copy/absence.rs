@@ -38,12 +38,6 @@ pub(super) fn look_up<'a>(source: &mut Server<'_>, names: &'a [Name]) -> Result<
 pub(super) fn check_prune(runs: &[Run<'_>]) -> Result<(), Error> {
     let mut may_proceed = false;
     for run in runs {
-        if run.from.facts.is_replica && run.from.facts.are_hidden {
-            let reason = format!("{} is a replica that refuses INFO, so it may be outdated", run.from);
-            return Err(
-                Error::Refused(reason).or_hint("--prune needs its primary, or a user who may run INFO")
-            );
-        }
         let has_keys = run.guard.find_sample(run)?;
         if !has_keys && would_delete(run)? {
             return Err(only_deletions(run));

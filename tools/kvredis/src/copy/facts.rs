@@ -1,10 +1,15 @@
 //! The parts of a server's `INFO` that matter for a copy.
 
 use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
 
 use redis::{Cmd, Value};
 
 use super::error::{Error, Reply, parse};
+
+/// Maximum time without a message from a replica's primary. An idle primary pings its replicas every 10 s by default, but
+/// a replica reports its link as up for 60 s.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Default)]
 pub(super) struct Facts {
@@ -27,6 +32,12 @@ pub(super) struct Facts {
     keyspace_id: String,
     /// Identifies the history of a replica's data.
     replication_id: String,
+    /// The history that a promoted replica has continued.
+    earlier_replication_id: String,
+    /// The size of the primary's stream that a replica has applied. Pings count, too.
+    pub(super) applied_bytes: u64,
+    /// The time since a replica's last message from its primary.
+    silence: Duration,
     has_keyspace: bool,
     is_loading: bool,
     is_link_down: bool,
@@ -57,6 +68,13 @@ impl Facts {
         !self.run_id.trim_start_matches('0').is_empty() && self.run_id == other.run_id
     }
 
+    /// Whether it is a replica whose data comes from the other server, or from the same primary as the other's.
+    pub(super) fn replicates(&self, other: &Facts) -> bool {
+        self.is_replica
+            && !self.replication_id.trim_start_matches('0').is_empty()
+            && [&other.replication_id, &other.earlier_replication_id].contains(&&self.replication_id)
+    }
+
     /// Whether both are gateways of the same cluster and root.
     pub(super) fn is_same_keyspace(&self, other: &Facts) -> bool {
         !self.keyspace_id.is_empty() && self.keyspace_id == other.keyspace_id
@@ -66,8 +84,10 @@ impl Facts {
     pub(super) fn staleness(&self) -> Option<&'static str> {
         if self.is_loading {
             Some("it is loading its data")
+        } else if self.is_link_down {
+            Some("it is a replica without a link to its primary")
         } else {
-            self.is_link_down.then_some("it is a replica without a link to its primary")
+            (self.silence > SILENCE_MAX).then_some("it is a replica whose primary is silent")
         }
     }
 
@@ -103,6 +123,11 @@ impl Facts {
                 "synod_keyspace_id" => value.clone_into(&mut facts.keyspace_id),
                 "role" => facts.is_replica = matches!(value, "slave" | "replica"),
                 "master_replid" => value.clone_into(&mut facts.replication_id),
+                "master_replid2" => value.clone_into(&mut facts.earlier_replication_id),
+                "slave_repl_offset" => facts.applied_bytes = value.parse().unwrap_or(0),
+                "master_last_io_seconds_ago" => {
+                    facts.silence = Duration::from_secs(value.parse().unwrap_or(0))
+                }
                 "master_link_status" => facts.is_link_down = value != "up",
                 "loading" | "async_loading" => facts.is_loading |= value == "1",
                 _ if let Some(Ok(database)) = name.strip_prefix("db").map(str::parse) => {

@@ -67,6 +67,9 @@ impl Side {
 pub(crate) fn run(args: &CopyArgs, flags: &Flags, format: Format) -> Result<(), Failure> {
     let [from, to] = args.endpoints(flags)?;
     check_sides(&from, &to, args)?;
+    if from.facts.is_replica && (args.replace || args.prune || args.compare) {
+        check_replica(&from, &to, args).map_err(Error::into_failure)?;
+    }
     let pairs = databases::choose(&from, &to, args).map_err(Error::into_failure)?;
     let estimate = pairs.iter().filter_map(|pair| from.facts.keys.get(&pair.from.number())).sum();
     let report = Report::new(format, estimate);
@@ -108,6 +111,18 @@ fn check_sides(from: &Endpoint, to: &Endpoint, args: &CopyArgs) -> Result<(), Fa
         );
     }
     Ok(())
+}
+
+/// Fails unless the answers of a replica may overwrite, delete or confirm the target's keys.
+fn check_replica(from: &Endpoint, to: &Endpoint, args: &CopyArgs) -> Result<(), Error> {
+    let reason = if from.facts.are_hidden {
+        format!("{from} is a replica that refuses INFO, so it may be outdated")
+    } else if to.facts.are_hidden && !args.compare {
+        format!("{from} is a replica, and {to} refuses INFO, so it may be its primary")
+    } else {
+        return from.await_primary();
+    };
+    Err(Error::Refused(reason).or_hint("name the primary as FROM, or log in as a user who may run INFO"))
 }
 
 /// The result is true only if neither side has lost keys meanwhile.

@@ -11,7 +11,7 @@ use redis::{Cmd, RedisError, Value};
 
 use super::connection::{Address, Connection};
 use super::error::{Error, Reply, check_interrupt, parse};
-use super::facts::Facts;
+use super::facts::{Facts, SILENCE_MAX};
 use super::lifeline::Lifeline;
 use super::{Side, tls};
 
@@ -92,9 +92,7 @@ impl Endpoint {
                 Some(lifeline.map_err(|error| Error::fatal(Exit::Failed, "IO", error.to_string()))?);
         }
         if facts.are_hidden {
-            output::message(format!(
-                "warning: {endpoint} refuses INFO, so evictions and an outdated replica go unnoticed"
-            ));
+            output::message(format!("warning: {endpoint} refuses INFO, so evictions go unnoticed"));
             let probe = Server::new(&endpoint).call(command!("HPTTL", "", "FIELDS", 1, ""));
             endpoint.facts.has_expiring_fields =
                 !matches!(probe, Err(Error::Refused(text)) if text.contains("unknown command"));
@@ -123,7 +121,22 @@ impl Endpoint {
     /// Whether both are known to lead to the same keys. A server may have other keys for each login.
     pub(super) fn has_keys_of(&self, other: &Endpoint) -> bool {
         self.facts.is_same_keyspace(&other.facts)
+            || self.facts.replicates(&other.facts)
+            || other.facts.replicates(&self.facts)
             || self.facts.is_same_process(&other.facts) && self.login == other.login
+    }
+
+    /// Fails unless a replica applies a new message of its primary. It then has the writes from before that message.
+    pub(super) fn await_primary(&self) -> Result<(), Error> {
+        let mut server = Server::new(self);
+        let deadline = Instant::now() + SILENCE_MAX.min(self.patience);
+        while server.verified_facts()?.applied_bytes == self.facts.applied_bytes {
+            if Instant::now() > deadline {
+                return Err(outdated(self.describe("it is a replica that applies nothing from its primary")));
+            }
+            sleep(RETRY_PAUSE);
+        }
+        Ok(())
     }
 
     pub(super) fn select(&self, database: u32) -> Endpoint {
@@ -292,8 +305,13 @@ impl Server<'_> {
 
     /// Repeats the checks of a new connection. A replica's link may break while its connections stay open.
     pub(super) fn verify(&mut self) -> Result<(), Error> {
+        self.verified_facts().map(drop)
+    }
+
+    fn verified_facts(&mut self) -> Result<Facts, Error> {
         let facts = Facts::read(|command| self.call(command))?;
-        self.endpoint.verify(&facts)
+        self.endpoint.verify(&facts)?;
+        Ok(facts)
     }
 
     /// Runs a command that may be repeated.
