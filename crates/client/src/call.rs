@@ -118,8 +118,10 @@ impl<'a, E: FnMut(Option<RequestStamp>) -> Bytes> Calling<'a, E> {
             if let Some(parent) = trace::current() {
                 engine.trace(key, parent);
             }
-            if kind == Kind::Write && extra_time::is_allowed() {
-                engine.allow_extra_time(key);
+            if kind == Kind::Write
+                && let Some(extra) = extra_time::allowed()
+            {
+                engine.allow_extra_time(key, extra);
             }
             Ok((key, engine.take_event(key)))
         })?;

@@ -26,6 +26,10 @@ use crate::logins::{Renewal, Upstream};
 const ROOT_BYTES_MAX: usize = 256;
 /// Minimum size of the budget. The largest command needs several copies.
 const MEMORY_MIN: u64 = 64 << 20;
+/// It is below the timeouts after which common clients resend a command: 3 s in go-redis, and 5 s in redis-py.
+const DEFAULT_REPLY_TIMEOUT: Duration = Duration::from_millis(1500);
+/// It covers an election, and the restart of a node. Job queues stop their workers after an error that they don't know.
+const DEFAULT_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Lets Redis clients use a Synod cluster
 #[derive(clap::Parser)]
@@ -54,15 +58,21 @@ pub(crate) struct Cli {
     /// Private key of --tls-cert (PEM)
     #[arg(long, env = "KVREDIS_TLS_KEY", value_name = "FILE", requires = "tls_cert")]
     pub(crate) tls_key: Option<PathBuf>,
-    /// Listen without TLS on an address that other machines can reach
+    /// Trust the network: listen beyond loopback without TLS; this includes the next two flags
     #[arg(long)]
-    pub(crate) allow_plaintext: bool,
+    allow_plaintext: bool,
+    /// Beyond loopback, also serve clients without a password that the cluster has checked
+    #[arg(long)]
+    allow_anonymous: bool,
+    /// Let --metrics listen beyond loopback, although it asks for no password
+    #[arg(long)]
+    allow_public_metrics: bool,
     /// Let every client use the rights of --cert and --token-file; otherwise only the sweeper does
     #[arg(long)]
     share_credentials: bool,
-    /// Time after which a command gets TRYAGAIN or UNKNOWN; keep it below the clients' own timeout
-    #[arg(long, value_name = "TIME", default_value = "1500ms", value_parser = settings::timeout)]
-    reply_timeout: Duration,
+    /// Time after which a command gets TRYAGAIN or UNKNOWN; without it, 1500ms if a resend could count twice, and else 30s
+    #[arg(long, value_name = "TIME", value_parser = settings::timeout)]
+    reply_timeout: Option<Duration>,
     /// Return the element of a BLPOP or BRPOP to its list if the connection ends just then; it may arrive twice
     #[arg(long)]
     redeliver: bool,
@@ -110,7 +120,9 @@ impl Cli {
     pub(crate) fn gateway(&self) -> Gateway {
         let budget = Budget::new(self.memory);
         Gateway {
-            reply_timeout: self.reply_timeout,
+            reply_timeout: self.reply_timeout(),
+            patience: self.reply_timeout.unwrap_or(DEFAULT_PATIENCE),
+            admits_strangers: self.admits_strangers(),
             script_time: self.script_time,
             script_threads: Arc::new(Semaphore::new(self.script_threads.into())),
             connections_max: self.max_connections as usize,
@@ -123,10 +135,40 @@ impl Cli {
             started: Instant::now(),
             stats: Mutex::new(Stats::new()),
             health: Mutex::default(),
+            serves_nobody: AtomicBool::new(false),
             has_reached_cluster: AtomicBool::new(false),
             demands: Mutex::default(),
             last_time: Mutex::default(),
         }
+    }
+
+    fn reply_timeout(&self) -> Duration {
+        self.reply_timeout.unwrap_or(DEFAULT_REPLY_TIMEOUT)
+    }
+
+    /// Fails if a port would be open beyond loopback without the operator's word.
+    pub(crate) fn check_ports(&self) -> Result<(), Failure> {
+        if !is_loopback(self.listen) && self.tls_cert.is_none() && !self.allow_plaintext {
+            let failure =
+                Failure::usage(format!("{} isn't a loopback address, so it needs TLS", self.listen));
+            return Err(
+                failure.hint("add --tls-cert and --tls-key, or --allow-plaintext in a trusted network")
+            );
+        }
+        if let Some(address) = self.metrics
+            && !(is_loopback(address) || self.allow_public_metrics || self.allow_plaintext)
+        {
+            let reason = format!("{address} isn't a loopback address, and --metrics asks for no password");
+            let hint =
+                "add --allow-public-metrics if everybody who reaches it may read the gateway's counters";
+            return Err(Failure::usage(reason).hint(hint));
+        }
+        Ok(())
+    }
+
+    /// With a certificate, `--allow-plaintext` concerns only the metrics.
+    fn admits_strangers(&self) -> bool {
+        is_loopback(self.listen) || self.allow_anonymous || (self.allow_plaintext && self.tls_cert.is_none())
     }
 
     fn check_roots(&self) -> Result<(), Failure> {
@@ -160,7 +202,7 @@ impl Cli {
         let flags = self.flags.clone();
         let renewal: Renewal =
             Arc::new(move || Some(Settings::load(&flags, settings.demo.as_deref()).ok()?.access));
-        let timeout = settings.timeout.max(self.reply_timeout);
+        let timeout = settings.timeout.max(self.reply_timeout());
         Ok(Upstream {
             // Credentials have a dialer if their files can be read again.
             renewal: settings.access.dialer.is_some().then_some(renewal),
@@ -177,6 +219,10 @@ impl Cli {
             user_roots: self.user_root.clone(),
         })
     }
+}
+
+fn is_loopback(address: SocketAddr) -> bool {
+    address.ip().to_canonical().is_loopback()
 }
 
 fn root(text: &str) -> Result<String, String> {
@@ -197,4 +243,38 @@ fn memory(text: &str) -> Result<usize, String> {
     bytes
         .and_then(|bytes| bytes.try_into().ok())
         .ok_or_else(|| "expected a size of at least 64MiB".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    const PUBLIC_TLS: &str = "--listen 0.0.0.0:1 --tls-cert c --tls-key k";
+
+    fn parse(flags: &str) -> Cli {
+        Cli::parse_from(format!("kvredis {flags}").split_whitespace())
+    }
+
+    #[test]
+    fn strangers_are_admitted_only_on_loopback_or_on_request() {
+        for flags in ["", "--listen [::1]:1", "--listen 0.0.0.0:1 --allow-plaintext"] {
+            assert!(parse(flags).admits_strangers(), "{flags}");
+        }
+        for flag in ["", "--share-credentials", "--allow-plaintext", "--allow-public-metrics"] {
+            assert!(!parse(&format!("{PUBLIC_TLS} {flag}")).admits_strangers(), "{flag}");
+        }
+        assert!(parse(&format!("{PUBLIC_TLS} --allow-anonymous")).admits_strangers());
+    }
+
+    #[test]
+    fn a_port_beyond_loopback_needs_its_flag() {
+        for flags in ["--listen 0.0.0.0:1 --allow-anonymous", "--metrics [::]:1 --allow-anonymous"] {
+            assert!(parse(flags).check_ports().is_err(), "{flags}");
+        }
+        for flags in [PUBLIC_TLS, "--metrics 127.0.0.1:1", "--metrics [::]:1 --allow-public-metrics"] {
+            assert!(parse(flags).check_ports().is_ok(), "{flags}");
+        }
+    }
 }

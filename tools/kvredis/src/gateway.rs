@@ -24,7 +24,14 @@ const ERROR_CODES_MAX: usize = 64;
 const HIDDEN_STEP_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) struct Gateway {
+    /// Maximum time for one attempt at a command.
     pub(crate) reply_timeout: Duration,
+    /// Maximum time for all attempts, while the client keeps its connection open.
+    pub(crate) patience: Duration,
+    /// Whether clients may do without a password that a node has checked.
+    pub(crate) admits_strangers: bool,
+    /// Whether it admits no strangers, and the cluster checks no passwords.
+    pub(crate) serves_nobody: AtomicBool,
     pub(crate) script_time: Duration,
     pub(crate) script_threads: Arc<Semaphore>,
     pub(crate) connections_max: usize,

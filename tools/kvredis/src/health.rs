@@ -10,13 +10,11 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use crate::gateway::{ClusterMemory, Health};
-use crate::logins::{Background, Logins, is_refusal};
+use crate::logins::{Background, Logins, REFUSED_PAUSE, is_refusal};
 use crate::user::User;
 
 /// Time between two checks.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
-/// Time after which refused credentials are tried again. Each refusal is a line in the audit log of a node.
-pub(crate) const REFUSED_PAUSE: Duration = Duration::from_secs(600);
 
 /// Runs until it is dropped.
 pub(crate) async fn watch(logins: Arc<Logins>) {

@@ -1,4 +1,6 @@
 //! Gives each token its own client of the cluster. The gateway checks no rights itself, so it can't grant too many.
+//!
+//! A *stranger* is a client without a password that a node has checked. Beyond loopback, it needs the operator's word.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
@@ -20,12 +22,17 @@ use crate::faults::Faults;
 use crate::gateway::Gateway;
 use crate::layout;
 use crate::limits::USERS_MAX;
+use crate::passwords::{self, Check, NO_USERS};
 use crate::user::User;
 
 /// Maximum time for which a login is kept without a connection. Clients that connect for each request keep their scripts.
 pub(crate) const LOGIN_IDLE_MAX: Duration = Duration::from_secs(600);
 /// Number of checks for idle logins within that time.
 const IDLE_CHECKS: u32 = 10;
+/// Time after which refused credentials are tried again. Each refusal is a line in the audit log of a node.
+pub(crate) const REFUSED_PAUSE: Duration = Duration::from_secs(600);
+/// Time between two checks whether the cluster has access control.
+const ACCESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The result of a login. Concurrent logins share one attempt, also if it fails.
 type LoginAttempt = Arc<OnceCell<Result<Arc<Engine>, Abort>>>;
@@ -48,8 +55,16 @@ pub(crate) struct Upstream {
 pub(crate) struct Logins {
     pub(crate) gateway: Arc<Gateway>,
     upstream: Upstream,
-    /// By root and the token's hash, so that the duration of a search reveals nothing about a token.
-    known: Mutex<HashMap<(String, Vec<u8>), KnownLogin>>,
+    known: Mutex<HashMap<LoginId, KnownLogin>>,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct LoginId {
+    root: String,
+    /// A hash, so that the duration of a search reveals nothing about a token. `None` without a password.
+    password_hash: Option<Vec<u8>>,
+    /// Whether a node must check the password.
+    needs_check: bool,
 }
 
 struct KnownLogin {
@@ -75,21 +90,30 @@ impl Logins {
         name: &[u8],
         password: Option<&[u8]>,
     ) -> Result<Arc<Engine>, Abort> {
+        if password.is_none() && !self.gateway.admits_strangers {
+            return Err(Abort::refused(
+                "NOAUTH Authentication required. Without --allow-anonymous, the gateway needs a password on this address.",
+            ));
+        }
         let token = password.map(token_of);
         let named = self.upstream.user_roots.iter().find(|(user, _)| user.as_bytes() == name);
         let root = named.map_or(&self.upstream.root, |(_, root)| root);
-        let hash = digest::digest(&digest::SHA256, password.unwrap_or_default());
-        let id = (root.clone(), hash.as_ref().to_vec());
+        // `AUTH` can't select a root without some password.
+        let may_only_select_root = named.is_some() && self.gateway.admits_strangers;
+        let id = LoginId {
+            root: root.clone(),
+            password_hash: password.map(|it| digest::digest(&digest::SHA256, it).as_ref().to_vec()),
+            needs_check: password.is_some() && !may_only_select_root,
+        };
         let deadline = Instant::now() + self.gateway.reply_timeout;
         if let Some(Ok(engine)) = self.find(id.clone())?.get().filter(|_| token.is_some()) {
             let _late = timeout(self.gateway.reply_timeout / 4, Box::pin(engine.user.check_token())).await;
         }
-        let login = self.find(id)?;
+        let login = self.find(id.clone())?;
         let logins = self.clone();
-        let root = root.clone();
         // The attempt outlasts the reply, so that the log gets the cause of a failure.
         let attempt =
-            tokio::spawn(async move { login.get_or_init(|| logins.connect(&root, token)).await.clone() });
+            tokio::spawn(async move { login.get_or_init(|| logins.connect(&id, token)).await.clone() });
         let Ok(Ok(result)) = timeout_at(deadline, attempt).await else {
             let problem = self.gateway.health.lock().problem.clone();
             let cause = problem.as_deref().unwrap_or("see the gateway's log");
@@ -134,7 +158,7 @@ impl Logins {
         engines.filter(|engine| engine.user.root == root && !engine.user.is_retired()).cloned().collect()
     }
 
-    fn find(&self, id: (String, Vec<u8>)) -> Result<LoginAttempt, Abort> {
+    fn find(&self, id: LoginId) -> Result<LoginAttempt, Abort> {
         let mut known = self.known.lock();
         let is_full = known.len() >= USERS_MAX;
         known.retain(|_, login| match login.attempt.get() {
@@ -187,9 +211,67 @@ impl Logins {
         idle.into_iter().map(|(_, engine)| engine).collect()
     }
 
-    async fn connect(&self, root: &str, token: Option<Token>) -> Result<Arc<Engine>, Abort> {
+    /// Ends all logins whenever the cluster has no access control, because their tokens would have every right. Only a
+    /// gateway that admits no strangers runs it, until it is dropped.
+    pub(crate) async fn watch_access_control(self: Arc<Logins>) {
+        let mut refused_at: Option<Instant> = None;
+        loop {
+            let engines = Vec::from_iter(self.roots().iter().flat_map(|root| self.engines(root)));
+            // The nodes log each refusal, so the token of a user is better than the gateway's own credentials.
+            let access = engines.first().map(|engine| engine.user.access.clone()).or_else(|| {
+                refused_at.is_none_or(|at| at.elapsed() >= REFUSED_PAUSE).then(|| self.own_access())
+            });
+            if let Some(access) = access {
+                let check = self.check(&access).await;
+                if check == Check::Ignored {
+                    for engine in &engines {
+                        engine.user.retire(NO_USERS);
+                    }
+                } else if check == Check::Refused {
+                    refused_at = Some(Instant::now());
+                    if let Some(engine) = engines.first() {
+                        engine.user.check_token().await;
+                    }
+                }
+            }
+            sleep(ACCESS_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Asks the nodes about credentials, and records whether they check any.
+    async fn check(&self, access: &Access) -> Check {
+        let ClientOptions { endpoints, timeout, .. } = &self.upstream.options;
+        let check = Box::pin(passwords::check(endpoints, access, *timeout)).await;
+        if check != Check::Unanswered && !self.gateway.admits_strangers {
+            let serves_nobody = check == Check::Ignored;
+            if !self.gateway.serves_nobody.swap(serves_nobody, Relaxed) && serves_nobody {
+                tracing::warn!("refusing all clients: {NO_USERS}");
+            }
+        }
+        check
+    }
+
+    async fn require_check(&self, access: &Access) -> Result<(), Abort> {
+        match self.check(access).await {
+            Check::Accepted => Ok(()),
+            Check::Refused => Err(wrong_token()),
+            // Clients know the words of Redis.
+            Check::Ignored => Err(Abort::Refused(format!(
+                "ERR AUTH <password> called without any password configured for the default user: {}",
+                if self.gateway.admits_strangers {
+                    "the cluster has no users, so send none"
+                } else {
+                    NO_USERS
+                }
+            ))),
+            Check::Unanswered => Err(Abort::TryAgain("no node has checked the password yet".to_owned())),
+        }
+    }
+
+    async fn connect(&self, id: &LoginId, token: Option<Token>) -> Result<Arc<Engine>, Abort> {
         let has_token = token.is_some();
-        match self.start_engine(root, self.access(token, self.upstream.shares_credentials)).await {
+        match self.start_engine(&id.root, self.access(token, self.upstream.shares_credentials)).await {
+            Ok(engine) if id.needs_check => self.require_check(&engine.user.access).await.map(|()| engine),
             Ok(engine) => Ok(engine),
             Err(error) if error.kind == ErrorKind::NotAuthenticated => {
                 tracing::warn!("a login was refused: {error}");
@@ -206,9 +288,10 @@ impl Logins {
 
     async fn start_engine(&self, root: &str, access: Access) -> Result<Arc<Engine>, client::Error> {
         let Upstream { options, consistency, .. } = &self.upstream;
-        let client = Client::connect(ClientOptions { access, ..options.clone() }).await?;
+        let options = ClientOptions { access, ..options.clone() };
+        let client = Client::connect(options.clone()).await?;
         self.gateway.has_reached_cluster.store(true, Relaxed);
-        let user = User::new(self.gateway.clone(), client, *consistency, options.timeout, root.to_owned());
+        let user = User::new(self.gateway.clone(), client, *consistency, options, root.to_owned());
         Ok(Arc::new(Engine::new(user)))
     }
 
@@ -286,7 +369,7 @@ pub(crate) fn is_refusal(error: &client::Error) -> bool {
     matches!(error.kind, ErrorKind::NotAllowed | ErrorKind::NotAuthenticated)
 }
 
-/// A password that can't be a token gets a stand-in. A cluster without access control accepts that, and any other refuses it.
+/// A password that can't be a token gets a stand-in, which only a cluster without access control accepts.
 fn token_of(password: &[u8]) -> Token {
     Token::new(&String::from_utf8_lossy(password)).unwrap_or_else(|_| {
         let hash = cmdline::output::hex(digest::digest(&digest::SHA256, password).as_ref());

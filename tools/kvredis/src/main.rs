@@ -31,6 +31,7 @@ mod layout;
 mod limits;
 mod logins;
 mod metrics;
+mod passwords;
 mod peer;
 mod predictor;
 mod pressure;

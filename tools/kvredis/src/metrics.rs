@@ -10,6 +10,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use tokio::net::TcpListener;
 
 use crate::gateway::Gateway;
+use crate::passwords::NO_USERS;
 
 pub(crate) fn serve(listener: TcpListener, gateway: Arc<Gateway>) {
     let mut registry = monitoring::process::registry();
@@ -23,6 +24,9 @@ pub(crate) fn serve(listener: TcpListener, gateway: Arc<Gateway>) {
 /// A gateway with wrong settings must not replace one that works. A later outage affects all gateways alike, and their
 /// clients should wait for its end on their connections.
 fn check_ready(gateway: &Gateway) -> Result<(), String> {
+    if gateway.serves_nobody.load(Relaxed) {
+        return Err(NO_USERS.to_owned());
+    }
     if gateway.has_reached_cluster.load(Relaxed) {
         return Ok(());
     }

@@ -13,7 +13,7 @@ const LABEL_BYTES_MAX: usize = 1024;
 
 pub(crate) struct Peer {
     pub(crate) id: u64,
-    address: SocketAddr,
+    pub(crate) address: SocketAddr,
     connected: Instant,
     /// Only a demo cluster has them.
     pub(crate) faults: Option<LinkFaults>,

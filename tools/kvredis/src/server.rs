@@ -50,12 +50,7 @@ impl Server<'_> {
     pub(crate) fn bind(cli: &Cli) -> Result<Server<'_>, Failure> {
         let paths = cli.tls_cert.clone().zip(cli.tls_key.clone());
         let certificate = paths.map(|(cert, key)| Certificate::load(cert, key)).transpose()?;
-        if certificate.is_none() && !cli.allow_plaintext && !cli.listen.ip().is_loopback() {
-            let failure = Failure::usage(format!("{} isn't a loopback address, so it needs TLS", cli.listen));
-            return Err(
-                failure.hint("add --tls-cert and --tls-key, or --allow-plaintext in a trusted network")
-            );
-        }
+        cli.check_ports()?;
         let maximum = getrlimit(Resource::Nofile).maximum;
         let _unchanged = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
         let gateway = Arc::new(cli.gateway());
@@ -93,6 +88,9 @@ impl Server<'_> {
         }
         background.spawn(health::watch(logins.clone()));
         background.spawn(logins.clone().expire(LOGIN_IDLE_MAX));
+        if !gateway.admits_strangers {
+            background.spawn(logins.clone().watch_access_control());
+        }
         if let Some(faults) = &faults {
             background.spawn(faults.clone().poll());
         }

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use client::{Client, Consistency, ErrorKind, KeyExpiry, Txn, TxnReply};
+use client::{Access, Client, ClientOptions, Consistency, ErrorKind, KeyExpiry, Txn, TxnReply};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -29,6 +29,8 @@ pub(crate) struct User {
     pub(crate) gateway: Arc<Gateway>,
     /// It sends the user's own token, so the nodes check all rights and quotas.
     pub(crate) client: Client,
+    /// The credentials of the client.
+    pub(crate) access: Access,
     pub(crate) consistency: Consistency,
     /// The time after which the client gives up a call.
     pub(crate) timeout: Duration,
@@ -54,7 +56,7 @@ impl User {
         gateway: Arc<Gateway>,
         client: Client,
         consistency: Consistency,
-        timeout: Duration,
+        options: ClientOptions,
         root: String,
     ) -> User {
         User {
@@ -71,7 +73,8 @@ impl User {
             gateway,
             client,
             consistency,
-            timeout,
+            timeout: options.timeout,
+            access: options.access,
             root,
         }
     }
@@ -134,11 +137,16 @@ impl User {
     }
 
     pub(crate) fn on_error(&self, error: client::Error) -> Abort {
-        let is_final = error.is_another_cluster() || error.kind == ErrorKind::NotAuthenticated;
-        if is_final && !self.is_retired.swap(true, Relaxed) {
-            tracing::warn!(root = self.root, "closing the connections of a user: {error}");
+        if error.is_another_cluster() || error.kind == ErrorKind::NotAuthenticated {
+            self.retire(&error.to_string());
         }
         error.into()
+    }
+
+    pub(crate) fn retire(&self, reason: &str) {
+        if !self.is_retired.swap(true, Relaxed) {
+            tracing::warn!(root = self.root, "closing the connections of a user: {reason}");
+        }
     }
 
     /// Asks the evictors that could make room for a refused write. Returns whether one of them may succeed.

@@ -50,9 +50,10 @@ class Gateway:
 
 @contextmanager
 def start_gateway(endpoints: list[str], *arguments: str, **options: object) -> Iterator[Gateway]:
-    """Each option becomes a flag. Without them, no time limit depends on the machine's speed."""
+    """Each option becomes a flag. Without them, no time limit depends on the machine's speed. `None` omits a flag."""
     defaults = {"listen": f"{HOST}:0", "metrics": f"{HOST}:0", "reply_timeout": PATIENT, "script_time": PATIENT}
-    flags = [f"--{name.replace('_', '-')}={value}" for name, value in (defaults | options).items()]
+    chosen = {name: value for name, value in (defaults | options).items() if value is not None}
+    flags = [f"--{name.replace('_', '-')}={value}" for name, value in chosen.items()]
     command = [str(KVREDIS), "-o", "json", "-e", ",".join(endpoints), *flags, *arguments]
     with subprocess.Popen(command, stdout=subprocess.PIPE, env=ENV) as process:
         try:

@@ -108,11 +108,12 @@ def test_a_client_that_reads_nothing_is_disconnected(gateway, client):
     until(is_disconnected)
 
 
-def test_the_number_of_tokens_in_use_is_limited(gateway):
+def test_the_number_of_tokens_in_use_is_limited(start, root):
+    gateway = start(user_root=f"app={root}")
     clients = []
     for number in range(257):
         clients.append(gateway.connect())
-        assert clients[-1]("AUTH", f"token-{number}") == ("OK" if number < 256 else Refusal("TRYAGAIN", "256"))
+        assert clients[-1]("AUTH", "app", f"token-{number}") == ("OK" if number < 256 else Refusal("TRYAGAIN", "256"))
     for client in clients:
         client.close()
     until(lambda: gateway.metric("connections") == 0)

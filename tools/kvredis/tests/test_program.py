@@ -96,8 +96,13 @@ def test_info_counts_keys_and_says_whether_the_cluster_answers(start, shared):
     until(lambda: "synod_cluster_up:1" in info())
 
 
-def test_any_password_fits_a_cluster_without_access_control(client):
-    assert client.pipeline(("AUTH", "correct horse"), ("AUTH", "k\u00e4se"), ("AUTH", b"\xff")) == ["OK"] * 3
+def test_a_password_that_nothing_checks_can_only_select_a_root(start, root):
+    client = start(user_root=f"shop={root}/shop").connect()
+    assert client("SET a 1") == "OK"
+    unchecked = Refusal("ERR", "without any password configured")
+    assert client.pipeline("AUTH x", ("AUTH", ""), "AUTH default x", "HELLO 3 AUTH default x") == [unchecked] * 4
+    for password in ["correct horse", "k\u00e4se", b"\xff"]:
+        assert client.pipeline(("AUTH", "shop", password), "GET a") == ["OK", None]
 
 
 def test_a_root_must_not_lie_among_the_keys_of_another():

@@ -1,4 +1,4 @@
-"""Unchanged job queues run while leaders and gateways are killed. `pytest -s` shows the counts.
+"""Unchanged job queues run while leaders and gateways are killed, and a majority pauses. `pytest -s` shows the counts.
 
 A job is acknowledged when the library's call to submit it returns. It is lost if no worker executes it, even if the
 server still stores it. A job may run twice.
@@ -69,7 +69,7 @@ each_library = pytest.mark.parametrize(
 def test_no_acknowledged_job_is_lost(library, start_cluster, stack, tmp_path):
     synod = Synod(stack, start_cluster("--groups", "1", "--shards", "4"), *library.gateway_flags, root="{jobs}")
     with closing(Load(library, synod, tmp_path)) as load:
-        load.run([synod.kill_leader, synod.kill_gateway] * 2 + [synod.kill_leader])
+        load.run([synod.kill_leader, synod.kill_gateway] * 2 + [synod.pause_majority])
         print(synod.totals())
         assert not load.lost()
         assert load.is_drained()
@@ -103,12 +103,12 @@ def test_the_losses_of_valkey_are_reported(library, stack, tmp_path):
 
 
 class Synod:
-    """Two gateways in front of a cluster. A fault calls `load.begin_batch` just before its kill."""
+    """Two gateways with the default timeouts in front of a cluster. A fault calls `load.begin_batch` just before its kill."""
 
     def __init__(self, stack, cluster, *flags, **options):
         self.cluster = cluster
         self.start = lambda port: stack.enter_context(
-            start_gateway(cluster.endpoints, *flags, listen=f"{HOST}:{port}", **options)
+            start_gateway(cluster.endpoints, *flags, listen=f"{HOST}:{port}", reply_timeout=None, timeout="5s", **options)
         )
         self.gateways = [self.start(0), self.start(0)]
         self.ports = [gateway.port for gateway in self.gateways]
@@ -124,6 +124,14 @@ class Synod:
         self.cluster.kill(leader)
         load.end_batch()
         self.cluster.restart(leader)
+
+    def pause_majority(self, load):
+        """The pause outlasts the 5 s after which redis-py resends."""
+        load.begin_batch()
+        self.cluster.pause(1, 2)
+        time.sleep(7)
+        self.cluster.resume(1, 2)
+        load.end_batch()
 
     def kill_gateway(self, load):
         """The gateways take turns."""

@@ -215,9 +215,9 @@ impl Engine {
     }
 
     /// Lets a write outlast its deadline while it is throttled and its outcome is unknown.
-    pub(crate) fn allow_extra_time(&mut self, key: Key) {
+    pub(crate) fn allow_extra_time(&mut self, key: Key, extra: Duration) {
         if let Some(call) = self.calls.get_mut(key) {
-            call.retries_mut().extra_time_end = Some(call.deadline);
+            call.retries_mut().extra_time_end = Some(call.deadline + extra);
         }
     }
 
@@ -450,7 +450,7 @@ impl Engine {
         if let Setback::Throttled(_, pause) = &setback
             && let Some(end) = &mut retries.extra_time_end
         {
-            *end = now + *pause + self.options.timeout;
+            *end = (*end).max(now + *pause + self.options.timeout);
         }
         let pause = retries.record(setback, took, &mut self.random);
         call.phase = Phase::Backoff(now + pause);

@@ -68,8 +68,8 @@ fn command(home: &DemoDirectory, first: &NodeConfig) -> Result<Command, Failure>
     home.share_client_faults(&mut command);
     let endpoints: Vec<&str> = first.nodes.iter().map(|node| node.addresses.client.as_str()).collect();
     command.args(["--endpoints", &endpoints.join(",")]);
-    // Many tests may share a slow machine, and must see only the faults that they inject.
-    command.args(["--reply-timeout", "5s"]);
+    // Many tests may share a slow machine, and must see only the faults that they inject. redis-py resends after 5 s.
+    command.args(["--reply-timeout", "4s"]);
     if first.tls.is_some() {
         let certs = home.path().join(CERTS);
         let (cert, key) = paths(&certs, ADMIN);

@@ -19,6 +19,7 @@ pub(crate) mod scans;
 mod server;
 mod sets;
 mod sorted_sets;
+pub(crate) mod stake;
 pub(crate) mod streams;
 pub(crate) mod strings;
 mod table;
@@ -168,6 +169,12 @@ pub(crate) struct Command {
     pub(crate) spec: &'static Spec,
     /// The arguments after the name.
     pub(crate) args: Vec<Bytes>,
+}
+
+impl PartialEq for Command {
+    fn eq(&self, other: &Command) -> bool {
+        self.spec.name == other.spec.name && self.args == other.args
+    }
 }
 
 impl Command {

@@ -2,16 +2,15 @@
 //!
 //! Its client expects to wait, so `--reply-timeout` doesn't apply. An early `UNKNOWN` could lose the element of a pop.
 
-use std::future::pending;
 use std::io::ErrorKind;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::link::Link;
-use super::pipeline::Pipeline;
+use super::outcome::{self, until};
+use super::pipeline::{Pipeline, RETRY_PAUSE};
 use crate::abort::Abort;
 use crate::commands::Command;
 use crate::commands::waiting::Wait;
@@ -20,9 +19,6 @@ use crate::gateway::Gateway;
 use crate::receipts::Receipt;
 use crate::resp::Reply;
 use crate::view::Attempt;
-
-/// Pause after an attempt that the cluster didn't answer.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) enum Interruption {
     Abort(Abort),
@@ -40,6 +36,8 @@ pub(super) struct Blocked<'a> {
     pub(super) engine: &'a Arc<Engine>,
     pub(super) link: &'a mut Link,
     pub(super) pipeline: &'a mut Pipeline,
+    /// When the command arrived.
+    pub(super) began: Instant,
 }
 
 impl Blocked<'_> {
@@ -51,8 +49,9 @@ impl Blocked<'_> {
         let user = &self.engine.user;
         let deadline = wait.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         // A timeout is a true answer only after an attempt has found nothing, so the first one may take longer.
-        let first_deadline = deadline.map(|deadline| deadline.max(Instant::now() + user.timeout));
-        self.pipeline.admit(Instant::now() + user.gateway.reply_timeout).await?;
+        let patience = user.timeout.max(user.gateway.patience);
+        let first_deadline = deadline.map(|deadline| deadline.max(Instant::now() + patience));
+        self.pipeline.admit_patiently(user, self.link).await?;
         let database = self.link.peer.state.lock().database;
         let keys = wait.names.iter().map(|name| user.key(database, name)).collect();
         let waiter = user.waiters.join(keys, wait.kind, wait.group);
@@ -129,20 +128,25 @@ impl Blocked<'_> {
 
     /// Watches the socket meanwhile, or a worker that has left would take a job.
     async fn run_job(&mut self, job: Arc<Job>, deadline: Option<Instant>) -> Result<Verdict, Interruption> {
+        if let Some(verdict) = self.pipeline.adopt(self.engine, &job, self.link).await {
+            return Ok(verdict);
+        }
         let mut running = pin!(self.engine.clone().run(job.clone()));
+        let at_once = self.began + self.engine.user.gateway.reply_timeout;
         let otherwise = tokio::select! {
             biased;
             closed = self.link.until_closed() => {
                 match closed.map_err(|error| error.kind()) {
                     // The client may have closed only its sending side. As in Redis, it gets what is there at once.
-                    Err(ErrorKind::UnexpectedEof) if !job.attempt.has_waited => {
-                        match timeout(self.engine.user.gateway.reply_timeout, &mut running).await {
+                    Err(ErrorKind::UnexpectedEof) if !job.attempt.has_waited && Instant::now() < at_once => {
+                        match timeout_at(at_once, &mut running).await {
                             Ok(Verdict::Failed(Abort::TryAgain(_))) => return Err(Interruption::Closed),
                             Ok(verdict) => return Ok(verdict),
                             Err(_) => {}
                         }
                     }
                     Ok(()) | Err(ErrorKind::UnexpectedEof) => {}
+                    Err(ErrorKind::ConnectionReset) if job.attempt.receipt.is_none() => {}
                     // Nobody would get the element, so its receipt must stay.
                     Err(_) => {
                         job.abandon();
@@ -154,14 +158,12 @@ impl Blocked<'_> {
             verdict = &mut running => return Ok(verdict),
             () = until(deadline) => Ok(Verdict::Failed(Abort::timeout())),
         };
-        if job.abandon() { Ok(running.await) } else { otherwise }
-    }
-}
-
-async fn until(deadline: Option<Instant>) {
-    match deadline {
-        Some(deadline) => sleep_until(deadline).await,
-        None => pending().await,
+        if !job.abandon() {
+            return otherwise;
+        }
+        Ok(outcome::wait(self.engine, &job, self.link, running, None)
+            .await
+            .unwrap_or_else(outcome::unconfirmed))
     }
 }
 

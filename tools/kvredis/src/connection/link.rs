@@ -37,6 +37,10 @@ pub(super) struct Link {
     pub(super) gateway: Arc<Gateway>,
     pub(super) peer: Arc<Peer>,
     pub(super) input: BytesMut,
+    /// Whether input has arrived during a command, and the parser hasn't seen it yet.
+    pub(super) has_new_input: bool,
+    /// Whether the input has ended during a command that was late. The client has probably given up on it.
+    pub(super) has_left: bool,
     pub(super) mailbox: Option<Arc<Mailbox>>,
     shutdown: watch::Receiver<()>,
     socket: Box<dyn Socket>,
@@ -61,6 +65,8 @@ impl Link {
             memory: gateway.budget.reserve(),
             peer: Arc::new(peer),
             input: BytesMut::new(),
+            has_new_input: false,
+            has_left: false,
             output: BytesMut::new(),
             output_peak: 0,
             is_over_budget: false,
@@ -165,6 +171,29 @@ impl Link {
         }
         self.send(&Reply::error("ERR a blocked connection has sent more than 8 MiB, or --memory is full"));
         Err(io::ErrorKind::OutOfMemory.into())
+    }
+
+    /// Runs `work` for as long as the client is known to wait for it. Returns `None` if the client leaves, if it sends too
+    /// much to find that out, or if the gateway stops.
+    pub(super) async fn while_present<F: Future>(&mut self, work: F) -> Option<F::Output> {
+        let mut work = pin!(work);
+        let mut shutdown = self.shutdown.clone();
+        let mut memory = self.gateway.budget.reserve();
+        while !self.has_left
+            && self.input.len() <= STRING_BYTES_MAX
+            && memory.resize(self.input.len()).is_ok()
+        {
+            tokio::select! {
+                biased;
+                is_open = self.read_and_send() => {
+                    self.has_left = !is_open.unwrap_or(false);
+                    self.has_new_input |= !self.has_left;
+                }
+                output = &mut work => return Some(output),
+                _ = shutdown.changed() => break,
+            }
+        }
+        None
     }
 
     pub(super) fn forward_messages(&mut self) {

@@ -6,6 +6,7 @@
 mod blocking;
 mod link;
 mod multi;
+mod outcome;
 mod pipeline;
 mod session;
 mod subscriptions;
@@ -75,6 +76,9 @@ impl Reader {
             if self.session.has_quit || self.session.is_stale() {
                 return Ok(());
             }
+            if self.session.link.has_new_input {
+                continue;
+            }
             let is_guest = self.session.is_guest();
             let goes_on = tokio::select! {
                 biased;
@@ -106,7 +110,10 @@ impl Reader {
                     self.quit(Reply::error("ERR this port speaks Redis' protocol, not HTTP"));
                 }
                 Ok(Some(args)) => self.session.handle(args).await?,
-                Ok(None) => break,
+                Ok(None) => {
+                    self.session.link.has_new_input = false;
+                    break;
+                }
                 Err(ParseError::NeedsLogin) => _ = self.require_login().await,
                 Err(ParseError::Invalid(reason)) => {
                     self.quit(Reply::error(format!("ERR Protocol error: {reason}")))

@@ -2,21 +2,31 @@
 //!
 //! Only one job is in flight. If it fails, so do the commands that were sent with it, because they may depend on it. If
 //! its outcome is unknown, no later command runs until that is settled, because it could overtake the job.
+//!
+//! A job that hasn't begun its commit is tried again while its client waits, and dropped when the client leaves. So a resend
+//! runs only once. For a commit in flight, the job's [`Stake`] decides how long the reply waits.
 
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::link::Link;
+use super::outcome;
 use crate::abort::Abort;
 use crate::commands::Command;
+use crate::commands::stake::Stake;
 use crate::engine::{Engine, Job, Unit, Verdict, Watched};
 use crate::limits::{BATCH_BYTES_MAX, JOB_COMMANDS_MAX, REPLY_BYTES_MAX};
+use crate::user::User;
 use crate::view::Attempt;
+
+/// Pause after an attempt that the cluster didn't answer.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 enum LastCommit {
@@ -38,6 +48,16 @@ pub(super) struct Pipeline {
     /// Set from a failure until the client has sent nothing more.
     pub(super) is_failing: bool,
     last_commit: LastCommit,
+    has_run_job: bool,
+}
+
+/// The times of one attempt at a job.
+#[derive(Clone, Copy)]
+struct Times {
+    /// When the gateway began with the job.
+    began: Instant,
+    deadline: Instant,
+    is_retry: bool,
 }
 
 impl Pipeline {
@@ -67,7 +87,7 @@ impl Pipeline {
             link.hold_back().await?;
         }
         let mut runs_alone = false;
-        let mut deadline = Instant::now() + link.gateway.reply_timeout;
+        let mut began = Instant::now();
         while let Some(first) = self.units.front() {
             if let Unit::Answered(reply) = first {
                 link.send(reply);
@@ -76,9 +96,11 @@ impl Pipeline {
             }
             let units = self.units.drain(..if runs_alone { 1 } else { self.units.len() }).collect();
             let job = Arc::new(self.job(units, engine, link, runs_alone));
-            let verdict = link.send_during(pin!(self.run(engine, &job, deadline))).await;
+            let verdict = self.run(engine, &job, link, began).await;
             runs_alone |= matches!(verdict, Verdict::Split);
             let answered = self.answer(&job, verdict, link);
+            // The client will send the later commands again, too.
+            self.is_failing |= link.has_left;
             link.break_after_drop().await?;
             for unit in job.units[answered..].iter().rev() {
                 self.units.push_front(unit.clone());
@@ -87,7 +109,7 @@ impl Pipeline {
                 link.drain().await?;
             }
             if answered > 0 {
-                deadline = Instant::now() + link.gateway.reply_timeout;
+                began = Instant::now();
             }
         }
         self.units.shrink_to(JOB_COMMANDS_MAX);
@@ -96,8 +118,21 @@ impl Pipeline {
         Ok(())
     }
 
+    /// Like [`Pipeline::admit`], for as long as the client waits.
+    pub(super) async fn admit_patiently(&mut self, user: &Arc<User>, link: &mut Link) -> Result<(), Abort> {
+        let began = Instant::now();
+        let mut times = Times { began, deadline: began + user.gateway.reply_timeout, is_retry: false };
+        loop {
+            let admitted = watch(link, times, self.admit(times.deadline)).await;
+            if admitted == Some(Ok(())) || !self.may_retry(user, link, began).await {
+                return admitted.unwrap_or(Err(Abort::timeout()));
+            }
+            times = Times { began, deadline: Instant::now() + user.gateway.reply_timeout, is_retry: true };
+        }
+    }
+
     /// Fails unless all earlier commands are known to have ended.
-    pub(super) async fn admit(&mut self, deadline: Instant) -> Result<(), Abort> {
+    async fn admit(&mut self, deadline: Instant) -> Result<(), Abort> {
         if self.is_failing {
             return Err(Abort::TryAgain("an earlier command of the pipeline has failed".to_owned()));
         }
@@ -134,23 +169,90 @@ impl Pipeline {
         }
     }
 
-    async fn run(&mut self, engine: &Arc<Engine>, job: &Arc<Job>, deadline: Instant) -> Verdict {
-        if let Err(abort) = self.admit(deadline).await {
-            return Verdict::Failed(abort);
+    /// Pauses after a `TRYAGAIN`. Returns whether the client still waits for another attempt.
+    pub(super) async fn may_retry(&self, user: &Arc<User>, link: &mut Link, began: Instant) -> bool {
+        let is_final = self.is_failing || self.has_lost_commit() || user.is_retired();
+        if is_final || began.elapsed() + 2 * RETRY_PAUSE >= user.gateway.patience {
+            return false;
+        }
+        user.diagnose();
+        link.while_present(sleep(RETRY_PAUSE)).await.is_some()
+    }
+
+    /// A client resends on a new connection, so only the first job can repeat an orphan.
+    pub(super) async fn adopt(&mut self, engine: &Engine, job: &Job, link: &mut Link) -> Option<Verdict> {
+        if std::mem::replace(&mut self.has_run_job, true) || self.is_failing {
+            return None;
+        }
+        Box::pin(outcome::adopt(engine, job, link)).await
+    }
+
+    async fn run(
+        &mut self,
+        engine: &Arc<Engine>,
+        job: &Arc<Job>,
+        link: &mut Link,
+        began: Instant,
+    ) -> Verdict {
+        let reply_timeout = link.gateway.reply_timeout;
+        if let Some(verdict) = self.adopt(engine, job, link).await {
+            return verdict;
+        }
+        let deadline = (Instant::now() + reply_timeout).min(began + link.gateway.patience);
+        let mut times = Times { began, deadline, is_retry: false };
+        let mut job = job.clone();
+        loop {
+            let verdict = self.attempt(engine, &job, link, times).await;
+            if !matches!(verdict, Verdict::Failed(Abort::TryAgain(_)))
+                || !Box::pin(self.may_retry(&engine.user, link, began)).await
+            {
+                return verdict;
+            }
+            job = Arc::new(job.again());
+            let deadline = (Instant::now() + reply_timeout).min(began + link.gateway.patience);
+            times = Times { began, deadline, is_retry: true };
+        }
+    }
+
+    async fn attempt(
+        &mut self,
+        engine: &Arc<Engine>,
+        job: &Arc<Job>,
+        link: &mut Link,
+        times: Times,
+    ) -> Verdict {
+        match watch(link, times, self.admit(times.deadline)).await {
+            Some(Ok(())) => {}
+            Some(Err(abort)) => return Verdict::Failed(abort),
+            None => return Verdict::Failed(Abort::timeout()),
         }
         let mut running = Box::pin(engine.clone().run(job.clone()));
         let mut until = None;
         // The round finds out only while it runs how large it is.
-        while until < Some(deadline + job.extra_time()) {
-            if let Ok(verdict) = timeout_at(*until.insert(deadline + job.extra_time()), &mut running).await {
-                return verdict;
+        while until < Some(times.deadline + job.extra_time()) {
+            let limited = timeout_at(*until.insert(times.deadline + job.extra_time()), &mut running);
+            match watch(link, times, limited).await {
+                Some(Ok(verdict)) => return verdict,
+                Some(Err(_)) => {}
+                None => break,
             }
         }
         if !job.abandon() {
             return Verdict::Failed(Abort::timeout());
         }
+        let deadline = match job.stake() {
+            Stake::Removal => None,
+            // The commit may have begun just now, at the end of an outage.
+            Stake::Repetition if times.is_retry => Some(Instant::now() + link.gateway.reply_timeout),
+            // The client must get an error before its own timeout, or it could resend to another gateway.
+            Stake::Repetition => Some(times.deadline),
+            Stake::Reply | Stake::Nothing => Some(times.began + link.gateway.patience),
+        };
+        if let Some(verdict) = Box::pin(outcome::wait(engine, job, link, &mut running, deadline)).await {
+            return verdict;
+        }
         self.last_commit = LastCommit::Pending(tokio::spawn(running));
-        Verdict::Failed(Abort::Unknown("the cluster hasn't confirmed it yet".to_owned()))
+        outcome::unconfirmed()
     }
 
     /// Returns the number of units that got a reply.
@@ -174,5 +276,16 @@ impl Pipeline {
                 job.units.len()
             }
         }
+    }
+}
+
+/// Runs a step of an attempt. Returns `None` if the client no longer waits.
+///
+/// A client may send its commands and close at once. As in Redis, they still run, so the first attempt ignores that.
+async fn watch<F: Future>(link: &mut Link, times: Times, work: F) -> Option<F::Output> {
+    if times.is_retry {
+        Box::pin(link.while_present(work)).await
+    } else {
+        Some(link.send_during(pin!(work)).await)
     }
 }

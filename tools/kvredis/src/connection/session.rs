@@ -205,14 +205,16 @@ impl Session {
     async fn block(&mut self, command: Command, wait: Wait) -> io::Result<()> {
         self.flush().await?;
         self.link.hold_back().await?;
+        let engine = &self.login_engine();
         let blocked =
-            Blocked { engine: &self.login_engine(), link: &mut self.link, pipeline: &mut self.pipeline };
+            Blocked { engine, link: &mut self.link, pipeline: &mut self.pipeline, began: Instant::now() };
         match blocked.run(command.clone(), wait).await {
             Ok((reply, receipt)) => {
                 self.link.count_write(&[command], &reply);
                 self.link.break_after_drop().await?;
                 self.answer(reply);
                 self.keep(receipt);
+                self.pipeline.is_failing |= self.link.has_left;
             }
             Err(Interruption::Abort(abort)) => {
                 self.pipeline.on_abort(&abort);
@@ -291,19 +293,26 @@ impl Session {
     async fn execute_in_view(&mut self, command: &Command) -> Outcome {
         let engine = self.engine().await?;
         let mut view = View::new(&engine.user, &self.link.peer, self.link.peer.state.lock().database);
+        let began = Instant::now();
         if let Run::Scan(kind) = command.spec.run {
             self.admit().await?;
             if let scans::Kind::Flush { all } = kind {
                 return scans::flush(&view, &command.args, all).await;
             }
         }
-        let reply = engine.scripts.run(command, &mut view, engine.scripts.kills()).await?;
+        let reply = loop {
+            match engine.scripts.run(command, &mut view, engine.scripts.kills()).await {
+                Err(Abort::TryAgain(_))
+                    if self.pipeline.may_retry(&engine.user, &mut self.link, began).await => {}
+                result => break result?,
+            }
+        };
         self.link.peer.state.lock().database = view.database;
         Ok(reply)
     }
 
     async fn admit(&mut self) -> Result<(), Abort> {
-        self.pipeline.admit(Instant::now() + self.link.gateway.reply_timeout).await
+        self.pipeline.admit_patiently(&self.login_engine().user, &mut self.link).await
     }
 
     async fn log_in(&mut self, name: &[u8], token: Option<&[u8]>) -> Result<Arc<Engine>, Abort> {
@@ -396,6 +405,7 @@ impl Session {
     }
 
     async fn read_stamps(&mut self, names: &[Bytes]) -> Result<Vec<(Vec<u8>, Stamp)>, Abort> {
+        let began = Instant::now();
         self.admit().await?;
         let user = &self.engine().await?.user;
         let database = self.link.peer.state.lock().database;
@@ -403,7 +413,12 @@ impl Session {
             return Err(Abort::too_many_keys());
         }
         let keys: Vec<_> = names.iter().map(|name| user.key(database, name)).collect();
-        let stamps = Stamp::read(user, &keys).await?;
+        let stamps = loop {
+            match Stamp::read(user, &keys).await {
+                Err(Abort::TryAgain(_)) if self.pipeline.may_retry(user, &mut self.link, began).await => {}
+                result => break result?,
+            }
+        };
         Ok(keys.into_iter().zip(stamps).collect())
     }
 

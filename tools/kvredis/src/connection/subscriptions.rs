@@ -6,8 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use super::blocking::{Interruption, RETRY_PAUSE};
+use super::blocking::Interruption;
 use super::link::Link;
+use super::pipeline::RETRY_PAUSE;
 use crate::abort::Abort;
 use crate::bus::{Bus, Mailbox, Scope};
 use crate::commands::args::channel;

@@ -68,7 +68,8 @@ impl Plan {
             // A round may do without a large transaction, because it compares versions instead of returning values.
             if error.is_old_release() { Abort::Refused(error.message) } else { user.on_error(error) }
         };
-        match self.send(user, job.requests() == 1).await.map_err(to_abort) {
+        let sent = client::resolve_writes(job.retry_time(user), self.send(user, job.requests() == 1));
+        match sent.await.map_err(to_abort) {
             Ok(results) => Some(Verdict::Done(self.replies(job, results), job.database)),
             Err(Abort::Refused(_)) => {
                 job.undo_commit();

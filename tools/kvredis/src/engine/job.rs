@@ -9,14 +9,20 @@ use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::abort::Abort;
+use crate::commands::stake::Stake;
 use crate::commands::{Command, Run};
 use crate::extra_time::{self, ExtraTime};
 use crate::layout;
 use crate::peer::Peer;
 use crate::pressure::{Limit, Need, Shortage};
 use crate::resp::Reply;
+use crate::user::User;
 use crate::view::{Attempt, Growth, Stamp};
 use crate::volume::Volume;
+
+/// Maximum time for which the gateway retries a commit whose reply may be the only copy of removed data. It ends only so
+/// that a lost cluster doesn't keep the connections of departed clients forever.
+const REMOVAL_RETRY_MAX: Duration = Duration::from_secs(600);
 
 /// A request with one reply.
 #[derive(Clone)]
@@ -107,6 +113,47 @@ impl Job {
             attempt: Attempt::default(),
             progress: Mutex::default(),
         }
+    }
+
+    /// The same commands, for another attempt.
+    pub(crate) fn again(&self) -> Job {
+        Job {
+            units: self.units.clone(),
+            peer: self.peer.clone(),
+            watched: self.watched.clone(),
+            progress: Mutex::default(),
+            ..*self
+        }
+    }
+
+    /// Whether a client on the same machine has sent the same commands. After `WATCH`, clients start over instead.
+    pub(super) fn repeats(&self, earlier: &Job) -> bool {
+        let is_same = |(a, b): (&Unit, &Unit)| match (a, b) {
+            (Unit::Answered(a), Unit::Answered(b)) => a == b,
+            (Unit::Single(a), Unit::Single(b)) => a == b,
+            (Unit::Exec(a), Unit::Exec(b)) => a == b,
+            (Unit::Answered(_) | Unit::Single(_) | Unit::Exec(_), _) => false,
+        };
+        self.peer.address.ip() == earlier.peer.address.ip()
+            && self.database == earlier.database
+            && self.watched.is_none()
+            && earlier.watched.is_none()
+            && self.units.len() == earlier.units.len()
+            && self.units.iter().zip(&earlier.units).all(is_same)
+    }
+
+    pub(crate) fn stake(&self) -> Stake {
+        match Stake::of(self.commands()) {
+            // A second run would find its watched keys changed.
+            Stake::Repetition if self.watched_by_exec().is_some() => Stake::Reply,
+            stake => stake,
+        }
+    }
+
+    /// The time beyond `--timeout` for which its commit is retried while the outcome is unknown.
+    pub(super) fn retry_time(&self, user: &User) -> Duration {
+        let total = if self.stake() == Stake::Removal { REMOVAL_RETRY_MAX } else { user.gateway.patience };
+        total.saturating_sub(user.timeout)
     }
 
     pub(super) fn commands(&self) -> impl Iterator<Item = &Command> {

@@ -6,6 +6,7 @@
 
 mod direct;
 mod job;
+mod orphans;
 mod queue;
 mod round;
 mod turn;
@@ -26,6 +27,7 @@ use crate::user::User;
 use crate::view::Shortcuts;
 use direct::Plan;
 pub(crate) use job::{Job, Unit, Verdict, Watched};
+use orphans::Orphans;
 use queue::{Batch, Queue};
 use round::Round;
 use turn::{Claim, Turn};
@@ -53,6 +55,7 @@ type Waiter = (Arc<Job>, oneshot::Sender<Verdict>);
 pub(crate) struct Engine {
     pub(crate) user: Arc<User>,
     pub(crate) scripts: Scripts,
+    pub(crate) orphans: Orphans,
     queue: Mutex<Queue<Waiter>>,
     turn: Arc<Turn>,
 }
@@ -60,7 +63,13 @@ pub(crate) struct Engine {
 impl Engine {
     pub(crate) fn new(user: User) -> Engine {
         let turn = Arc::new(Turn::new(user.client.clone(), layout::turn_key(&user.root)));
-        Engine { turn, user: Arc::new(user), scripts: Scripts::default(), queue: Mutex::new(Queue::new()) }
+        Engine {
+            turn,
+            user: Arc::new(user),
+            scripts: Scripts::default(),
+            orphans: Orphans::default(),
+            queue: Mutex::new(Queue::new()),
+        }
     }
 
     /// If the store is full, it tries again when the evictor or the sweeper has made room.

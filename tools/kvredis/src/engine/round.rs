@@ -148,7 +148,8 @@ impl<'a> Round<'a> {
         if self.view.has_changes() && !jobs.iter().all(|job| job.begin_commit()) {
             return Err(Abort::Conflict);
         }
-        commit.send(is_merged).await?;
+        let retry_time = jobs.iter().map(|job| job.retry_time(&self.engine.user)).max().unwrap_or_default();
+        client::resolve_writes(retry_time, commit.send(is_merged)).await?;
         Ok(verdicts)
     }
 

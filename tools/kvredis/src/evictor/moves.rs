@@ -6,8 +6,8 @@ use std::time::Duration;
 use client::{Error, GroupId, v1};
 use tokio::time::{Instant, sleep};
 
-use crate::health::{INTERVAL, REFUSED_PAUSE, memory_of, usage_of_nodes};
-use crate::logins::{Background, Logins, is_refusal};
+use crate::health::{INTERVAL, memory_of, usage_of_nodes};
+use crate::logins::{Background, Logins, REFUSED_PAUSE, is_refusal};
 use crate::pressure::Need;
 use crate::user::User;
 

@@ -5,7 +5,9 @@
 mod costs;
 mod faults;
 mod full;
+mod pauses;
 mod shortcuts;
+mod strangers;
 mod timing;
 mod tokens;
 
@@ -61,9 +63,9 @@ impl TestGateway {
             options,
             renewal: None,
             consistency: Consistency::Linearizable,
-            shares_credentials: false,
+            shares_credentials: flags.contains("--share-credentials"),
             root: ROOT.to_owned(),
-            user_roots: Vec::new(),
+            user_roots: vec![("app".to_owned(), ROOT.to_owned())],
         };
         let logins = Arc::new(Logins::new(Arc::new(cli.gateway()), upstream));
         // No health check runs here, so rounds also predict during the outage of one group.
@@ -159,6 +161,10 @@ impl Connection {
         }
         assert_eq!(self.call(commands).await, Some(expected), "{commands}");
     }
+}
+
+fn is_error(reply: &Option<Reply>, code: &str) -> bool {
+    matches!(reply, Some(Reply::Error(text)) if text.starts_with(code.as_bytes()))
 }
 
 /// All strings in a reply that are numbers.

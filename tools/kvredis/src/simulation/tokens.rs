@@ -14,10 +14,10 @@ async fn idle_logins_expire_except_one_for_the_sweeper() {
     let mut gateway = TestGateway::start(&cluster, "");
     gateway.tasks.spawn(gateway.logins.clone().expire(IDLE_MAX));
     let mut connection = gateway.connect();
-    connection.call("AUTH connected").await;
+    connection.call("AUTH app connected").await;
     let mut engines = Vec::new();
     for token in ["connected", "older", "newer"] {
-        let engine = gateway.logins.log_in(b"", Some(token.as_bytes())).await.unwrap();
+        let engine = gateway.logins.log_in(b"app", Some(token.as_bytes())).await.unwrap();
         engines.push(Arc::downgrade(&engine));
         sleep(IDLE_MAX / 10).await;
     }
