@@ -41,6 +41,14 @@ impl Mirror {
         self
     }
 
+    /// Adds a line after the first occurrence of a text in the file.
+    #[must_use]
+    pub fn with_line(self, after: &str, line: &str) -> Mirror {
+        let text = self.read("mirror.toml").replacen(after, &format!("{after}\n{line}"), 1);
+        fs::write(self.dir.path().join("mirror.toml"), text).expect("the directory is writable");
+        self
+    }
+
     /// Uses the `kvmirror` in this directory instead of that of this build.
     #[must_use]
     pub fn with_programs(self, programs: &Path) -> Mirror {

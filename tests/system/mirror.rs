@@ -119,6 +119,49 @@ fn a_failover_overrides_an_earlier_one_of_which_it_learns_late() {
 }
 
 #[test]
+fn only_a_failover_or_the_operators_word_gives_data_to_a_less_protected_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let token = dir.path().join("token").display().to_string();
+    let hash = tests::stdout(&mut tests::kvctl_command(&["token", "create", &token]));
+    let with_users = |name: &str, more: &str| {
+        let file = dir.path().join(name);
+        fs::write(
+            &file,
+            format!("users.admin = {{ roles = ['admin'], tokens = [{:?}] }}\n{more}", hash.trim()),
+        )
+        .unwrap();
+        let mut nodes = Nodes::plan(Plan::new(1).with(&format!("--auth.file={}", file.display())));
+        nodes.start_all();
+        kvctl(&nodes.endpoints(), &["--token-file", &token, "scan", ""]);
+        nodes
+    };
+    let with_tokens = |source: &Nodes, target: &Nodes| {
+        let line = format!("token_file = {token:?}");
+        between(source, target).with_line("[source]", &line).with_line("[target]", &line)
+    };
+    let source = with_users("closed", "");
+    let public = with_users("public", "roles.all.read = ['']\nusers.anonymous.roles = ['all']");
+    let open = single();
+    for target in [&public, &open] {
+        let mirror = with_tokens(&source, target);
+        let said = mirror.refused("run", "LESS_PROTECTED");
+        assert!(said.contains("allow_less_protection = true"), "{said}");
+        assert_eq!(mirror.roles(), ["unpaired"; 2]);
+    }
+
+    drop(with_tokens(&source, &open).with_line("'30s'", "allow_less_protection = true").start());
+    let mirror = with_tokens(&source, &open);
+    for line in ["run", "verify", "switchover --to target"] {
+        mirror.refused(line, "LESS_PROTECTED");
+    }
+    mirror.ok("failover --to target --accept-loss");
+    mirror.ok("rejoin --lost lost.jsonl");
+    mirror.switch_to("source");
+    mirror.ok("failover --to source --accept-loss");
+    mirror.refused("rejoin --lost lost.jsonl", "LESS_PROTECTED");
+}
+
+#[test]
 fn the_secondary_does_not_hide_that_the_primary_rejects_a_token() {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str, text: &str| {

@@ -31,6 +31,22 @@ pub enum Refusal {
     Deposed(Side),
     #[error("no cluster that answers is the primary")]
     NoPrimary,
+    #[error("{0} would protect the data less than {other} does: {1}", other = .0.other())]
+    Unprotected(Side, Protection),
+}
+
+/// A protection that one cluster has, and the other lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Protection {
+    #[error("it lets callers without credentials do more")]
+    Credentials,
+    #[error("it has no access file, so every client that it admits is an administrator")]
+    Roles,
+    #[error("its tls.peers isn't \"require\", so it admits nodes without credentials")]
+    PeerTls,
+    #[error("its tls.clients isn't \"require\", so credentials and data may travel in plain text")]
+    ClientTls,
 }
 
 /// The failure of a command.

@@ -13,6 +13,11 @@ pub trait Environment: Send + Sync {
     /// The options for a new connection to a cluster.
     fn options(&self, side: Side) -> ClientOptions;
 
+    /// Whether the operator lets the secondary protect the data less than the primary does.
+    fn allows_less_protection(&self) -> bool {
+        false
+    }
+
     /// The wall-clock time, in ms since 1970.
     fn now_ms(&self) -> u64;
 

@@ -8,7 +8,8 @@
 //! - [`cluster_snapshot`], [`round`], [`comparison`] and [`lost`] read a snapshot of the primary, and find what
 //!   differs from it.
 //! - `cluster` has the calls to one cluster, and `session` executes steps under one ballot.
-//! - `settings` compares what a mirror doesn't copy, such as tenants and users.
+//! - `settings` compares what a mirror doesn't copy, such as tenants and users. `protection` keeps data from a
+//!   cluster that protects it less.
 //! - [`Mirror`] has the commands. It waits for other processes, and begins a new session after a failure.
 
 #[cfg(feature = "network")]
@@ -22,6 +23,8 @@ pub mod lost;
 #[cfg(feature = "network")]
 mod mirror;
 pub mod plan;
+#[cfg(feature = "network")]
+mod protection;
 pub mod round;
 #[cfg(feature = "network")]
 mod session;
@@ -30,7 +33,7 @@ mod settings;
 
 #[cfg(feature = "network")]
 pub use cluster::Survey;
-pub use error::{Error, Refusal};
+pub use error::{Error, Protection, Refusal};
 #[cfg(feature = "network")]
 pub use event::{Environment, Event};
 #[cfg(feature = "network")]

@@ -107,6 +107,8 @@ impl Mirror {
             };
             match error {
                 Error::Refused(Refusal::Deposed(_)) => {}
+                // The operator may be securing one cluster after the other.
+                Error::Refused(Refusal::Unprotected(..)) if self.has_begun() || self.other.is_some() => {}
                 Error::Refused(_) => return Err(error),
                 _ if !error.is_temporary() && !self.has_begun() && self.other.is_none() => return Err(error),
                 _ => {}
@@ -299,6 +301,7 @@ impl Mirror {
             _ if priority == Priority::Verify && !view.has_copy() => return Err(Refusal::NoCopy.into()),
             _ => {}
         }
+        let sender = sender(&view, goal);
         let session = Arc::new(Session {
             env: self.env.clone(),
             clusters,
@@ -307,7 +310,11 @@ impl Mirror {
             log_time: AtomicU64::new(0),
             snapshots: Mutex::default(),
             bad_base: self.bad_base,
+            protected: Mutex::default(),
         });
+        if let Some(sender) = sender {
+            session.check_protection(sender).await?;
+        }
         self.session = Some(session.clone());
         Ok(session)
     }
@@ -386,6 +393,17 @@ impl Connection {
         let survey = cluster.survey(deadline).await;
         self.works = survey.error.is_none();
         survey
+    }
+}
+
+/// The cluster whose data a command is about to copy. A failover copies nothing, so it works in any emergency, and so
+/// does the end of an interrupted switchover, which has no primary.
+fn sender(view: &View, goal: Goal) -> Option<Side> {
+    match goal {
+        Goal::Start if view.all().any(|state| state.role == Role::Unpaired) => Some(Side::Source),
+        Goal::Start | Goal::Rejoin => view.primary(),
+        Goal::Switchover(to, _) => view.primary().filter(|primary| *primary != to),
+        Goal::Failover(_) | Goal::Settle | Goal::Remove => None,
     }
 }
 

@@ -21,12 +21,15 @@ use crate::error::{Error, Refusal};
 use crate::event::{Environment, Event};
 use crate::lost::{self, LostKeys};
 use crate::plan::{Goal, Step, View};
+use crate::protection;
 use crate::round::{Secondary, Totals, Transfer, next_differences};
 
 /// Interval between two heartbeats.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
 /// Interval between requests to keep the snapshots of a long round.
 const KEEP_INTERVAL: Duration = Duration::from_millis(CLUSTER_SNAPSHOT_KEEP_MS / 6);
+/// Interval between two comparisons of the clusters' protection, which a reload of their nodes can change.
+const PROTECTION_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of steps towards a goal. A switchover takes five.
 const STEPS_MAX: usize = 50;
 /// Maximum number of rounds before a switchover, of which one must be quick.
@@ -47,6 +50,8 @@ pub(crate) struct Session {
     pub(crate) snapshots: Mutex<[[Option<ClusterSnapshotId>; 2]; 2]>,
     /// A base from which a wrong round was computed.
     pub(crate) bad_base: Option<ClusterSnapshotId>,
+    /// The primary whose data the other cluster was last found to protect, and when.
+    pub(crate) protected: Mutex<Option<(Side, Instant)>>,
 }
 
 /// The result of comparing all records of the two clusters.
@@ -96,9 +101,25 @@ impl Session {
         Err(Error::Outdated)
     }
 
+    /// Checks that the other cluster may get the data of `primary`.
+    pub(crate) async fn check_protection(&self, primary: Side) -> Result<(), Error> {
+        let is_known = self
+            .protected
+            .lock()
+            .is_some_and(|(side, at)| side == primary && at.elapsed() < PROTECTION_INTERVAL);
+        if is_known || self.env.allows_less_protection() {
+            return Ok(());
+        }
+        let access = |side| Ok::<_, Error>((&self.cluster(side)?.client, self.env.options(side)));
+        protection::check(primary, [access(Side::Source)?, access(Side::Target)?]).await?;
+        *self.protected.lock() = Some((primary, Instant::now()));
+        Ok(())
+    }
+
     /// Stages and installs a round. Returns its snapshot.
     pub(crate) async fn round(&self) -> Result<ClusterSnapshot<'_, Cluster>, Error> {
         let from = self.reach(Goal::Settle).await?;
+        self.check_protection(from).await?;
         let began = Instant::now();
         let (snapshot, totals) = self.stage(from).await?;
         self.reach(Goal::Settle).await?;

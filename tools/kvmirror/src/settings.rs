@@ -1,10 +1,10 @@
 //! Compares the settings that a mirror doesn't copy, but that clients notice after a switchover.
 
-use std::collections::BTreeSet;
-
-use client::v1::{SecurityStatus, StatusRequest, Tenant, TlsMode, WhoAmIRequest};
+use client::v1::{SecurityStatus, Tenant, TlsMode};
 use client::{Client, ClientOptions};
 use kvstore::mirror::Side;
+
+use crate::protection::{NodeSecurity, read_nodes};
 
 /// The settings of one cluster.
 #[derive(Clone, Debug, Default)]
@@ -42,19 +42,8 @@ impl Settings {
     /// Reads the settings of a cluster.
     pub(crate) async fn read(client: &Client, options: &ClientOptions) -> Result<Settings, client::Error> {
         let tenants = client.shardmaster().tenants(false).await?.tenants;
-        let read = async |endpoint: &String| {
-            let mut node = client::admin(endpoint, options.timeout, &options.access).await.ok()?;
-            let status = node.status(StatusRequest {}).await.ok()?.into_inner();
-            let user = node.who_am_i(WhoAmIRequest {}).await.ok();
-            Some((status.security.unwrap_or_default(), user.map(|user| user.get_ref().access_control)))
-        };
-        let routing = client.routing().await;
-        let members = routing.groups.iter().flat_map(|group| &group.members).map(|member| &member.address);
-        let addresses: BTreeSet<&String> = options.endpoints.iter().chain(members).collect();
-        let reads = addresses.into_iter().map(|address| Box::pin(async { read(address).await.ok_or(()) }));
-        let Ok(((security, controls_access), _)) = futures_util::future::select_ok(reads).await else {
-            return Err(crate::cluster::no_answer("no node reports its status"));
-        };
+        let NodeSecurity { status: security, controls_access, .. } =
+            read_nodes(client, options).await?.swap_remove(0);
         Ok(Settings { tenants, security, controls_access })
     }
 

@@ -20,6 +20,8 @@ struct File {
     interval: Option<String>,
     timeout: Option<String>,
     metrics: Option<String>,
+    #[serde(default, alias = "allow-less-protection")]
+    allow_less_protection: bool,
     source: Section,
     target: Section,
     consul: Option<ConsulSection>,
@@ -53,6 +55,7 @@ pub(crate) struct Config {
     pub(crate) interval: Duration,
     timeout: Duration,
     pub(crate) metrics: Option<String>,
+    pub(crate) allows_less_protection: bool,
     /// The agent, and the name of the cluster under which the process registers.
     pub(crate) consul: Option<(Agent, String)>,
     clusters: [Cluster; 2],
@@ -84,6 +87,7 @@ impl Config {
             interval: time("interval", file.interval.as_deref().unwrap_or("1s"))?,
             timeout: time("timeout", file.timeout.as_deref().unwrap_or("5s"))?,
             metrics: file.metrics.map(|text| address("metrics", &text)).transpose()?,
+            allows_less_protection: file.allow_less_protection,
             consul: file.consul.map(|section| section.read(folder)).transpose()?,
             clusters: [source, target],
         })

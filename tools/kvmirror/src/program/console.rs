@@ -130,6 +130,10 @@ impl State {
 }
 
 impl Environment for Console {
+    fn allows_less_protection(&self) -> bool {
+        self.config.allows_less_protection
+    }
+
     fn options(&self, side: Side) -> ClientOptions {
         self.config.options(side)
     }

@@ -36,6 +36,7 @@ fn code(refusal: Refusal) -> &'static str {
         Refusal::NoCopy => "NO_COPY",
         Refusal::Deposed(_) => "DEPOSED",
         Refusal::NoPrimary => "NOT_PRIMARY",
+        Refusal::Unprotected(..) => "LESS_PROTECTED",
     }
 }
 
@@ -64,6 +65,10 @@ pub(crate) fn hint(error: &Error, file: &str) -> Option<String> {
         Error::Refused(Refusal::NoPrimary) => {
             "repeat an unfinished switchover; if the primary is lost, fail over first".into()
         }
+        Error::Refused(Refusal::Unprotected(side, _)) => format!(
+            "give {side} the TLS and auth settings of {}, or add `allow_less_protection = true` at the top of {file}",
+            side.other()
+        ),
         Error::TooSlow(_) => "try again with fewer writes, or with a longer --max-pause".into(),
         Error::Call(side, cause) => match cause.kind {
             ErrorKind::Precondition => "all nodes of both clusters need release 0.3.0 or later; upgrade, start or remove that node".into(),

@@ -195,6 +195,11 @@ impl Operator {
 }
 
 impl Environment for Operator {
+    /// Simulated nodes have neither TLS nor users.
+    fn allows_less_protection(&self) -> bool {
+        true
+    }
+
     fn options(&self, side: Side) -> ClientOptions {
         ClientOptions { seed: Some(self.below(u64::MAX)), ..self.options[side as usize].clone() }
     }
