@@ -7,7 +7,7 @@ from harness import DEPLOY, query, total, until, wrong_panels
 SETTINGS = """
     consul.address = "127.0.0.1:8500"
     limits.state = "16MiB"
-    tls = { cert = "certs/NODE.pem", key = "certs/NODE.key", ca = "certs/ca.pem", peers = "require", clients = "off" }
+    tls = { cert = "certs/NODE.pem", key = "certs/NODE.key", ca = "certs/ca.pem", clients = "off", http = "off" }
 """
 
 

@@ -7,6 +7,7 @@ import yaml
 from harness import DEPLOY, ZONES, query, total, until, values
 
 VERDICTS = 'ALERTS{alertstate="firing", alertname=~"Synod(.*Unreachable|RouteBad|ProcessUnresponsive)"}'
+OPEN_PORTS = 'tls = { peers = "off", clients = "off", http = "off" }'
 NOBODY = "setpriv --reuid 65534 --regid 65534 --clear-groups --bounding-set -all --no-new-privs --reset-env"
 
 
@@ -40,7 +41,7 @@ def start_zones(site):
         site.run(f"ip netns exec n{n} sysctl net.core.somaxconn=32")
         if n == 1:
             site.run(f"ip netns exec m{n} sysctl 'net.ipv4.ping_group_range=65534 65534'")
-        site.configure(n, host=lambda node: f"10.{node}.1.2")
+        site.configure(n, OPEN_PORTS, host=lambda node: f"10.{node}.1.2")
         site.start(f"n{n}", f"ip netns exec n{n} kvserver --config n{n}.toml")
         options = f"-e 10.1.1.2:7101 --zone {ZONES[n]} --listen 0.0.0.0:7401 {monitors}"
         site.start(f"m{n}", f"ip netns exec m{n} {NOBODY} {kvmon} run {options}")

@@ -16,6 +16,7 @@ mod credentials;
 mod divergence;
 mod embedded;
 mod endurance;
+mod exposure;
 mod forwarded_port;
 mod full_store;
 mod guarantees;

@@ -30,7 +30,7 @@ fn an_expired_certificate_fails_the_check_and_the_probe_and_is_logged() {
     let mut nodes = Nodes::plan(Plan::new(1));
     let file = nodes.dir().join("n1/node.toml");
     let config = fs::read_to_string(&file).unwrap();
-    fs::write(&file, format!("{config}[tls]\ncert = {cert:?}\nkey = {key:?}\n")).unwrap();
+    fs::write(&file, format!("{config}[tls]\ncert = {cert:?}\nkey = {key:?}\npeers = 'off'\n")).unwrap();
     let mut check = Command::new(tests::binaries().join("kvserver"));
     let checked = check.args(["config", "check"]).arg(&file).output().unwrap();
     let message = String::from_utf8_lossy(&checked.stderr);

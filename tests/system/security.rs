@@ -241,7 +241,7 @@ fn tls_authenticates_both_sides() {
     let (strange_cert, strange_key) = theirs.sign("stranger", &["stranger"]);
     let ca = ours.ca();
     let strange_ca = theirs.ca();
-    let node = Node::start(ip, &["--tls.cert", &cert, "--tls.key", &key]);
+    let node = Node::start(ip, &["--tls.cert", &cert, "--tls.key", &key, "--tls.peers=off"]);
     node.ok(&["--cacert", &ca, "put", "k", "v"]);
     assert_eq!(node.ok(&["--cacert", &ca, "-o", "raw", "get", "k"]), "v");
     node.ok(&["--cacert", &ca, "status"]);
@@ -255,7 +255,10 @@ fn tls_authenticates_both_sides() {
     drop(node);
 
     let mutual = ["--tls.cert", &cert, "--tls.key", &key, "--tls.client_ca", &ca];
-    let node = Node::start(ip, &mutual);
+    let node = Node::start(ip, &[&mutual[..], &["--tls.peers=off", "--tls.http=off"]].concat());
+    assert!(node.page("/metrics", "").starts_with("HTTP/1.1 200"));
+    let events = node.page("/api/v1/events", "");
+    assert!(events.starts_with("HTTP/1.1 401"), "key names need what the client port needs: {events}");
     let mine = ["--cacert", &ca, "--cert", &my_cert, "--key", &my_key];
     node.ok(&[&mine[..], &["put", "k", "v"]].concat());
     assert_eq!(node.ok(&[&mine[..], &["-o", "raw", "get", "k"]].concat()), "v");
@@ -283,8 +286,9 @@ fn files_that_cant_be_used_are_a_mistake_of_configuration() {
         assert_eq!(output.status.code(), Some(2), "{arguments:?}: {}", stderr(&output));
     }
     let mut kvserver = Command::new(tests::binaries().join("kvserver"));
-    let node = ["--node", "1", "--data-dir", "d", "--nodes.0.id", "1", "--nodes.0.client", "h:1"];
-    let more = ["--nodes.0.peer", "h:2", "--nodes.0.http", "h:3", "--auth.token_file", missing];
+    let node = ["--node", "1", "--data-dir", "d", "--nodes.0.id", "1", "--nodes.0.client", "localhost:1"];
+    let more =
+        ["--nodes.0.peer", "localhost:2", "--nodes.0.http", "localhost:3", "--auth.token_file", missing];
     let output = kvserver.args(node).args(more).output().unwrap();
     assert_eq!(output.status.code(), Some(2), "{}", stderr(&output));
     assert!(

@@ -1,13 +1,13 @@
-//! Makes files durable, and replaces small files atomically.
+//! Makes files durable and private, and replaces small files atomically.
 //!
 //! Network file systems lack some calls. A missing call is no failure, but a call that fails is. A failed sync
 //! is never retried: the system may have dropped the data, and would report success the second time.
 
 use std::ffi::OsString;
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
@@ -54,6 +54,25 @@ pub fn create_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     sync(file.as_file())?;
     file.persist_noclobber(path)?;
     sync_name(path)
+}
+
+/// Creates a directory and its missing parents, which only their owner can enter.
+pub fn create_private_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// Creates a temporary directory that only its owner can enter.
+pub fn temporary_dir(prefix: &str) -> io::Result<tempfile::TempDir> {
+    tempfile::Builder::new().prefix(prefix).permissions(Permissions::from_mode(0o700)).tempdir()
+}
+
+/// Opens or creates a log for appending. Only its owner can read it, even if others could before.
+pub fn open_log(path: &Path) -> io::Result<File> {
+    let file = File::options().create(true).append(true).mode(0o600).open(path)?;
+    if file.metadata()?.is_file() {
+        ignore_unsupported(file.set_permissions(Permissions::from_mode(0o600)))?;
+    }
+    Ok(file)
 }
 
 /// Returns the path that a chain of symbolic links ends at. No file needs to exist there.
@@ -106,7 +125,7 @@ pub enum FileLock {
 
 /// Opens or creates a file that exists only to be locked. If it is a link, its target keeps its contents.
 pub fn open_lock(path: &Path) -> io::Result<File> {
-    File::options().write(true).create(true).truncate(false).open(path)
+    File::options().write(true).create(true).truncate(false).mode(0o600).open(path)
 }
 
 /// Tries to lock a file, without waiting.
@@ -140,7 +159,7 @@ fn directory_of(path: &Path) -> &Path {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _, symlink};
+    use std::os::unix::fs::{FileTypeExt as _, symlink};
 
     use super::*;
 

@@ -16,8 +16,8 @@ use tonic::service::Routes;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use crate::config::Config;
 use crate::config::program::Program;
+use crate::config::{Config, exposure};
 use crate::consul;
 use crate::lifecycle::{Lifecycle, Phase};
 use crate::ports::client_port::Services;
@@ -97,6 +97,10 @@ impl Starting {
     pub async fn new(env: Env, config: &Config) -> Result<Starting, HostError> {
         let wrong = |(key, reason)| HostError::Config(key, reason);
         config.validate().map_err(wrong)?;
+        // No stranger reaches a simulated machine.
+        if env.platform().is_none() {
+            exposure::check(config).map_err(wrong)?;
+        }
         let sources = config.security().read().map_err(wrong)?;
         let security = Security::new(Loaded::new(sources, env.unix_ms() / 1000).map_err(wrong)?);
         let env = env.with_transport(Arc::new(PeerTransport::new(security.clone())));
@@ -106,6 +110,9 @@ impl Starting {
             return Ok(Starting { env, security, client_addr, http_addr, bound: None });
         }
         let bound = Bound::new(config).await?;
+        exposure::record_defaults(config).map_err(|error| {
+            wrong(("data_dir".to_owned(), format!("{}: {error}", config.data_dir.display())))
+        })?;
         let startup = Startup::serve(&bound.http.0)
             .map_err(|error| listen_error("listen.http", &config.listen.http, error))?;
         Ok(Starting {

@@ -20,7 +20,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::config::layers::{Layers, Origin};
 use crate::config::program::Program;
-use crate::config::{Config, ConfigError, addresses, hold};
+use crate::config::{Config, ConfigError, addresses, exposure, hold};
 use crate::exit::Exit;
 use crate::log_output::LogOutput;
 use crate::ports::connections::raise_descriptors;
@@ -83,13 +83,12 @@ pub fn print(text: &str) -> ExitCode {
     }
 }
 
-/// Reports the errors and the unsafe settings in a configuration file.
-pub fn check(program: Program, file: &Path) -> ExitCode {
-    let origin = Origin::File(file.display().to_string());
-    let mut layers = Layers::of(program);
-    let checked = layers.file(file).and_then(|()| read(layers, &origin)).and_then(|config| {
-        let wrong = |(key, reason)| ConfigError { origin, key, reason };
-        warnings_of(program, &config).map_err(wrong)
+/// Reports the errors and the unsafe settings of a node with this file, these flags and the variables of this process.
+pub fn check(file: &Path, flags: Layers) -> ExitCode {
+    let program = flags.program();
+    let checked = layers(Some(file), flags).and_then(|(layers, origin)| {
+        let config = read(layers, &origin)?;
+        warnings_of(program, &config).map_err(|(key, reason)| ConfigError { origin, key, reason })
     });
     match checked {
         Ok(warnings) => {
@@ -107,7 +106,9 @@ fn warnings_of(program: Program, config: &Config) -> Result<Vec<String>, (String
     config.check_reachable()?;
     security.check_dates(now_s())?;
     config.consul.token().map_err(|error| ("consul.token_file".to_owned(), error.to_string()))?;
-    Ok([addresses::warnings(config), config.warnings_of(program), security.warnings(now_s())].concat())
+    let assumption = Vec::from_iter(exposure::assumption(config));
+    Ok([assumption, addresses::warnings(config), config.warnings_of(program), security.warnings(now_s())]
+        .concat())
 }
 
 fn load_security(config: &Config) -> Result<Loaded, Invalid> {
@@ -122,6 +123,7 @@ fn now_s() -> u64 {
 fn read(layers: Layers, origin: &Origin) -> Result<Config, ConfigError> {
     let config = Config::from_layers(layers, origin)?;
     let wrong = |(key, reason)| ConfigError { origin: origin.clone(), key, reason };
+    exposure::check(&config).map_err(wrong)?;
     load_security(&config).map_err(wrong).map(|_| config)
 }
 

@@ -10,7 +10,7 @@ use security::settings::{Invalid, Sources};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-use crate::config::{Config, ConfigError};
+use crate::config::{Config, ConfigError, exposure};
 
 /// Time between two checks of the files. A change counts when two checks agree, since a file may be half-written.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -90,6 +90,7 @@ impl Reloader {
         let newer = reread().map_err(|error| ("configuration".to_owned(), error.to_string()))?;
         let (config, needs_restart) = self.config.reloaded(&newer);
         self.needs_restart = needs_restart;
+        exposure::check(&config)?;
         config.security().read()
     }
 

@@ -2,9 +2,7 @@
 //!
 //! A key is never overwritten, and is written before its certificate. So a run can be repeated after any failure.
 
-use std::fs::DirBuilder;
 use std::net::IpAddr;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -193,7 +191,7 @@ fn is_same_host(a: &str, b: &str) -> bool {
 }
 
 fn create_directory(directory: &Path) -> Result<(), Failure> {
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    let made = durable::create_private_dir(directory);
     made.map_err(|error| Failure::local(files::shown(directory), &error))
 }
 

@@ -72,7 +72,7 @@ pub fn main() -> ExitCode {
         Err(error) => error.exit(),
     };
     match args.command {
-        Some(Command::Config(ConfigCommand::Check { file })) => check(Program::Store, &file),
+        Some(Command::Config(ConfigCommand::Check { file })) => check(&file, flags),
         Some(Command::Salvage(args)) => salvage::run(&args),
         Some(Command::Config(ConfigCommand::Default)) => print(&Config::example().to_toml()),
         None => {

@@ -283,7 +283,7 @@ pub(crate) fn disk_bytes(fs: &dyn Fs, data_dir: &Path) -> u64 {
     read_current(fs, data_dir).ok().flatten().map_or(0, |current| current.disk_bytes())
 }
 
-const PREFIX: &str = "checkpoint-";
+pub(crate) const PREFIX: &str = "checkpoint-";
 
 fn directory(data_dir: &Path, number: u64) -> PathBuf {
     data_dir.join(format!("{PREFIX}{number}"))

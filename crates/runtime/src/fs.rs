@@ -6,11 +6,13 @@
 //! be there after a crash, or missing, or there in part ([`sim::SimFs`] chooses at random). Nothing here
 //! retries a failed sync, because it leaves the kernel's pages in an unknown state, and a later successful
 //! sync says nothing about them.
+//!
+//! Only the user that runs the process can access the files and directories that it creates.
 
 use std::cell::RefCell;
 use std::fs::{OpenOptions, TryLockError};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -18,6 +20,7 @@ use rustix::io::Errno;
 
 use crate::system;
 
+pub(crate) mod private;
 pub mod read_only;
 pub mod sim;
 
@@ -30,6 +33,10 @@ pub const SECTOR_BYTES: usize = 512;
 /// sector may be lost, including data that was synced long ago. So data that must be kept must not share a
 /// physical sector with data that is written later, unless each write covers the whole sector.
 pub const PHYSICAL_SECTOR_BYTES: usize = 4096;
+
+/// Permissions of a new file, and of a new directory.
+const FILE_MODE: u32 = 0o600;
+pub(crate) const DIR_MODE: u32 = 0o700;
 
 /// Zeros are written in pieces of this size, and each piece is synced. A concurrent sync of the log then
 /// waits for one piece at most.
@@ -155,6 +162,15 @@ pub trait Fs: Send + Sync {
     /// # Errors
     /// `WouldBlock` if this process or another one holds the lock.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FsLock>>;
+
+    /// Keeps other users from the entries of a directory whose names are the caller's own, and from their contents. A
+    /// file system without users does nothing.
+    ///
+    /// # Errors
+    /// `PermissionDenied` if other users can still access one, or another error of the operating system.
+    fn make_private(&self, _dir: &Path, _is_own: fn(&str) -> bool) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Overwrites a part of a file. Also rewrites the rest of the physical sectors in which the bytes start and
@@ -366,12 +382,11 @@ fn make_dir(dir: &Path, mode: u32) -> io::Result<()> {
 
 impl Fs for RealFs {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        // Only the user that runs the process may read the stored data.
-        make_dir(dir, 0o700)
+        make_dir(dir, DIR_MODE)
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn FsFile>> {
-        RealFile::open(OpenOptions::new().read(true).write(true).create_new(true), path)
+        RealFile::open(OpenOptions::new().read(true).write(true).create_new(true).mode(FILE_MODE), path)
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn FsFile>> {
@@ -413,12 +428,22 @@ impl Fs for RealFs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FsLock>> {
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(FILE_MODE)
+            .open(path)?;
         match file.try_lock() {
             Ok(()) => Ok(Box::new(RealLock(file))),
             Err(TryLockError::WouldBlock) => Err(ErrorKind::WouldBlock.into()),
             Err(TryLockError::Error(error)) => Err(lock_error(error)),
         }
+    }
+
+    fn make_private(&self, dir: &Path, is_own: fn(&str) -> bool) -> io::Result<()> {
+        private::restrict_own(dir, is_own)
     }
 }
 

@@ -32,6 +32,11 @@ const PREPARED: [(Formats, FileFormat); 2] = [
 /// The newest formats that a directory without a mark may contain.
 pub(crate) const UNMARKED: Formats = Formats::BUNDLES;
 const LOCK: &str = "lock";
+/// An empty file in the directory of a node that first started with TLS on all ports by default.
+pub const TLS_MARKER: &str = "tls-by-default";
+/// The other entries of a data directory, apart from checkpoints. A file that is being written ends in `.tmp`.
+const OTHER_ENTRIES: [&str; 8] =
+    ["log", "CURRENT", "snapshot", "upgrade", "peers", "joined", "routing", "diverged"];
 
 /// Reasons why a data directory can't be used.
 #[derive(Debug, thiserror::Error)]
@@ -152,6 +157,9 @@ impl Identity {
         if record.node != node {
             return Err(IdentityError::ForeignNode { found: record.node, expected: node });
         }
+        // Older releases left the permissions to the umask.
+        fs.make_private(dir, is_own)
+            .map_err(|error| IdentityError::Directory { dir: dir.to_owned(), error })?;
         // No directory was started that often, so the number is corrupt.
         record.boot = record.boot.checked_add(1).ok_or_else(|| SealError::Corrupt(dir.join(SEAL.name)))?;
         let mut identity = Identity { fs, dir: dir.to_owned(), record, formats, lock: lock.into() };
@@ -234,6 +242,15 @@ impl Identity {
         self.formats = formats;
         Ok(())
     }
+}
+
+/// Whether a node creates entries with this name in its directory.
+fn is_own(name: &str) -> bool {
+    let name = name.strip_suffix(".tmp").unwrap_or(name);
+    [LOCK, TLS_MARKER, SEAL.name].contains(&name)
+        || OTHER_ENTRIES.contains(&name)
+        || PREPARED.iter().any(|(_, file)| file.name == name)
+        || name.starts_with(crate::checkpoint::PREFIX)
 }
 
 /// Whether the directory has a log or a checkpoint. Only a node that was started leaves these.

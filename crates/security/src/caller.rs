@@ -9,7 +9,6 @@ use crate::identity::{hash_of_token, user_in};
 use crate::link::Link;
 use crate::loaded::Loaded;
 use crate::policy::{ANONYMOUS, Right, User};
-use crate::settings::Mode;
 
 /// Maximum number of bytes of a key that a refusal quotes.
 const QUOTED_BYTES_MAX: usize = 100;
@@ -186,9 +185,7 @@ impl Credentials {
             }
             Credentials::Relayed(name) => return named(name),
         };
-        if link.chain.is_none() && loaded.mode(link.port()) == Mode::Require {
-            return Err(format!("{} requires TLS", link.port().key()));
-        }
+        loaded.check_required(link)?;
         if let Some(header) = header.as_ref().filter(|_| loaded.controls_access()) {
             let hash = hash_of_token(bearer(header).ok_or("authorization isn't Bearer TOKEN")?);
             return Ok(loaded

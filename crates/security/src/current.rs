@@ -146,6 +146,18 @@ impl Security {
         }
     }
 
+    /// Admits a connection to the HTTP port to a page with keys or values. It must meet the conditions of the client
+    /// port, now and after each reload. Otherwise the page would be a way around them.
+    ///
+    /// # Errors
+    /// The condition that it doesn't meet, which the audit log has too.
+    pub fn admit_to_data(&self, link: &Link, path: &str) -> Result<(), &'static str> {
+        // It is marked first, so that a reload at this moment can't miss it.
+        link.mark_as_carrying_data();
+        let checked = self.loaded().check_like_client_port(link);
+        checked.inspect_err(|reason| self.audit.refusal(None, &link.address, path, reason))
+    }
+
     /// Adds a new connection, unless the current settings refuse it.
     pub(crate) fn admit(&self, link: &Arc<Link>, now_s: u64) -> Result<(), String> {
         // It is added first, so that a reload at this moment can't miss it.

@@ -23,6 +23,8 @@ pub struct Link {
     pub(crate) chain: Option<Certificates>,
     pub(crate) names: Vec<String>,
     pub(crate) expiry_s: u64,
+    /// Whether it has asked the HTTP port for keys or values.
+    carries_data: AtomicBool,
     is_closed: AtomicBool,
     waker: AtomicWaker,
 }
@@ -44,6 +46,7 @@ impl Link {
             names: chain.as_ref().map(Certificates::names).unwrap_or_default(),
             expiry_s: chain.as_ref().and_then(Certificates::expiry_s).unwrap_or(u64::MAX),
             chain,
+            carries_data: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             waker: AtomicWaker::new(),
         })
@@ -54,6 +57,18 @@ impl Link {
             Side::Accepted { port, .. } => port,
             Side::Dialed { .. } => Port::Peer,
         }
+    }
+
+    pub(crate) fn has_certificate(&self) -> bool {
+        self.chain.as_ref().is_some_and(|chain| !chain.0.is_empty())
+    }
+
+    pub(crate) fn mark_as_carrying_data(&self) {
+        self.carries_data.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn carries_data(&self) -> bool {
+        self.carries_data.load(Ordering::SeqCst)
     }
 
     pub(crate) fn close(&self) {

@@ -8,6 +8,8 @@ use crate::refusal;
 use crate::settings::{Invalid, Mode, Port, Sources, invalid, invalid_file};
 use crate::tls::{Acceptor, Dialer, Tls};
 
+const NEEDS_CERTIFICATE: &str = "tls.client_ca requires a client certificate";
+
 /// Settings whose files fit together.
 pub struct Loaded {
     pub(crate) sources: Sources,
@@ -134,22 +136,31 @@ impl Loaded {
         warnings
     }
 
-    /// Checks that a connection to the HTTP port meets the conditions of the client port. Otherwise a page that does
-    /// the same as a gRPC call would be a way around them.
-    ///
-    /// # Errors
-    /// The condition that it doesn't meet.
-    pub fn check_like_client_port(&self, link: &Link) -> Result<(), &'static str> {
+    /// Checks that a connection to the HTTP port meets the conditions of the client port.
+    pub(crate) fn check_like_client_port(&self, link: &Link) -> Result<(), &'static str> {
         let needs_certificate = self.sources.client_ca.is_some() && self.sources.access.is_none();
         match &link.chain {
             None if self.mode(Port::Client) == Mode::Require => {
                 Err("tls.clients requires TLS: set tls.http, and use https")
             }
-            Some(chain) if needs_certificate && chain.expiry_s().is_none() => {
-                Err("tls.client_ca requires a client certificate")
-            }
+            Some(_) if needs_certificate && !link.has_certificate() => Err(NEEDS_CERTIFICATE),
             None | Some(_) => Ok(()),
         }
+    }
+
+    /// Checks that a call may use a port whose mode is `require`. The handshake of the HTTP port can't check this,
+    /// because probes use neither TLS nor certificates.
+    pub(crate) fn check_required(&self, link: &Link) -> Result<(), String> {
+        if self.mode(link.port()) != Mode::Require {
+            return Ok(());
+        }
+        if link.chain.is_none() {
+            return Err(format!("{} requires TLS", link.port().key()));
+        }
+        if self.sources.client_ca.is_some() && !self.controls_access() && !link.has_certificate() {
+            return Err(NEEDS_CERTIFICATE.to_owned());
+        }
+        Ok(())
     }
 
     fn admits_everybody(&self) -> bool {
@@ -171,11 +182,11 @@ impl Loaded {
             if self.mode(port) == Mode::Off && old.mode(port) > Mode::Accept {
                 return Err(invalid(&port.key(), "a running node goes to off only from accept"));
             }
-        }
-        if after.settings.tls.clients.is_none() && self.mode(Port::Client) > old.mode(Port::Client) {
-            let reason =
-                "is missing: its default, require, would cut off all plain clients; set it to accept";
-            return Err(invalid("tls.clients", reason));
+            if after.settings.tls.written(port).is_none() && self.mode(port) > old.mode(port) {
+                let reason =
+                    "is missing: its default, require, would cut off all plain connections; set it to accept";
+                return Err(invalid(&port.key(), reason));
+            }
         }
         if after.access.is_some() {
             return Ok(());
@@ -218,6 +229,9 @@ impl Loaded {
     /// Checks that a connection may be open at this time.
     pub(crate) fn verify(&self, link: &Link, now_s: u64) -> Result<(), String> {
         let port = link.port();
+        if link.carries_data() {
+            self.check_like_client_port(link)?;
+        }
         let Some(chain) = &link.chain else {
             // Probes use the HTTP port without TLS. Its other requests are refused one by one.
             let is_allowed = port == Port::Http || self.mode(port) != Mode::Require;

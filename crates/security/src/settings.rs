@@ -96,14 +96,18 @@ pub struct TlsFiles {
 }
 
 impl TlsFiles {
-    /// The mode of a port. By default, only the client port uses a certificate.
+    /// The mode of a port. A certificate makes `require` the default.
     pub fn mode(&self, port: Port) -> Mode {
+        self.written(port).unwrap_or(if is_set(&self.cert) { Mode::Require } else { Mode::Off })
+    }
+
+    /// The mode of a port, if the operator has set it.
+    pub fn written(&self, port: Port) -> Option<Mode> {
         match port {
             Port::Peer => self.peers,
-            Port::Client => self.clients.or(is_set(&self.cert).then_some(Mode::Require)),
+            Port::Client => self.clients,
             Port::Http => self.http,
         }
-        .unwrap_or_default()
     }
 }
 

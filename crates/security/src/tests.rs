@@ -42,6 +42,7 @@ impl Node {
         let mut node = Node { dir: tempfile::tempdir().unwrap(), settings, security: Arc::default() };
         node.settings.tls.ca = node.write("ca", authority.pem());
         node.settings.tls.peers = Some(mode);
+        node.settings.tls.http = Some(Mode::Off);
         node.settings.auth.file = node.write("access", ACCESS);
         node.certify(authority, &format!("n{id}.prod"));
         node.restart();
@@ -199,7 +200,7 @@ async fn a_missing_key_switches_no_protection_off() {
         assert!(!node.security.reload(settings.read(), NOW_S));
         node.security.reload_error().unwrap()
     };
-    assert!(refused(&node, |it| it.tls.peers = None).starts_with("tls.peers: "));
+    assert!(refused(&node, |it| it.tls.peers = Some(Mode::Off)).starts_with("tls.peers: "));
     assert!(refused(&node, |it| it.auth.file.clear()).starts_with("auth.file: is missing"));
     assert!(refused(&node, |it| it.tls.key.clear()).starts_with("tls.key: is missing"));
     assert!(refused(&node, |it| it.tls.cert.clear()).starts_with("tls.cert: is missing"));
@@ -218,6 +219,46 @@ async fn a_missing_key_switches_no_protection_off() {
     assert!(refused(&node, |it| it.tls.client_ca.clear()).starts_with("tls.client_ca: is missing"));
     node.security = Arc::default();
     assert!(refused(&node, |_| ()).starts_with("tls.clients: is missing"), "plain clients would be cut off");
+    assert!(refused(&node, |it| it.tls.peers = None).starts_with("tls.peers: is missing"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_certificate_closes_the_peer_port_by_default() {
+    let authority = authority();
+    let [plain, mut secured] = [1, 2].map(|id| Node::new(id, &authority, Mode::Off));
+    secured.settings.tls.peers = None;
+    secured.restart();
+    assert!(plain.dial(&secured).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_page_with_data_ends_when_the_client_port_needs_more() {
+    let authority = authority();
+    let [reader, mut node] = [1, 2].map(|id| Node::new(id, &authority, Mode::Off));
+    node.settings.tls.clients = Some(Mode::Accept);
+    node.restart();
+    let (_near, with_data) = reader.dial_as(&node, Port::Http, 2).await.unwrap();
+    let (_near, with_metrics) = reader.dial_as(&node, Port::Http, 2).await.unwrap();
+    assert_eq!(node.security.admit_to_data(&with_data.link, "/data"), Ok(()));
+    node.settings.tls.clients = Some(Mode::Require);
+    node.reload().await.unwrap();
+    assert!(with_data.link.is_closed());
+    assert!(!with_metrics.link.is_closed());
+}
+
+#[test]
+fn an_http_port_that_requires_tls_asks_for_the_certificate_of_the_client_port() {
+    let mut node = Node::new(1, &authority(), Mode::Require);
+    node.settings.auth.file.clear();
+    node.settings.tls.client_ca = node.settings.tls.ca.clone();
+    node.settings.tls.http = None;
+    node.restart();
+    let admits = |chain| {
+        let link = Link::new(Side::Accepted { port: Port::Http, was_asked: true }, "near:1", Some(chain));
+        Caller::new(&node.security, Credentials::Direct(link, None), "/metrics").is_ok()
+    };
+    assert!(!admits(Certificates(Vec::new())));
+    assert!(admits(node.security.loaded().certificates()[0].1.clone()));
 }
 
 #[tokio::test]

@@ -108,7 +108,7 @@ impl Mirror {
             match error {
                 Error::Refused(Refusal::Deposed(_)) => {}
                 // The operator may be securing one cluster after the other.
-                Error::Refused(Refusal::Unprotected(..)) if self.has_begun() || self.other.is_some() => {}
+                Error::Refused(Refusal::Unprotected(..)) if self.has_begun() => {}
                 Error::Refused(_) => return Err(error),
                 _ if !error.is_temporary() && !self.has_begun() && self.other.is_none() => return Err(error),
                 _ => {}

@@ -292,7 +292,7 @@ impl DemoDirectory {
     /// Writes the configuration of a node, and creates its directory.
     pub fn write_config(&self, config: &NodeConfig) -> Result<(), Failure> {
         let directory = self.node_dir(config.node);
-        fs::create_dir_all(&directory).map_err(|e| Failure::local(directory.display(), &e))?;
+        durable::create_private_dir(&directory).map_err(|e| Failure::local(directory.display(), &e))?;
         let text = toml::to_string(config).map_err(|e| Failure::usage(e.to_string()))?;
         replace_file(&self.config_path(config.node), text.as_bytes())
     }
@@ -302,7 +302,7 @@ impl DemoDirectory {
     pub fn spawn(&self, id: u32, parent_pipe: Option<&ParentDeathPipe>) -> Result<Child, Failure> {
         let server = program_path("kvserver")?;
         let log_path = self.log_path(id);
-        let open_log = || File::options().create(true).append(true).open(&log_path);
+        let open_log = || durable::open_log(&log_path);
         let (out, err) = open_log()
             .and_then(|out| Ok((out, open_log()?)))
             .map_err(|e| Failure::local(log_path.display(), &e))?;
@@ -353,9 +353,9 @@ pub fn program_path(name: &str) -> Result<PathBuf, Failure> {
     )))
 }
 
-/// Replaces a file atomically. Other users may read it.
+/// Replaces a file atomically. Only its owner can read it.
 pub fn replace_file(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
-    durable::replace_public(path, bytes).map_err(|e| Failure::local(path.display(), &e))
+    durable::replace(path, bytes).map_err(|e| Failure::local(path.display(), &e))
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
+use cmdline::durable;
 use cmdline::failure::{Exit, Failure};
 use cmdline::job_control::with_stops_blocked;
 use rustix::process::{Pid, Signal, kill_process};
@@ -46,7 +47,7 @@ pub enum State {
 /// Starts a server with this configuration file. The server inherits the lock of its pid file.
 pub fn spawn_server(command: &mut Command, config: &Path) -> io::Result<Child> {
     let path = config.with_file_name(PID_FILE);
-    let file = File::options().create(true).write(true).truncate(false).open(&path)?;
+    let file = durable::open_lock(&path)?;
     for _ in 0..LOCK_ATTEMPTS {
         if file.try_lock().is_ok() {
             break;
@@ -82,7 +83,7 @@ fn await_arguments(pid: u32) {
 pub fn set_paused(pid: u32, config: &Path, is_paused: bool) -> Result<(), Failure> {
     let path = config.with_file_name(PAUSED_FILE);
     if is_paused {
-        fs::write(&path, "").map_err(|error| Failure::local(path.display(), &error))?;
+        durable::open_lock(&path).map_err(|error| Failure::local(path.display(), &error))?;
         return signal(pid, Signal::STOP);
     }
     let _absent = fs::remove_file(path);

@@ -3,6 +3,7 @@
 
 #[cfg(feature = "process")]
 pub(crate) mod addresses;
+pub(crate) mod exposure;
 pub(crate) mod hold;
 pub mod keys;
 pub mod layers;
@@ -27,6 +28,7 @@ use security::identity::host_of;
 pub use security::settings::{Auth, TlsFiles};
 use security::settings::{Mode, Port, Settings, is_set};
 
+use crate::config::exposure::is_open;
 use crate::config::keys::{KEYS, NODE_KEYS};
 use crate::config::layers::{Layers, Origin};
 use crate::config::program::Program;
@@ -337,10 +339,12 @@ impl Config {
                 warnings.push("faults.enabled: clients can cut this node off and end it".to_string());
             }
         }
-        if is_open(http) && !has_tokens {
+        let asks_for_pages =
+            has_tokens || self.tls.mode(Port::Http) == Mode::Require && is_set(&self.tls.client_ca);
+        if is_open(http) && !asks_for_pages {
             let access = match program {
+                _ if asks_clients => "read metrics",
                 Program::Store => "read metrics and the trace, with keys",
-                Program::Service(_) if asks_clients => "read metrics",
                 Program::Service(_) => "execute commands and queries",
             };
             warnings.push(format!("listen.http: whoever reaches {http} can {access}"));
@@ -488,12 +492,6 @@ pub fn peer_port_warning(address: &str, mode: Mode) -> Option<String> {
             "listen.peer: whoever reaches {address} can read and write all data until tls.peers = \"require\""
         )
     })
-}
-
-/// Whether other machines may reach a listen address.
-fn is_open(address: &str) -> bool {
-    let host = host_of(address);
-    host != "localhost" && !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 fn is_readable_by_all(file: &Path) -> bool {

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
 use security::Security;
 use security::caller::{Caller, Credentials, Denied};
+use security::link::Link;
 use security::policy::Right;
 use tonic::Status;
 use tonic::body::Body;
@@ -55,14 +56,19 @@ pub(crate) fn admit<B>(
         Audience::Monitors => Some(Right::Monitor),
         Audience::Admins | Audience::AdminTools => Some(Right::Admin),
     };
-    let link = request.extensions().get::<Arc<Connection>>().and_then(|connection| connection.link.get());
-    let link = link.expect("a port serves a connection only after its handshake").clone();
+    let link = link_of(request).clone();
     let token = request.headers().get(header::AUTHORIZATION).map(|value| value.as_bytes().to_vec());
     let caller = Caller::new(security, Credentials::Direct(link, token), request.uri().path())?;
     if let Some(right) = right {
         caller.require(right, request.uri().path())?;
     }
     Ok(Some(Arc::new(caller)))
+}
+
+/// The connection of a request.
+pub fn link_of<B>(request: &Request<B>) -> &Arc<Link> {
+    let link = request.extensions().get::<Arc<Connection>>().and_then(|connection| connection.link.get());
+    link.expect("a port serves a connection only after its handshake")
 }
 
 /// The caller of a request; `None` if the node doesn't control access.
@@ -91,7 +97,7 @@ pub async fn admit_page(
     next: Next,
 ) -> axum::response::Response {
     let rule = (access.rule)(request.uri().path());
-    let caller = match admit(&access.security, rule, &request) {
+    let caller = match admit_to_page(&access.security, rule, &request) {
         Ok(Some(caller)) => caller,
         Ok(None) => return next.run(request).await,
         Err(Denied::NotAllowed(why)) => return (StatusCode::FORBIDDEN, format!("{why}\n")).into_response(),
@@ -107,6 +113,20 @@ pub async fn admit_page(
         audited.end(response.status().to_string());
     }
     if rule.is_endless { guard_response(response.map(Body::new), caller).into_response() } else { response }
+}
+
+/// The pages of administrators show keys, so they also need what the client port needs.
+fn admit_to_page<B>(
+    security: &Arc<Security>,
+    rule: Rule,
+    request: &Request<B>,
+) -> Result<Option<Arc<Caller>>, Denied> {
+    let caller = admit(security, rule, request)?;
+    if matches!(rule.audience, Audience::Admins | Audience::AdminTools) {
+        let admitted = security.admit_to_data(link_of(request), request.uri().path());
+        admitted.map_err(|reason| Denied::NotAuthenticated(reason.to_owned()))?;
+    }
+    Ok(caller)
 }
 
 /// An administrative call in progress. It is logged when this is dropped, so a client can't hide it by hanging up.

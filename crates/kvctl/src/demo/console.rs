@@ -1,11 +1,11 @@
 //! The console of a demo. It is a process of its own, so that neither a crash nor its load affects the demo.
 
 use std::cell::RefCell;
-use std::fs::File;
 use std::process::Stdio;
 use std::rc::Rc;
 use std::time::Duration;
 
+use cmdline::durable;
 use connections::launcher::cluster::{Addresses, DemoDirectory, ParentDeathPipe};
 use connections::launcher::{ports, process};
 use rustix::process::Signal;
@@ -59,7 +59,7 @@ impl DemoConsole {
         let program =
             std::env::current_exe().map_err(|e| Failure::local("cannot find this executable", &e))?;
         let path = self.home.console_log_path();
-        let log = File::options().create(true).append(true).open(&path);
+        let log = durable::open_log(&path);
         let log = log.map_err(|e| Failure::local(path.display(), &e))?;
         let mut command = Command::new(program);
         // The console makes its own key and tells it through the pipe. Anybody could read arguments.

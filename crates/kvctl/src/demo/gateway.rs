@@ -1,9 +1,10 @@
 //! The Redis gateway of a demo.
 
-use std::fs::{self, File};
+use std::fs;
 use std::process::Stdio;
 
 use cmdline::demo::{ADMIN, AUTHORITY, CERTS, paths};
+use cmdline::durable;
 use connections::launcher::cluster::{self, DemoDirectory, NodeConfig, ParentDeathPipe};
 use connections::launcher::ports;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -34,7 +35,8 @@ impl DemoGateway {
         let address = ports::for_gateway(&first.listen, fs::read_to_string(&address_path).ok())?;
         cluster::replace_file(&address_path, address.as_bytes())?;
         let log_path = home.path().join(LOG_FILE);
-        let log = File::create(&log_path).map_err(|error| Failure::local(log_path.display(), &error))?;
+        let log = durable::open_log(&log_path).and_then(|log| log.set_len(0).map(|()| log));
+        let log = log.map_err(|error| Failure::local(log_path.display(), &error))?;
 
         let mut command = command(home, first)?;
         command.args(["--exit-with-stdin", "--listen", &address]);

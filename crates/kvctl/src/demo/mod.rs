@@ -151,12 +151,10 @@ impl ClusterDirectory {
     fn open(directory: Option<&Path>) -> Result<ClusterDirectory, Failure> {
         match directory {
             Some(path) => {
-                fs::create_dir_all(path).map_err(|e| Failure::local(path.display(), &e))?;
+                durable::create_private_dir(path).map_err(|e| Failure::local(path.display(), &e))?;
                 Ok(ClusterDirectory::Kept(path.to_owned()))
             }
-            None => tempfile::Builder::new()
-                .prefix("synod-demo-")
-                .tempdir()
+            None => durable::temporary_dir("synod-demo-")
                 .map(ClusterDirectory::Temporary)
                 .map_err(|e| Failure::local("cannot make a temporary directory", &e)),
         }

@@ -30,7 +30,7 @@ pub(super) fn save<'a>(path: &Path, commands: impl Iterator<Item = &'a String>) 
         text.push('\n');
     }
     if let Some(directory) = path.parent() {
-        fs::create_dir_all(directory)?;
+        durable::create_private_dir(directory)?;
     }
     durable::replace(path, text.as_bytes())
 }

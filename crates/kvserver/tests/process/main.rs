@@ -147,8 +147,16 @@ fn a_port_in_use_is_exit_1() {
     let dir = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = taken.local_addr().unwrap().to_string();
-    let nodes =
-        ["--nodes.0.id", "1", "--nodes.0.client", &taken, "--nodes.0.peer", "h:1", "--nodes.0.http", "h:2"];
+    let nodes = [
+        "--nodes.0.id",
+        "1",
+        "--nodes.0.client",
+        &taken,
+        "--nodes.0.peer",
+        "localhost:1",
+        "--nodes.0.http",
+        "localhost:2",
+    ];
     let mut command = kvserver(&["--node", "1", "--data-dir", dir.path().to_str().unwrap()]);
     let refused = command.args(nodes).output().unwrap();
     assert_eq!(refused.status.code(), Some(1));

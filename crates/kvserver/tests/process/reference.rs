@@ -18,6 +18,7 @@ use kvstore::quota::{GrantNumber, QuotaCommand};
 use paxos::ids::{ClientId, GroupId, Incarnation, LogTime, NodeId, Sequence};
 use runtime::api::{Call, CallResult, Sink, WriteFlags};
 use runtime::hosting::Peer;
+use security::settings::Mode;
 use shardmaster::tenants::{Tenant, TenantTable};
 use test_helpers::docgen::markdown::{code, table, text};
 use test_helpers::docgen::{Page, commands, source};
@@ -121,6 +122,8 @@ async fn metrics_of_a_node() -> String {
     let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     config.tls.cert = file("cert", &own.cert.pem());
     config.tls.key = file("key", &own.signing_key.serialize_pem());
+    config.tls.peers = Some(Mode::Off);
+    config.tls.http = Some(Mode::Off);
     config.auth.file = file("access", "users.anonymous.roles = [\"monitor\"]");
     let node = kvserver::serve(config).await.unwrap();
     let silent_peer = std::net::TcpListener::bind(any_port()).unwrap();

@@ -27,6 +27,7 @@ use paxos::ids::GroupId;
 use paxos::rsm::state_machine::Page;
 
 use super::{CheckpointError, FileSum};
+use crate::fs::private::restrict_tree;
 use crate::fs::{Fs, FsFile, RealFs};
 use crate::system;
 
@@ -198,6 +199,27 @@ fn panic_text(panic: &(dyn Any + Send)) -> String {
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "panicked".to_string())
 }
 
+impl SledStore {
+    fn open_when_unlocked(dir: &Path) -> Result<SledStore, StoreError> {
+        let config = sled::Config::new()
+            .path(dir)
+            .cache_capacity(CACHE_BYTES)
+            .flush_every_ms(None)
+            .use_compression(false)
+            .mode(sled::Mode::HighThroughput);
+        for _ in 0..LOCK_TRIES {
+            match caught(|| config.open()) {
+                // sled has no error kind for a locked directory.
+                Err(StoreError(error)) if error.to_string().contains("could not acquire lock") => {
+                    std::thread::sleep(LOCK_PAUSE);
+                }
+                opened => return opened.map(SledStore),
+            }
+        }
+        caught(|| config.open()).map(SledStore)
+    }
+}
+
 impl Pages for SledStore {
     fn range<'a>(
         &'a self,
@@ -218,22 +240,10 @@ impl PageStore for SledStore {
     }
 
     fn open(dir: &Path) -> Result<SledStore, StoreError> {
-        let config = sled::Config::new()
-            .path(dir)
-            .cache_capacity(CACHE_BYTES)
-            .flush_every_ms(None)
-            .use_compression(false)
-            .mode(sled::Mode::HighThroughput);
-        for _ in 0..LOCK_TRIES {
-            match caught(|| config.open()) {
-                // sled has no error kind for a locked directory.
-                Err(StoreError(error)) if error.to_string().contains("could not acquire lock") => {
-                    std::thread::sleep(LOCK_PAUSE);
-                }
-                opened => return opened.map(SledStore),
-            }
-        }
-        caught(|| config.open()).map(SledStore)
+        let store = SledStore::open_when_unlocked(dir)?;
+        // sled creates its files by the umask. Their directory is private even if their modes can't be changed.
+        restrict_tree(dir).map_err(StoreError)?;
+        Ok(store)
     }
 
     fn put(&mut self, (key, value): Record) -> Result<(), StoreError> {

@@ -1,9 +1,10 @@
 //! Writes the directory of one checkpoint, and verifies its files. The write rate is limited, because the log
 //! shares the disk and must never wait for a large write.
 
-use std::fs::File;
+use std::fs::{DirBuilder, File};
 use std::io::Read;
 use std::ops::ControlFlow;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{io, mem, slice, thread};
@@ -12,6 +13,7 @@ use paxos::rsm::state_machine::StateMachine;
 
 use super::store::{ChunkWriter, PageStore, Pages, Record, StoreError, records_of};
 use super::{CheckpointError, Current, FileSum, GroupMeta, GroupState};
+use crate::fs::DIR_MODE;
 
 /// Records are written, and files are read, in pieces of this size, in bytes.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -38,7 +40,7 @@ pub(super) struct Writer<P: PageStore> {
 impl<P: PageStore> Writer<P> {
     /// Starts a checkpoint in a directory that must not exist yet.
     pub(super) fn create(dir: &Path, bytes_per_s: u64) -> Result<Writer<P>, CheckpointError> {
-        std::fs::create_dir(dir).map_err(CheckpointError::io(dir))?;
+        DirBuilder::new().mode(DIR_MODE).create(dir).map_err(CheckpointError::io(dir))?;
         Ok(Writer {
             dir: dir.to_owned(),
             records: ChunkWriter::create(dir)?,

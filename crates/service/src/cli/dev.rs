@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use cmdline::failure::{Exit, Failure};
-use cmdline::{files, output};
+use cmdline::{durable, files, output};
 use daemon::config::program::Program;
 use daemon::config::{Config, NodeEntry};
 use tokio::signal::unix::{SignalKind, signal};
@@ -73,7 +73,7 @@ pub(super) async fn run(definition: Definition, args: DevArgs) -> Result<(), Fai
     let directory = match &args.data_dir {
         Some(directory) => std::path::absolute(directory)?,
         None => {
-            temporary = tempfile::Builder::new().prefix(&format!("{}-", definition.name)).tempdir()?;
+            temporary = durable::temporary_dir(&format!("{}-", definition.name))?;
             temporary.path().to_owned()
         }
     };
@@ -91,7 +91,7 @@ pub(super) async fn run(definition: Definition, args: DevArgs) -> Result<(), Fai
             ..Config::default()
         };
         let file = directory.join(format!("n{id}.toml"));
-        fs::write(&file, config.toml_of(Program::Service(definition.name)))?;
+        durable::replace(&file, config.toml_of(Program::Service(definition.name)).as_bytes())?;
         let node = NodeProcess::start(&program, file)?;
         table.add_row([&id.to_string(), &node.child.id().to_string(), client, http]);
         nodes.push(node);
@@ -120,7 +120,7 @@ pub(super) async fn run(definition: Definition, args: DevArgs) -> Result<(), Fai
 }
 
 fn lock(directory: &Path) -> Result<File, Failure> {
-    let opened = fs::create_dir_all(directory).and_then(|()| File::open(directory));
+    let opened = durable::create_private_dir(directory).and_then(|()| File::open(directory));
     let file = opened.map_err(|error| Failure::local(files::shown(directory), &error))?;
     let in_use = |_| {
         Failure::new(
@@ -176,7 +176,7 @@ struct NodeProcess {
 
 impl NodeProcess {
     fn start(program: &Path, file: PathBuf) -> Result<NodeProcess, Failure> {
-        let log = File::options().create(true).append(true).open(file.with_extension("log"))?;
+        let log = durable::open_log(&file.with_extension("log"))?;
         let mut command = Command::new(program);
         command.args(["run", "--exit-with-stdin", "--config"]).arg(&file);
         // In a group of its own, the node doesn't get the terminal's Ctrl-C.

@@ -67,7 +67,7 @@ fn run(definition: Definition) -> ExitCode {
         return output::failure(&Failure::usage("an argument isn't valid UTF-8"), Format::Text).into();
     };
     let mut flags = Layers::of(program);
-    if words.get(1).is_some_and(|word| word == "run") {
+    if words.get(1).is_some_and(|word| word == "run" || word == "config") {
         match flags.flags(words) {
             Ok(others) => words = others,
             Err(error) => return process::refuse(&error),
@@ -83,7 +83,7 @@ fn run(definition: Definition) -> ExitCode {
             run_node(definition, Launch { file: config, flags, exit_with_stdin })
         }
         Command::Client(command) => block_on(command.flags().output, calls::run(definition, &command)),
-        Command::Config(ConfigCommand::Check { file }) => process::check(program, &file),
+        Command::Config(ConfigCommand::Check { file }) => process::check(&file, flags),
         Command::Config(ConfigCommand::Default) => process::print(&dev::example().toml_of(program)),
     }
 }

@@ -12,8 +12,7 @@ use axum::routing::{get, post};
 use bytes::Bytes;
 use daemon::host::ClusterView as _;
 use daemon::metrics;
-use daemon::ports::access::{Audience, PageAccess, Rule, admit_page, caller_of};
-use daemon::ports::connections::Connection;
+use daemon::ports::access::{Audience, PageAccess, Rule, admit_page, caller_of, link_of};
 use daemon::ports::hosts::{AllowedHosts, admit_host};
 use monitoring::page::{Counter, Gauge, label};
 use serde_json::json;
@@ -81,9 +80,7 @@ async fn call(router: &Router, kind: Kind, request: Request) -> JsonResult {
             "web pages may not call this port (the request has an Origin header)",
         ));
     }
-    let link = request.extensions().get::<Arc<Connection>>().and_then(|connection| connection.link.get());
-    let link = link.expect("a port serves a connection only after its handshake");
-    let checked = router.cluster.ports.security.loaded().check_like_client_port(link);
+    let checked = router.cluster.ports.security.admit_to_data(link_of(&request), request.uri().path());
     checked.map_err(|reason| Error::new(ErrorKind::NotAuthenticated, reason))?;
     let caller = caller_of(request.extensions()).cloned();
     let key = request.headers().get("idempotency-key").map(|key| key.as_bytes().to_vec()).unwrap_or_default();

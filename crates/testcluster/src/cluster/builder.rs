@@ -1,5 +1,7 @@
 //! Configures and starts a cluster.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -400,7 +402,8 @@ fn beside_the_test() -> Vec<PathBuf> {
 }
 
 pub(crate) fn temporary() -> Result<tempfile::TempDir, Error> {
-    let dir = tempfile::Builder::new().prefix("synod-test-").tempdir();
+    let dir =
+        tempfile::Builder::new().prefix("synod-test-").permissions(Permissions::from_mode(0o700)).tempdir();
     dir.map_err(|error| Error::io("a temporary directory", error))
 }
 

@@ -3,10 +3,10 @@
 //! The file begins with the settings, as little-endian numbers of 8 bytes. The counter is the number of bytes after them:
 //! the system serializes appends, and the writer's offset is then its number. The file lasts for one run of a cluster.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
 use std::ops::Index;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -47,7 +47,8 @@ impl Storage {
     }
 
     pub(super) fn create(path: &Path) -> io::Result<Storage> {
-        fs::write(path, [0; HEADER_BYTES])?;
+        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+        file.write_all(&[0; HEADER_BYTES])?;
         Storage::open(path)
     }
 

@@ -104,7 +104,7 @@ fn create_certificates(nodes: &Nodes) {
 #[test]
 fn tls_and_roles_apply_to_both_ports() {
     let settings = "cluster_name = 'test'\nauth.file = 'access.toml'\n\
-                    tls = { cert = 'n#.pem', key = 'n#.key', ca = 'ca.pem', peers = 'require' }";
+                    tls = { cert = 'n#.pem', key = 'n#.key', ca = 'ca.pem', http = 'off' }";
     let mut nodes = Nodes::new("counter", 3, settings);
     create_certificates(&nodes);
     let access = "roles = { read = { read = ['counter'] }, write = { write = ['counter'] } }\n\

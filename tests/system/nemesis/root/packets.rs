@@ -147,7 +147,7 @@ impl Drop for Net {
 #[ignore = "root: needs iproute2"]
 fn lost_doubled_and_late_packets_and_pulled_cables_lose_nothing() {
     let net = Net::new().unwrap();
-    let mut plan = Plan::new(NODES);
+    let mut plan = Plan::new(NODES).with("--tls.peers=off").with("--tls.clients=off").with("--tls.http=off");
     plan.groups = 1;
     let mut nodes = Nodes::at(plan, net.addresses());
     for id in nodes.ids() {

@@ -198,7 +198,7 @@ fn is_old(failure: &Failure) -> bool {
 
 fn create_folder(dir: &Path) -> std::io::Result<()> {
     let new: Vec<&Path> = dir.ancestors().take_while(|folder| !folder.exists()).collect();
-    std::fs::create_dir_all(dir)?;
+    durable::create_private_dir(dir)?;
     new.into_iter().try_for_each(durable::sync_name)
 }
 

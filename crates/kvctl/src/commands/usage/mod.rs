@@ -107,7 +107,7 @@ async fn report(args: &ReportArgs, context: &Context) -> Result<(), Failure> {
     let report = Report::new(totals, prices.as_ref()).map_err(failure)?;
     if let Some(path) = &args.html {
         let page = usage::page::render(&report);
-        durable::replace_public(path, page.as_bytes()).map_err(|e| Failure::local(files::shown(path), &e))?;
+        durable::replace(path, page.as_bytes()).map_err(|e| Failure::local(files::shown(path), &e))?;
     }
     if context.is_json() { output::object(report.json()) } else { print(&report, args) }
 }
