@@ -7,7 +7,7 @@ RUN cargo build --locked --profile dist -p kvserver -p kvctl -p kvmon -p kvmirro
 
 FROM scratch
 COPY --from=build /image/system /
-# A new named volume takes its owner from this directory.
+# A new named volume takes its owner and its mode from this directory.
 COPY --from=build --chown=65532:65532 /image/state /var/lib
 USER 65532:65532
 ENV PATH=/usr/bin

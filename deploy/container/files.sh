@@ -4,7 +4,7 @@
 set -euo pipefail
 umask 022
 programs=$1 image=$2
-mkdir -p "$image/state/synod"
+install -d -m 700 "$image/state/synod"
 install -d -m 1777 "$image/system/tmp"
 install -D --strip -t "$image/system/usr/bin" "$programs"/{kvserver,kvctl,kvmon,kvmirror,kvredis}
 install -D -m 644 -t "$image/system/usr/share/doc/synod" LICENSE-*

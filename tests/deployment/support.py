@@ -12,6 +12,10 @@ BIN = Path(os.environ["BIN"])
 PACKAGES = Path(os.environ["PACKAGES"])
 VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 CHART = PACKAGES / f"synod-{VERSION}.tgz"
+# The operator's word that the pods' network is trusted: as values, and as a flag that also names the clients.
+MODES_OFF = "config.tls.peers=off,config.tls.clients=off,config.tls.http=off"
+CLIENTS = "networkPolicy.from[0].podSelector.matchLabels.app=shop"
+PLAIN = f"--set={MODES_OFF},{CLIENTS}"
 
 
 def run(*command, fails=False, **options):

@@ -79,6 +79,33 @@ def test_the_role_installs_repeats_refuses_and_adds_a_node(cluster):
     wait(lambda: [it["up"] for it in json.loads(run(*KVCTL, "-ojson", "node", "list"))["nodes"]] == [True] * 4)
 
 
+def test_the_role_opens_no_port_beyond_loopback_unless_the_inventory_says_so(cluster):
+    run("ip", "address", "replace", "192.0.2.254/24", "dev", "lo")
+    for node in cluster.nodes.values():
+        node["synod_address"] = f"192.0.2.{node['synod_node_id']}"
+    assert "set synod_public_monitors to true" in cluster.play(fails=True)
+    refusal = cluster.play(fails=True, synod_public_monitors=True)
+    assert all(f"tls.{port} = " in refusal for port in ("peers", "clients", "http"))
+    assert "Change synod_config" in refusal
+    assert [run(*host, "ls", "/etc/synod") for host in cluster.hosts.values()] == [""] * 3
+
+    # YAML reads an unquoted off as false.
+    cluster.play(synod_config={"tls": {"peers": "off", "clients": False, "http": False}})
+    write_and_read(BIN / "kvctl", "--endpoints=192.0.2.1:7101")
+
+
+def test_the_role_doesnt_cut_off_the_peers_or_clients_of_a_running_node(cluster):
+    cluster.play()
+    before = cluster.state()
+    for modes, advice in [
+        ({"peers": "accept"}, "must name the modes"),
+        ({"peers": "require", "clients": "accept", "http": "accept"}, "First set synod_config.tls.peers"),
+        ({"peers": "accept", "http": "accept"}, "First set synod_config.tls.clients"),
+    ]:
+        assert advice in cluster.play(fails=True, synod_config={"tls": {"cert": "node.pem", **modes}})
+    assert cluster.state() == before
+
+
 def test_one_play_starts_a_sharded_cluster(cluster):
     for node in range(4, 10):
         cluster.add(node)
@@ -99,7 +126,7 @@ def test_the_role_upgrades_under_load_but_never_risks_the_majority(cluster, star
     # Without the previous release, today's programs stand in for it.
     run("install", "-Dt", tmp_path / "old/bin", *Path(os.getenv("PREVIOUS_BIN", tmp_path / "bin")).glob("kv*"))
     run("tar", "-cf", "old.tar", "old", cwd=tmp_path)
-    cluster.play(synod_version="0.3.0", synod_archive=str(tmp_path / "old.tar"))
+    cluster.play(synod_version="0.6.0", synod_archive=str(tmp_path / "old.tar"))
     before = cluster.state()
     paused = cluster.pids()[0]
     os.kill(paused, signal.SIGSTOP)

@@ -7,7 +7,7 @@ from urllib.request import urlopen
 
 import pytest
 import yaml
-from support import CHART, ROOT, VERSION, get, run, wait, write_and_read
+from support import CHART, PLAIN, ROOT, VERSION, get, run, wait, write_and_read
 
 
 @pytest.mark.parametrize("founders", [1, 3])
@@ -37,7 +37,7 @@ def test_the_pods_form_a_cluster_grow_restart_and_replace_a_volume(founders, kub
     values = {"replicas": founders, "founders": founders, "config": {"limits": {"queue_requests": 1000000}}}
     values |= {"secret": "keys", "monitor": {"zones": ["a", "b"], "secret": "keys"}, "prometheus": {"dashboards": True}}
     values["secrets"] = values["monitor"]["secrets"] = ["n1.tls", "n2.tls"]
-    run("helm", "install", release, CHART, "--values=-", input=json.dumps(values))
+    run("helm", "install", release, CHART, PLAIN, "--values=-", input=json.dumps(values))
     pods = {number: start_pod(number) for number in range(1, founders + 1)}
     write_and_read(*kvctl)
 
@@ -67,7 +67,8 @@ def test_the_chart_has_the_repositorys_version_rules_and_dashboards():
     chart = yaml.safe_load((ROOT / "deploy/helm/synod/Chart.yaml").read_text())
     assert chart["version"] == chart["appVersion"] == VERSION
     options = [f"--set=prometheus.{name}=true" for name in ("podMonitor", "rules", "dashboards")]
-    objects = list(yaml.safe_load_all(run("helm", "template", "a", CHART, "--set=ids.2=102,zones.1=a", *options)))
+    options += [PLAIN, "--set=ids.2=102,zones.1=a"]
+    objects = list(yaml.safe_load_all(run("helm", "template", "a", CHART, *options)))
     rules = [yaml.safe_load(path.read_text()) for path in sorted(ROOT.glob("deploy/prometheus/rules/*.yml"))]
     assert [it["spec"] for it in objects if it["kind"] == "PrometheusRule"] == rules != []
     (dashboards,) = [it["data"] for it in objects if it["metadata"]["name"] == "a-synod-dashboards"]
@@ -76,7 +77,7 @@ def test_the_chart_has_the_repositorys_version_rules_and_dashboards():
 
 def test_nine_pods_have_three_founders_and_spread_three_groups_soon():
     values = "--set=replicas=9,config.groups=3,config.spread_after=10s"
-    objects = yaml.safe_load_all(run("helm", "template", CHART, values))
+    objects = yaml.safe_load_all(run("helm", "template", CHART, PLAIN, values))
     (texts,) = [it["data"] for it in objects if it["kind"] == "ConfigMap"]
     files = [tomllib.loads(texts[f"pod-{pod}.toml"]) for pod in range(1, 10)]
     assert [file["joins"] for file in files] == [False] * 3 + [True] * 6
@@ -86,7 +87,7 @@ def test_nine_pods_have_three_founders_and_spread_three_groups_soon():
 
 def test_the_chart_holds_an_upgrade_only_if_asked():
     for value, expected in [("true", "true"), ("false", None), ("null", None)]:
-        objects = yaml.safe_load_all(run("helm", "template", CHART, f"--set=holdUpgrade={value}"))
+        objects = yaml.safe_load_all(run("helm", "template", CHART, PLAIN, f"--set=holdUpgrade={value}"))
         (pod,) = [it["spec"]["template"]["spec"] for it in objects if it["kind"] == "StatefulSet"]
         variables = {it["name"]: it.get("value") for it in pod["containers"][0]["env"]}
         assert variables.get("KVSERVER_HOLD_UPGRADE") == expected
@@ -94,15 +95,16 @@ def test_the_chart_holds_an_upgrade_only_if_asked():
 
 def test_only_the_budget_of_one_or_two_pods_always_lets_a_broken_pod_go():
     for replicas, policy in [(1, "AlwaysAllow"), (2, "AlwaysAllow"), (3, None)]:
-        objects = yaml.safe_load_all(run("helm", "template", CHART, f"--set=replicas={replicas},founders={replicas}"))
+        values = f"--set=replicas={replicas},founders={replicas}"
+        objects = yaml.safe_load_all(run("helm", "template", CHART, PLAIN, values))
         (budget,) = [it["spec"] for it in objects if it["kind"] == "PodDisruptionBudget"]
         assert budget.get("unhealthyPodEvictionPolicy") == policy
 
 
 def test_gateways_need_tls_or_the_permission_to_do_without():
-    assert "--allow-plaintext" in run("helm", "template", CHART, "--set=gateway.replicas=2", fails=True)
+    assert "--allow-plaintext" in run("helm", "template", CHART, PLAIN, "--set=gateway.replicas=2", fails=True)
     values = "--set=gateway.replicas=2,gateway.flags={--allow-plaintext,--redeliver}"
-    objects = [it for it in yaml.safe_load_all(run("helm", "template", "a", CHART, values)) if it]
+    objects = [it for it in yaml.safe_load_all(run("helm", "template", "a", CHART, PLAIN, values)) if it]
     kinds = {it["kind"]: it for it in objects if it["metadata"]["name"] == "a-synod-redis"}
     pod = kinds["Deployment"]["spec"]["template"]
     assert kinds["Service"]["spec"]["selector"] == pod["metadata"]["labels"]
@@ -111,7 +113,7 @@ def test_gateways_need_tls_or_the_permission_to_do_without():
 
 def test_gateways_spread_and_stop_one_at_a_time():
     values = "--set=gateway.replicas=4,gateway.flags={--allow-plaintext}"
-    objects = [it for it in yaml.safe_load_all(run("helm", "template", "a", CHART, values)) if it]
+    objects = [it for it in yaml.safe_load_all(run("helm", "template", "a", CHART, PLAIN, values)) if it]
     specs = {it["kind"]: it["spec"] for it in objects if it["metadata"]["name"] == "a-synod-redis"}
     deployment = specs["Deployment"]
     assert specs["PodDisruptionBudget"]["selector"] == deployment["selector"]
@@ -123,6 +125,6 @@ def test_gateways_spread_and_stop_one_at_a_time():
 
 
 def test_the_chart_refuses_values_that_cant_work():
-    assert "at most 40" in run("helm", "template", "r" * 41, CHART, fails=True)
-    assert "founders must be" in run("helm", "template", CHART, "--set=replicas=2", fails=True)
-    assert "never used" in run("helm", "template", CHART, "--set=replicas=4,ids.2=4", fails=True)
+    assert "at most 40" in run("helm", "template", "r" * 41, CHART, PLAIN, fails=True)
+    assert "founders must be" in run("helm", "template", CHART, PLAIN, "--set=replicas=2", fails=True)
+    assert "never used" in run("helm", "template", CHART, PLAIN, "--set=replicas=4,ids.2=4", fails=True)

@@ -12,10 +12,11 @@ from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import pytest
-from support import BIN, CHART, ROOT, get, run, wait
+from support import BIN, CHART, CLIENTS, MODES_OFF, PLAIN, ROOT, get, run, wait
 
 PLATFORMS = Path(os.environ["PLATFORMS"])
 RELEASE_0_3_0 = "653577e6"
+RELEASE_0_6_0 = "a01d0f07"
 CATCH_UP_SECONDS = 5
 
 
@@ -79,14 +80,36 @@ def await_replacement(before: dict[int, str], *numbers: int) -> dict[int, str]:
     return after
 
 
-def test_an_upgrade_from_0_3_0_waits_for_pods_that_are_down(kubernetes: None, start: Callable) -> None:
-    run("git", "-c", "safe.directory=*", "archive", "--output", Path("old.tar").resolve(), RELEASE_0_3_0, cwd=ROOT)
-    run("tar", "-xf", "old.tar", "deploy")
+def install_release(commit: str) -> None:
+    run("git", "-c", "safe.directory=*", "archive", "--output", Path("old.tar").resolve(), commit, "deploy", cwd=ROOT)
+    run("tar", "-xf", "old.tar")
     run("helm", "install", "a", "deploy/helm/synod")
+
+
+def test_an_upgrade_from_0_6_0_changes_nothing_until_the_modes_are_safe(kubernetes: None) -> None:
+    install_release(RELEASE_0_6_0)
+    files = get("configmap", "a-synod")["data"]
+    assert f"--set {MODES_OFF}." in upgrade(fails=True)
+    assert "networkPolicy.from must list" in upgrade(MODES_OFF, fails=True)
+
+    secured = f"{CLIENTS},config.tls.cert=n.pem,config.auth.file=access.toml,config.tls.http=require"
+    assert "config.tls.peers=accept" in upgrade(secured, "config.tls.peers=require", fails=True)
+    # With a certificate, the client port would require TLS.
+    assert "config.tls.clients=accept" in upgrade(secured, "config.tls.peers=accept", fails=True)
+    assert get("configmap", "a-synod")["data"] == files
+
+    upgrade(MODES_OFF, CLIENTS)
+    assert '"tls"."peers" = "off"' in get("configmap", "a-synod")["data"]["pod-1.toml"]
+    assert get("networkpolicy", "a-synod")
+    upgrade(secured, "config.tls.peers=accept,config.tls.clients=accept")
+
+
+def test_an_upgrade_from_0_3_0_waits_for_pods_that_are_down(kubernetes: None, start: Callable) -> None:
+    install_release(RELEASE_0_3_0)
     report(2, 3)
     report(1, ready=False)
     current = uids()
-    upgrade("image.tag=next", f"minReadySeconds={CATCH_UP_SECONDS}")
+    upgrade(MODES_OFF, CLIENTS, "image.tag=next", f"minReadySeconds={CATCH_UP_SECONDS}")
     # Two updaters run while their Deployment changes.
     updaters = [Updater(start), Updater(start, 7402)]
 
@@ -127,7 +150,7 @@ def test_an_upgrade_from_0_3_0_waits_for_pods_that_are_down(kubernetes: None, st
 
 
 def test_pods_start_together_and_never_stop_together(kubernetes: None, start: Callable) -> None:
-    run("helm", "install", "a", CHART, "--set=replicas=5,image.tag=misspelled,minReadySeconds=0")
+    run("helm", "install", "a", CHART, PLAIN, "--set=replicas=5,image.tag=misspelled,minReadySeconds=0")
     wait(lambda: len(pods()) == 5)
     current = uids()
     updater = Updater(start)

@@ -41,6 +41,7 @@ def test_the_package_serves_and_neither_restarts_a_node_nor_deletes_its_data(new
 
     process = Path("/proc", run(*host, "cat", "/run/kvserver.pid"))
     assert "still runs the previous program" in run(*install)
+    assert "won't start" not in run("sh", "-c", '"$@" 2>&1', "-", *install)
     assert process.exists()
     run(*host, "dpkg", "--purge", "synod")
     assert not process.exists()
@@ -49,6 +50,13 @@ def test_the_package_serves_and_neither_restarts_a_node_nor_deletes_its_data(new
     run(*host, "systemctl", "is-active", "kvserver", fails=True)
     run(*host, "systemctl", "start", "kvserver")
     assert wait(lambda: run(*host, "kvctl", "get", "greeting")) == "hello"
+
+
+def test_the_package_reports_a_configuration_that_its_program_refuses(new_host):
+    host = new_host()
+    run(*host, "install", "-Dm644", "/dev/stdin", "/etc/synod/node.toml", input=NODE.replace("127.0.0.", "192.0.2."))
+    output = run(*host, "sh", "-c", 'dpkg --install "$0" 2>&1', *PACKAGES.glob("*.deb"))
+    assert 'tls.peers = "off"' in output and "won't start" in output
 
 
 def test_the_package_uses_an_existing_group_and_restrains_needrestart(new_host):
@@ -62,6 +70,7 @@ def test_the_package_uses_an_existing_group_and_restrains_needrestart(new_host):
 def test_the_image_runs_the_compose_services_without_root_or_a_shell(image, container, start, new_host):
     programs = {path.name for path in image.glob("rootfs/**/*bin/*")}
     assert programs == {"kvserver", "kvctl", "kvmon", "kvmirror", "kvredis"}
+    assert (image / "rootfs/var/lib/synod").stat().st_mode & 0o777 == 0o700
     compose = run("docker-compose", "--file", ROOT / "deploy/compose/compose.yml", "config", "--format=json")
     services = json.loads(compose)["services"]
     hosts = "".join(f"127.0.1.{number} {name}\n" for number, name in enumerate(services, 1))

@@ -3,7 +3,7 @@
 # Python 3.11, and installs all other tools. Arguments go to pytest, such as `-k helm`.
 #
 # BIN is the directory of kvserver, kvctl, kvmon, kvmirror and kvredis [default: target/debug].
-# PREVIOUS_BIN, if set, has the programs of release 0.3.0, from which Ansible then upgrades.
+# PREVIOUS_BIN, if set, has the programs of release 0.6.0, from which Ansible then upgrades.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 source tests/scripts/tools.sh
@@ -33,7 +33,8 @@ export BIN
 # The tests get another HOME, and the image's notices need Cargo.
 export CARGO_HOME=${CARGO_HOME:-$HOME/.cargo} RUSTUP_HOME=${RUSTUP_HOME:-$HOME/.rustup}
 
-helm lint --strict --quiet deploy/helm/synod
+helm lint --strict --quiet --set=config.tls.{peers,clients,http}=off \
+  '--set-json=networkPolicy.from=[{"podSelector":{}}]' deploy/helm/synod
 # Lints a copy, because ansible-lint writes a cache into the project.
 cp -RL deploy/ansible "$work"
 (cd "$work/ansible" && HOME=$work ansible-lint --offline --profile production -q site.yml)

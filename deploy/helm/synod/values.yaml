@@ -17,10 +17,20 @@ zones: {}
 # For a sharded cluster, set `groups` to replicas / founders, and `spread_after` to 10s. Never change `groups` later.
 config:
   listen: { client: "0.0.0.0:7101", peer: "0.0.0.0:7201", http: "0.0.0.0:7301" }
+  # Required: the modes `peers`, `clients` and `http`. Set them to `require`, with certificates and `auth.file`, or to
+  # "off" if everybody who reaches the pods may read and change all data.
+  tls: {}
 # The name of a Secret with certificates and the access file. It is mounted at /etc/secret.
 secret: ""
 # The names of further Secrets, such as one of cert-manager for each node. Each is mounted at /etc/secrets/NAME.
 secrets: []
+
+# Only the pods of this release may reach the peer port. This needs a network plugin that enforces policies.
+networkPolicy:
+  enabled: true
+  # Required: who else may reach the other ports, as in a NetworkPolicy. List your clients and your monitoring.
+  # [{podSelector: {}}] admits the pods of this namespace. The metrics of monitors and gateways need no password.
+  from: []
 
 storage: { size: 10Gi, className: "" }
 # A node holds data up to about 45 % of its memory limit.
@@ -65,6 +75,7 @@ gateway:
   # Number of kvredis pods. Redis clients connect to the service RELEASE-synod-redis.
   replicas: 0
   # Further flags. Without KVREDIS_TLS_CERT and KVREDIS_TLS_KEY in env, they must include --allow-plaintext.
+  # With TLS, they must include --allow-public-metrics, and --allow-anonymous if clients need no password.
   flags: []
   env: {}
   secret: ""

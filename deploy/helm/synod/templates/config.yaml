@@ -4,6 +4,8 @@
 {{- if or (lt $founders 1) (lt $replicas $founders) }}
 {{- fail "founders must be between 1 and replicas; for a single node, set both to 1" }}
 {{- end }}
+{{- include "synod.checkChoices" . }}
+{{- include "synod.checkFirstModes" . }}
 {{- $ids := list }}
 {{- range $pod := untilStep 1 (int (add1 $replicas)) 1 }}
 {{- $id := get $.Values.ids (toString $pod) | default $pod | int }}
@@ -29,6 +31,9 @@ data:
     {{- end }}
     {{- range $key, $value := $.Values.config }}
     {{- range $name, $item := ternary $value (dict "" $value) (kindIs "map" $value) }}
+    {{- if and (eq $key "tls") (kindIs "bool" $item) }}
+    {{- $item = include "synod.mode" $item }}
+    {{- end }}
     {{ toJson $key }}{{ with $name }}.{{ toJson . }}{{ end }} = {{ toJson $item | replace "{id}" (toString $id) }}
     {{- end }}
     {{- end }}

@@ -2,9 +2,7 @@
 {{- $gateway := .Values.gateway | default dict }}
 {{- if gt (int $gateway.replicas) 0 }}
 {{- $gateway = merge (dict) $gateway (dict "flags" list "env" dict "resources" dict) }}
-{{- if not (or (has "--allow-plaintext" $gateway.flags) (hasKey $gateway.env "KVREDIS_TLS_CERT")) }}
-{{- fail "gateways need KVREDIS_TLS_CERT and KVREDIS_TLS_KEY in gateway.env, or --allow-plaintext in gateway.flags" }}
-{{- end }}
+{{- include "synod.checkGateway" (dict "gateway" $gateway "config" .Values.config) }}
 {{- $name := print (include "synod.name" .) "-redis" }}
 {{- $labels := printf "{ %s, app.kubernetes.io/component: gateway }" (include "synod.labels" .) }}
 apiVersion: v1

@@ -17,12 +17,16 @@ synod_founders: 0
 synod_ports: { client: 7101, peer: 7201, http: 7301, monitor: 7401 }
 synod_data_dir: /var/lib/synod
 # Further keys of node.toml, such as {cluster_name: prod, limits: {state: 4GiB}}. Paths are relative to /etc/synod.
+# Beyond loopback, `tls` must name the modes `peers`, `clients` and `http`: `require`, with certificates and
+# `auth.file`, or "off" if everybody who reaches the hosts may read and change all data.
 synod_config: {}
 # Files for /etc/synod, each with its source, such as {ca.pem: certs/ca.pem}. They may be encrypted with Ansible Vault.
 synod_files: {}
 # The KVCTL_* variables of an administrator, for the role's own commands, and those of the monitors.
 synod_admin_env: {}
 synod_monitor_env: {}
+# Whether monitors may serve their metrics beyond loopback, without a password. The mode `http: "off"` allows that too.
+synod_public_monitors: false
 
 # Whether a new release keeps the formats of the previous one, until you run `kvctl upgrade finish`.
 synod_hold_upgrade: false

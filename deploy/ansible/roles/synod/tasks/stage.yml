@@ -11,6 +11,16 @@
   ansible.builtin.import_tasks: founders.yml
   when: "'synod_nodes' in group_names"
 
+- name: Find out whether a node runs # noqa: command-instead-of-module
+  ansible.builtin.command: systemctl is-active kvserver
+  register: synod_service
+  check_mode: false
+  changed_when: false
+  failed_when: synod_service.rc not in [0, 3, 4]
+
+- name: Check the TLS modes and the monitors
+  ansible.builtin.import_tasks: security.yml
+
 - name: Find the archive {{ synod_archive }}
   ansible.builtin.stat: { path: "{{ synod_archive }}", checksum_algorithm: sha256, follow: true }
   delegate_to: localhost
@@ -52,12 +62,14 @@
   ansible.builtin.command:
     argv: [runuser, -u, synod, --, "{{ synod_release }}/bin/kvserver", config, check, node.toml]
     chdir: "{{ synod_staged }}"
+  register: synod_config_check
   changed_when: false
+  failed_when: false
   when: "'synod_nodes' in group_names and not ansible_check_mode"
 
-- name: Find out whether a node runs # noqa: command-instead-of-module
-  ansible.builtin.command: systemctl is-active kvserver
-  register: synod_service
-  check_mode: false
-  changed_when: false
-  failed_when: synod_service.rc not in [0, 3, 4]
+- name: Report a refused configuration
+  ansible.builtin.fail:
+    msg: >-
+      {{ synod_config_check.stderr }}
+      Change synod_config in the inventory. There, a line such as tls.peers = "off" is written as tls: {peers: "off"}.
+  when: synod_config_check.rc | default(0) != 0

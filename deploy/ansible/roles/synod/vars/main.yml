@@ -12,7 +12,12 @@ synod_endpoints: >-
 synod_env: "{{ {'KVCTL_ENDPOINTS': synod_endpoints} | combine(synod_admin_env) }}"
 
 synod_founder_hosts: "{{ lookup('template', 'founders.yml.j2') | from_yaml }}"
-synod_node_config: "{{ ({'spread_after': '10s'} if synod_founders | int else {}) | combine(synod_config) }}"
+# YAML reads an unquoted off as false.
+synod_tls: >-
+  {{ synod_config.tls | default({}) | combine(dict(
+       synod_config.tls | default({}) | dictsort | selectattr(1, 'false') | map('first') | product(['off']))) }}
+synod_node_config: >-
+  {{ ({'spread_after': '10s'} if synod_founders | int else {}) | combine(synod_config, {'tls': synod_tls}) }}
 
 # Everything that a node reads only at its start. A running node learns the addresses of the others by itself.
 synod_start_inputs:
