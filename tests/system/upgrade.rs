@@ -2,6 +2,8 @@
 //! replicas of both releases must have the same state, and a downgrade must be possible until the last node is upgraded, or
 //! for as long as a hold lasts.
 
+mod steps;
+
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -220,7 +222,7 @@ fn a_released_cluster_is_upgraded_node_by_node_under_load() {
 #[ignore = "upgrade: builds the previous release"]
 fn a_released_cluster_is_upgraded_node_by_node_under_bank_transfers() {
     let old = released::binaries(Profile::Dev).join("kvserver");
-    let mut nodes = released_cluster(Plan::new(3));
+    let mut nodes = released_cluster(Plan::new(3).with_long_leases());
     nodes.await_serving(TIMEOUT);
     let runtime = runtime();
     let endpoints = nodes.endpoints();

@@ -10,7 +10,7 @@ const NEXTEST: &str = ".config/nextest.toml";
 const TIERS: &[(&str, &str)] = &[
     ("tests/system/nemesis/root/", "root"),
     ("tests/system/outside.rs", "outside"),
-    ("tests/system/upgrade.rs", "upgrade"),
+    ("tests/system/upgrade", "upgrade"),
     ("tests/system/endurance/", "endurance"),
     ("tools/kvredis/", "gateway"),
     ("tools/exercise/", "endurance"),
