@@ -78,7 +78,7 @@ class Relay(grpc.GenericRpcHandler):
     """
 
     def __init__(self, node: str) -> None:
-        self.faults: deque[Fault] = deque()
+        self.faults: deque[Fault | None] = deque()
         self.broken: dict[str, Fault] = {}
         self.writes: list[bytes] = []
         self.change_greeting: Callable[[pb.ServerFrame], object] = lambda _: None

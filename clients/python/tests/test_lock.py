@@ -38,7 +38,8 @@ def test_a_held_lock_keeps_others_out(client: Client, shared: Cluster, key: byte
 def test_a_replaced_holder_notices_and_cannot_write_or_release(client: Client, key: bytes) -> None:
     with pytest.raises(synod.LockLostError), client.lock(key, ttl=TTL_S) as lock:
         client.put(key, "another")
-        assert not client.txn(lock.guard().put(key, "late"))
+        with pytest.raises(synod.LockLostError):
+            client.txn(lock.guard().put(key, "late"))
         assert lock.wait_lost(TIMEOUT_S)
     assert client.get(key) == b"another"
 
@@ -139,6 +140,32 @@ def test_the_end_of_a_block_releases_a_lock_after_close(
     assert client.get(key) is None
     with pytest.raises(synod.LockLostError):
         asyncio.run(use())
+    assert client.get(key) is None
+
+
+@pytest.mark.parametrize("turns", range(8))
+def test_a_task_that_is_cancelled_just_before_close_releases_its_lock(
+    client: Client, shared: Cluster, key: bytes, turns: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("synod._lock.ATTEMPT_S", TIMEOUT_S)
+
+    async def work(holder: synod.aio.Client, held: asyncio.Event) -> None:
+        async with holder.lock(key, ttl=TTL_S):
+            held.set()
+            try:
+                await asyncio.sleep(TIMEOUT_S)
+            finally:
+                for _ in range(turns):
+                    await asyncio.sleep(0)
+
+    async def shut_down() -> None:
+        async with synod.aio.Client(shared.endpoints, timeout=TIMEOUT_S) as holder:
+            held = asyncio.Event()
+            task = asyncio.create_task(work(holder, held))
+            await held.wait()
+            task.cancel()
+
+    asyncio.run(shut_down())
     assert client.get(key) is None
 
 

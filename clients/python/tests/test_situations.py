@@ -35,6 +35,8 @@ def describe(call: Callable[[], object]) -> str:
     """Returns the reaction to a call, which returns `False` if it finds the lock lost."""
     try:
         return "finds the lock lost" if call() is False else "succeeds"
+    except synod.LockLostError:
+        return "finds the lock lost"
     except synod.LockHeldError:
         return "finds the lock held"
     except synod.Error as error:
@@ -100,7 +102,7 @@ class User:
             case "try a held lock":
                 client.lock(lock.name, ttl=TTL_S, wait=0)
             case "write under the lock":
-                return client.txn(lock.guard().put(self.key, "2")).held
+                assert client.txn(lock.guard().put(self.key, "2"))
             case "release":
                 was_held = lock.release()
                 if lock.error:

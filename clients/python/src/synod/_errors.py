@@ -79,7 +79,7 @@ class LockHeldError(Error):
 
 
 class LockLostError(Error):
-    """The lock was lost before its `with` block ended."""
+    """The lock was lost before a transaction that it guards, or before its `with` block ended."""
 
 
 _BY_CODE: dict[str, type[Error]] = {

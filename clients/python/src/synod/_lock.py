@@ -72,7 +72,12 @@ class BaseLock:
         return next(iter(self._errors.copy().values()), None)
 
     def guard(self) -> Txn:
-        """Begins a transaction whose condition is that the lock still belongs to this holder."""
+        """Begins a transaction that raises `LockLostError`, and runs neither branch, once the lock is lost."""
+        txn = self._when_held()
+        txn._is_guarded = True
+        return txn
+
+    def _when_held(self) -> Txn:
         return Txn().when_version(self.name, "==", self.token)
 
     async def _release(self) -> bool:
@@ -80,7 +85,7 @@ class BaseLock:
             self._was_held = self.is_held
             self._ended.set()
             try:
-                self._was_held &= await _remove(self._caller, self.guard().delete(self.name))
+                self._was_held &= await _remove(self._caller, self._when_held().delete(self.name))
                 self._errors.clear()
             except Error as error:
                 self._report("release", error)
@@ -133,7 +138,7 @@ class BaseLock:
 
     def _renew(self, caller: Caller) -> bool:
         sent = now()
-        if not (run(execute(caller, self.guard().expire(self.name, self._ttl))) and self.is_held):
+        if not (run(execute(caller, self._when_held().expire(self.name, self._ttl))) and self.is_held):
             return False
         self._renewed = sent
         self._errors.clear()

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
-from . import _batch
+from . import _batch, _guard
 from ._batch import Batch
 from ._calls import Caller
 from ._errors import PreconditionError
@@ -122,7 +122,8 @@ class Operations:
 
     async def txn(self, txn: Txn, *, timeout: Seconds | None = None) -> TxnResult:
         """Executes a transaction atomically."""
-        return await execute(self._within(timeout), txn)
+        run = _guard.execute if txn._is_guarded else execute
+        return await run(self._within(timeout), txn)
 
     async def batch(
         self, batch: Batch, *, timeout: Seconds | None = None, consistency: Consistency | None = None

@@ -29,6 +29,9 @@ class TxnResult:
 class Txn:
     """Conditions and operations for `Client.txn`. Each method changes the transaction and returns it."""
 
+    # Whether the first comparison is that of `Lock.guard`.
+    _is_guarded = False
+
     def __init__(self) -> None:
         self._request = pb.TxnRequest()
         self._is_otherwise = False
@@ -118,17 +121,25 @@ async def execute(caller: Caller, txn: Txn) -> TxnResult:
     # Each execution has its own sequence number, and threads may share a transaction.
     request = pb.TxnRequest()
     request.CopyFrom(txn._request)
+    return decode(request, await send(caller, request))
+
+
+async def send(caller: Caller, request: pb.TxnRequest) -> pb.TxnResponse:
     try:
-        response = await caller.write("Txn", request, pb.TxnResponse)
+        return await caller.write("Txn", request, pb.TxnResponse)
     except Error as error:
         if error.outcome is Outcome.UNKNOWN and not is_stored(request):
             error.outcome = Outcome.NOT_EXECUTED
         raise
+
+
+def decode(request: pb.TxnRequest, response: pb.TxnResponse) -> TxnResult:
+    """Ignores results beyond those of the request's branch."""
     operations = request.then if response.held else request.otherwise
-    return TxnResult(response.held, list(map(_decode, operations, response.results)))
+    return TxnResult(response.held, list(map(_decode_result, operations, response.results)))
 
 
-def _decode(operation: pb.TxnOp, result: pb.TxnResult) -> Entry | int | None:
+def _decode_result(operation: pb.TxnOp, result: pb.TxnResult) -> Entry | int | None:
     if result.HasField("value"):
         return Entry(operation.get, result.value.value, result.value.version) if result.value.found else None
     if result.HasField("existed"):

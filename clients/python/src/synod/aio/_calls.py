@@ -31,6 +31,13 @@ _PATIENCE = 0.75
 _TICK_S = 0.5
 
 
+class _Cleanup(asyncio.Task[Any]):
+    """A task that ends within its timeout. `asyncio.run` cancels all tasks at its end, and then waits for them."""
+
+    def cancel(self, msg: object = None) -> bool:
+        return False
+
+
 class _LoopState:
     """The state of a client on one event loop."""
 
@@ -107,10 +114,11 @@ class AsyncCaller(Caller):
 
     async def finish(self, cleanup: Coroutine[Any, Any, Result]) -> Result:
         cleanups = self._find_state().cleanups
-        task = asyncio.create_task(cleanup)
+        task = _Cleanup(cleanup)
         cleanups.add(task)
         task.add_done_callback(cleanups.discard)
-        return await asyncio.shield(task)
+        result: Result = await asyncio.shield(task)
+        return result
 
     async def close(self) -> None:
         """Lets the releases of locks end first."""
@@ -135,6 +143,7 @@ class AsyncCaller(Caller):
 
     async def _greet(self, node: Node, lane: Lane, timeout: float, deadline: float) -> None:
         """Tasks that begin together share a greeting, and so also a batch."""
+        await asyncio.sleep(0)
         greetings = self._find_state().greetings
         greeting = greetings.get(node)
         if not greeting:
