@@ -6,6 +6,7 @@ import json
 import random
 import sys
 import tempfile
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -16,6 +17,7 @@ from support import TIMEOUT_S, Fault, Relay, program, until
 
 import synod
 from synod import Batch, Client, Txn, _sessions, aio
+from synod._clock import now
 from synod.generated import synod_pb2 as pb
 from synod.testing import Cluster
 
@@ -192,6 +194,27 @@ def test_a_forked_child_has_its_own_sessions(dead_address: str) -> None:
     """
     with program([dead_address], code) as process:
         assert process.communicate(timeout=TIMEOUT_S)[0] == "True\n"
+
+
+@pytest.mark.parametrize("has_slept", [False, True], ids=["only the time of day has advanced", "all clocks have"])
+def test_copies_of_a_memory_image_have_their_own_sessions(has_slept: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("os.urandom", bytes)
+    pool = _sessions.Pool(spread=1)
+    before = pool.open(1)
+    before.close()
+    time_of_day = time.time
+    monkeypatch.setattr("time.time", lambda: time_of_day() + 3600)
+    monkeypatch.setattr("synod._sessions.now", lambda: now() + 3600 * has_slept)
+    assert pool.open(1).session.client != before.session.client
+
+
+def test_a_process_leaves_a_session_that_a_copy_uses(relay: Relay, key: bytes) -> None:
+    relay.faults.append(Fault(StatusCode.INVALID_ARGUMENT, "SEQUENCE_REUSED"))
+    with Client(relay.address, timeout=TIMEOUT_S) as client:
+        with pytest.raises(synod.InvalidError):
+            client.incr(key)
+        assert client.incr(key) == 1
+    assert len(relay.sessions()) == 2
 
 
 @pytest.mark.parametrize("consumer", ["blocking", "threads", "asyncio"])

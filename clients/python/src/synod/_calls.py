@@ -306,6 +306,9 @@ class Attempts:
         # A refusal says nothing about earlier attempts. Only the result of the execution does.
         self._may_be_executed |= error.outcome is Outcome.UNKNOWN
         self._is_session_refused = error.code == "BUSY" and error._status is grpc.StatusCode.RESOURCE_EXHAUSTED
+        if error.code in ("ALREADY_ACKNOWLEDGED", "SEQUENCE_REUSED"):
+            # A copy of this process uses the same session. Later writes need others.
+            _sessions.forget_all()
         is_throttled = error.code == "THROTTLED"
         pause = self._retries.choose_pause(error)
         has_expired = error.code == "SESSION_EXPIRED" and not self.may_stamp()

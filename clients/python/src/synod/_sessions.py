@@ -3,7 +3,7 @@
 Each shard remembers a session for an hour, so all clients, threads and tasks of a process share a few. A write holds a
 ticket with its numbers until it has a result, or its caller gives up. These rules keep the sharing safe:
 
-1. No number is used twice. A forked child has new sessions.
+1. No number is used twice. A forked child has new sessions, and so has a process that wakes from a memory image.
 2. A write acknowledges only numbers whose tickets are closed, so a shard keeps each reply that a retry may ask for.
 3. All attempts of a write carry the same numbers and time, unless each one so far was certainly not executed.
 
@@ -20,9 +20,12 @@ second interruption may leave a ticket open. Neither lets a write run twice.
 
 from __future__ import annotations
 
+import hashlib
 import itertools
 import os
+import time
 
+from ._clock import now
 from .generated import synod_pb2 as pb
 
 # Maximum number of replies that a shard stores for a session, as in the nodes.
@@ -36,13 +39,18 @@ _WAITING_BYTES_MAX = 8 << 20
 _SPREAD = 4
 # Factor by which a transaction takes more numbers each time that it moves. After two moves, it has a window to itself.
 _MOVE_FACTOR = 32
+# A process may be one of many copies of a memory image if it hasn't written for this long, or if the time of day has
+# jumped by this much. The sessions that follow such pauses take at most 13 entries in a shard.
+_IDLE_S_MAX = 300
+_JUMP_S_MAX = 1
 
 
 class Session:
     """A random id, and the state of its sequence numbers."""
 
     def __init__(self) -> None:
-        self.client = os.urandom(16)
+        # Copies of a memory image may get the same random bytes.
+        self.client = hashlib.sha256(os.urandom(16) + b"%d %d" % (time.time_ns(), os.getpid())).digest()[:16]
         # All numbers up to this one are closed. It only grows.
         self.ack_through = 0
         # The highest number whose reply is large or unknown.
@@ -160,8 +168,10 @@ class Pool:
     def __init__(self, spread: int) -> None:
         self.sessions: list[Session] = []
         self._spread = spread
+        self._used_at = (now(), time.time())
 
     def open(self, count: int, *, may_be_large: bool = False, avoided: Session | None = None) -> Ticket:
+        self._forget_if_copied()
         spread = _SPREAD if may_be_large else self._spread
         while True:
             session = self._choose(count, spread, avoided, may_be_large=may_be_large)
@@ -170,6 +180,14 @@ class Pool:
                 self.sessions.append(session)
             if ticket := session.try_open(count, may_be_large=may_be_large):
                 return ticket
+
+    def _forget_if_copied(self) -> None:
+        """A shard would take the writes of two copies for retries of each other. Open tickets keep their sessions."""
+        (last, last_of_day), used_at = self._used_at, (now(), time.time())
+        idle_s = used_at[0] - last
+        if idle_s > _IDLE_S_MAX or abs(used_at[1] - last_of_day - idle_s) > _JUMP_S_MAX:
+            self.sessions.clear()
+        self._used_at = used_at
 
     def _choose(self, count: int, spread: int, avoided: Session | None, *, may_be_large: bool) -> Session | None:
         """Returns the least loaded one of the first `spread` sessions with room, or `None` if a new one is better."""
