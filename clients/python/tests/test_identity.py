@@ -129,6 +129,18 @@ def test_a_node_that_checks_no_cluster_is_greeted_after_a_pause(
     assert len(relay.writes) == 1
 
 
+def test_a_node_refuses_the_calls_of_a_foreign_client(connect: Any, shared: Cluster, key: bytes) -> None:
+    with connect(*shared.endpoints) as client:
+        assert client.incr(key) == 1
+        # gRPC has reconnected unnoticed, so no greeting shows the change.
+        identity = getattr(client, "inner", client)._caller.transport.identity
+        own, identity.id = identity.id, C
+        with pytest.raises(synod.PreconditionError, match=r"ANOTHER_CLUSTER.*not executed"):
+            client.incr(key)
+        identity.id = own
+        assert client.incr(key) == 2
+
+
 @pytest.mark.slow
 def test_a_running_client_notices_a_restore(connect: Any, tmp_path: Path) -> None:
     backup = tmp_path / "backup"

@@ -24,8 +24,8 @@ _SMALL_BYTES_MAX = 128 << 10
 _CROWD_CALLS = 200
 # Minimum age of a crowded connection that is replaced. Many calls that aren't stuck then cause few handshakes.
 _CROWD_S = 0.25
-# Minimum time that it takes to replace a node by one of another cluster.
-_REPLACEMENT_S_MIN = 1.0
+# Minimum time that it takes to stop a node, and to start one of another cluster at its address.
+_REPLACEMENT_S_MIN = 0.2
 
 
 class Lane(enum.Enum):

@@ -1,5 +1,5 @@
 //! Sends clients to the primary of a mirror: keeps the node's knowledge of the cluster's role up to date, and refuses
-//! unary calls that belong with the other cluster or with another timeline.
+//! unary calls that belong with another cluster or timeline.
 
 pub(super) mod role;
 
@@ -8,15 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::ports::middleware::{GrpcService, Middleware, ResponseFuture};
-use daemon::refusal::{is_resent, status, unsure};
+use daemon::refusal::{insert_text, is_resent, status, unsure};
 use futures_util::future::select_ok;
 use kvstore::mirror::{MirrorAnswer, MirrorQuery};
 use kvstore::query::{Answer, Query};
 use shardmaster::ids::{GroupRef, ShardId};
 use tokio::time::sleep;
 use tonic::body::Body;
-use tonic::codegen::http::Request;
+use tonic::codegen::http::{HeaderValue, Request};
 use tonic::{Code, Status};
+use wire::relay::CLUSTER_KEY;
 use wire::{TIMELINE_KEY, v1};
 
 use crate::extensions::mirror::role::{MirrorRole, not_primary};
@@ -78,26 +79,50 @@ pub(crate) async fn read_role_in_group(feeds: &Feeds, group: GroupRef) -> bool {
     true
 }
 
-/// A middleware of the unary service. It also names the timeline in each response of a primary.
+/// A middleware of the unary service. Each response of a primary names the timeline, and confirms the cluster that the
+/// call has named.
 #[derive(Clone)]
 pub(crate) struct PrimaryCheck(pub(crate) Arc<NodeContext>);
 
 impl Middleware for PrimaryCheck {
     fn call(&self, service: &mut impl GrpcService, request: Request<Body>) -> ResponseFuture {
-        let Some(role) = self.0.mirror_role.get() else { return service.call(request) };
+        let role = self.0.mirror_role.get();
+        let cluster = request.headers().get(CLUSTER_KEY).cloned();
         let timeline =
             request.headers().get(TIMELINE_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
-        // A borrowed session is valid in both clusters.
-        if let Some(status) = refusal(role, timeline).filter(|_| !request.uri().path().ends_with("Session")) {
+        // A borrowed session is valid in both clusters of a mirror.
+        let checked_role = role.filter(|_| !request.uri().path().ends_with("Session"));
+        let foreign = cluster.as_ref().and_then(|named| foreign_refusal(named, self.0.node.cluster(), role));
+        if let Some(status) = foreign.or_else(|| refusal(checked_role?, timeline)) {
             return Box::pin(std::future::ready(Ok(for_all_tries(status, &request).into_http())));
         }
         let response = service.call(request);
         Box::pin(async move {
             let mut response = response.await?;
-            response.headers_mut().insert(TIMELINE_KEY, role.era.timeline.into());
+            if let Some(role) = role {
+                response.headers_mut().insert(TIMELINE_KEY, role.era.timeline.into());
+            }
+            if let Some(cluster) = cluster {
+                response.headers_mut().insert(CLUSTER_KEY, cluster);
+            }
             Ok(response)
         })
     }
+}
+
+/// The status for a call that names a cluster, unless that is the node's `own` one or its mirror.
+fn foreign_refusal(named: &HeaderValue, own: Option<u128>, role: Option<MirrorRole>) -> Option<Status> {
+    let named = named.to_str().ok().and_then(|digits| u128::from_str_radix(digits, 16).ok());
+    if named.is_some() && [own, role.and_then(|role| role.pair)].contains(&named) {
+        return None;
+    }
+    // A node that has just started may not know its cluster or its mirror yet.
+    let (Some(own), Some(_)) = (own, role) else { return Some(not_primary()) };
+    let message =
+        "another cluster answers here, perhaps a restored one: check the endpoints, and create a new client";
+    let mut status = status(Code::FailedPrecondition, message, "ANOTHER_CLUSTER", v1::Outcome::NotExecuted);
+    insert_text(status.metadata_mut(), CLUSTER_KEY, &format!("{own:032x}"));
+    Some(status)
 }
 
 /// The status for a call of a client that has seen this timeline, unless the cluster may answer it.
@@ -122,6 +147,22 @@ mod tests {
     use daemon::refusal::ATTEMPTS_KEY;
 
     use super::*;
+    use crate::fake::meta;
+
+    #[test]
+    fn a_call_may_name_only_the_cluster_or_its_mirror() {
+        let mirrored = Some(MirrorRole { pair: Some(0xb), ..MirrorRole::default() });
+        let code = |named, own, role| {
+            let refusal = foreign_refusal(&HeaderValue::from_static(named), own, role);
+            refusal.map_or(String::new(), |status| meta(&status, "synod-code"))
+        };
+        assert_eq!(code("0a", Some(0xa), None), "");
+        assert_eq!(code("0b", Some(0xa), mirrored), "");
+        assert_eq!(code("0c", Some(0xa), mirrored), "ANOTHER_CLUSTER");
+        assert_eq!(code("text", Some(0xa), Some(MirrorRole::default())), "ANOTHER_CLUSTER");
+        assert_eq!(code("0b", Some(0xa), None), "NOT_PRIMARY");
+        assert_eq!(code("0b", None, None), "NOT_PRIMARY");
+    }
 
     #[test]
     fn a_secondary_doesnt_know_the_outcome_of_a_resent_call() {
