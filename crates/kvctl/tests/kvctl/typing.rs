@@ -40,10 +40,12 @@ fn a_transaction_without_its_flag_gets_the_whole_command() {
 }
 
 #[test]
-fn a_transaction_that_may_be_misread_runs_with_a_warning() {
+fn a_transaction_that_may_be_misread_is_refused_or_runs_with_a_warning() {
     let cluster = Fake::start(1);
-    let (code, _, stderr) = run_with(&cluster, &["txn"], b"absent a\n\nput a {\"b\":1}\n\nput c 1\n");
-    assert_eq!((code, stderr.matches("warning: line ").count()), (0, 2), "{stderr}");
+    let (code, _, stderr) = run_with(&cluster, &["txn"], b"absent a\n\nput a 1\n\nput b 1\n");
+    assert_eq!(code, 2, "{stderr}");
+    let (code, _, stderr) = run_with(&cluster, &["txn"], b"absent a\n\nput a {\"b\":1}\nput c 1\n");
+    assert_eq!((code, stderr.matches("warning: line ").count()), (0, 1), "{stderr}");
     assert_eq!(run(&cluster, &["scan"]).1, "a\t{b:1}\nc\t1\n");
 }
 

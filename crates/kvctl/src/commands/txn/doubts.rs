@@ -1,5 +1,7 @@
-//! Finds the lines of a transaction that are valid, but probably don't mean what the user intends.
+//! Finds the lines of a transaction that are valid, but probably don't mean what the user intends. A line that
+//! would write other keys, or under another condition, is refused.
 
+use crate::failure::Failure;
 use crate::output::quoted;
 use crate::shell::words::Word;
 
@@ -12,8 +14,8 @@ pub(super) struct Doubts {
     has_heading: bool,
     has_compares: bool,
     has_operations: bool,
-    /// The warning about a blank line that would begin the `else` block at the prompt. A heading cancels it.
-    pub(super) blank_line: Option<String>,
+    /// The line after a blank one that would begin the `else` block at the prompt. A heading cancels it.
+    after_blank_line: Option<u64>,
 }
 
 impl Doubts {
@@ -23,14 +25,14 @@ impl Doubts {
 
     pub(super) fn on_heading(&mut self) {
         self.has_heading = true;
-        self.blank_line = None;
+        self.after_blank_line = None;
     }
 
-    pub(super) fn on_compare(&mut self, words: &[Word]) {
+    pub(super) fn on_compare(&mut self, words: &[Word]) -> Result<(), Failure> {
         if self.has_operations {
-            self.warn(
-                "all comparisons are checked first, and also decide about the operations above this one",
-            );
+            let text =
+                "all comparisons are checked first, and also decide about the operations above this one";
+            self.warnings.push(text.to_owned());
         }
         self.has_compares = true;
         self.blank_lines = 0;
@@ -39,18 +41,17 @@ impl Doubts {
             && matches!(sign.text.as_str(), "<" | ">")
             && is_fraction(given)
         {
-            self.warn(&format!("{} isn't a whole number, so it is compared as text", given.text));
+            return Err(Failure::usage(format!("{} isn't a whole number", given.text))
+                .hint("put it in quotes to compare it as text, where 10 is less than 9.5"));
         }
+        Ok(())
     }
 
     /// Handles an operation in this line.
-    pub(super) fn on_operation(&mut self, words: &[Word], line: u64) {
+    pub(super) fn on_operation(&mut self, words: &[Word], line: u64) -> Result<(), Failure> {
         let follows_then = self.blank_lines > usize::from(!self.has_operations);
         if !self.has_heading && self.has_compares && follows_then {
-            self.blank_line.get_or_insert(format!(
-                "line {line}: this operation belongs to `then`, because a blank line ends a block only at the prompt; \
-                write `else:` or `then:` above it"
-            ));
+            self.after_blank_line.get_or_insert(line);
         }
         self.has_operations = true;
         self.blank_lines = 0;
@@ -61,12 +62,18 @@ impl Doubts {
         };
         let is_flag = |word: &&Word| word.is_plain() && word.text.starts_with("--") && !is_known(&word.text);
         if let Some(word) = words.iter().find(is_flag) {
-            self.warn(&format!("{} is a key or value here, not a flag", quoted(word.text.as_bytes())));
+            return Err(Failure::usage(format!("{} isn't a flag here", quoted(word.text.as_bytes())))
+                .hint("if it is a key or value, put it in quotes"));
         }
+        Ok(())
     }
 
-    fn warn(&mut self, text: &str) {
-        self.warnings.push(text.to_owned());
+    /// Refuses a text whose operations may be meant for the `else` block.
+    pub(super) fn on_end(&self) -> Result<(), Failure> {
+        let Some(line) = self.after_blank_line else { return Ok(()) };
+        Err(Failure::usage("this operation follows a blank line, which ends a block only at the prompt")
+            .at(format!("line {line}"))
+            .hint("write `else:` or `then:` above it"))
     }
 }
 

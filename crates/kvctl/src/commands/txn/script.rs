@@ -41,7 +41,7 @@ run in order, as one atomic step. Without headings, comparisons belong to
   greater than 30. As for incr, an absent key counts as 0; if the value isn't a
   whole number, the compare doesn't hold. In quotes, `value K > \"30\"`, and
   with any other text, < and > compare byte by byte, so that \"9\" is greater
-  than \"30\". = and != always compare bytes.
+  than \"30\". A fraction needs quotes. = and != always compare bytes.
 
 Lines are split into words as in `kvctl shell`: quotes, \\ and # work, ; ends a
 line. Put JSON and paths in single quotes: put K '{\"a\":1}'. V may be @FILE. On
@@ -116,7 +116,7 @@ impl Script {
         for (number, line) in (1..).zip(text.lines()) {
             script.add_line(line, context).await.map_err(|failure| failure.at(format!("line {number}")))?;
         }
-        script.warnings.extend(script.doubts.blank_line.take());
+        script.doubts.on_end()?;
         Ok(script)
     }
 
@@ -166,9 +166,9 @@ impl Script {
         let words: &[&str] = &typed.iter().map(|word| word.text.as_str()).collect::<Vec<_>>();
         let is_compare = matches!(words[0], "value" | "version" | "present" | "absent" | "deadline");
         if is_compare {
-            self.doubts.on_compare(typed);
+            self.doubts.on_compare(typed)?;
         } else {
-            self.doubts.on_operation(typed, self.lines);
+            self.doubts.on_operation(typed, self.lines)?;
         }
         match (self.block, is_compare) {
             // Before the first block, the first word determines the block.
@@ -401,7 +401,7 @@ mod tests {
 
     #[tokio::test]
     async fn comparisons_are_numeric_unless_quoted() {
-        let text = "value a > 30; value b < -5; value c >= 30; value d <= 30; value e > '30'; value f < 1.5; value g = 30";
+        let text = "value a > 30; value b < -5; value c >= 30; value d <= 30; value e > '30'; value f < '1.5'; value g = 30";
         let script = parse(text).await.unwrap();
         let numbers = [("a", Relation::Greater, 30), ("b", Relation::Less, -5)];
         let numbers = numbers.into_iter().chain([("c", Relation::Greater, 29), ("d", Relation::Less, 31)]);
@@ -469,17 +469,27 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_line_that_would_write_other_keys_or_under_another_condition_is_refused() {
+        for (text, part) in [
+            ("absent a\n\nput a 1\n\nput b 1\n\n", "line 5: this operation follows a blank line"),
+            ("absent a\nput a 1\n \n# otherwise\nput b 1", "line 5: this operation follows a blank line"),
+            ("absent a\n\n\nput b 1", "line 4: this operation follows a blank line"),
+            ("del --prefix a/", "isn't a flag"),
+            ("put a --keep-ttl", "isn't a flag"),
+            ("value a > 9.5", "isn't a whole number"),
+        ] {
+            let failure = parse(text).await.unwrap_err();
+            assert!(failure.report().contains(part), "{text:?}: {}", failure.report());
+            assert_eq!(failure.exit(), Exit::Usage);
+        }
+    }
+
+    #[tokio::test]
     async fn a_line_that_is_probably_misread_gets_a_warning() {
         for (text, part) in [
-            ("absent a\n\nput a 1\n\nput b 1\n\n", "line 5: this operation belongs to `then`"),
-            ("absent a\nput a 1\n \n# otherwise\nput b 1", "line 5: this operation belongs to `then`"),
-            ("absent a\n\n\nput b 1", "line 4: this operation belongs to `then`"),
             ("put a {\"b\":1}", "line 1: quotes are removed from \"{b:1}\""),
             ("get a\nput a C:\\temp", "line 2: backslashes are removed"),
             ("del a #b", "# begins a comment"),
-            ("del --prefix a/", "not a flag"),
-            ("put a --keep-ttl", "not a flag"),
-            ("value a > 9.5", "compared as text"),
             ("absent a; then: put a 1\ncompare: absent b; then: put b 1", "line 2: all comparisons"),
         ] {
             let warnings = parse(text).await.unwrap().warnings;
