@@ -28,6 +28,19 @@ fn follow(nodes: &Nodes, heading: &str) {
     }
 }
 
+/// Waits until `kvctl` fails as unavailable because of a dispute. It must never succeed.
+fn expect_refused(nodes: &Nodes, command: &str) {
+    until(command, TIMEOUT, || {
+        let endpoint = nodes.endpoint(1);
+        let arguments: Vec<_> =
+            ["-e", &endpoint, "--timeout", "2s"].into_iter().chain(command.split(' ')).collect();
+        let output = kvctl_alone(&arguments);
+        assert!(!output.status.success(), "{command}: {output:?}");
+        let names_cause = String::from_utf8_lossy(&output.stderr).contains("because its replicas differ");
+        (output.status.code() == Some(5) && names_cause).then_some(())
+    });
+}
+
 fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-R").args([from, to]).status().unwrap().success());
 }
@@ -35,6 +48,11 @@ fn copy(from: &Path, to: &Path) {
 fn remove_n1_from_g0(nodes: &Nodes) {
     kvctl(nodes, &["member", "remove", "--group", "g0", "n1", "--wait"]);
     until("n1 leaves g0", TIMEOUT, || nodes.status(1)?.replicas.iter().all(|it| it.group != 0).then_some(()));
+}
+
+fn move_g0_to_n2(nodes: &Nodes) {
+    remove_n1_from_g0(nodes);
+    kvctl(nodes, &["member", "remove", "--group", "g0", "n3", "--wait"]);
 }
 
 /// Returns a stopped cluster in which `color` is green. Only n1 has a checkpoint of another history, in which it is red.
@@ -132,6 +150,27 @@ fn the_manual_repairs_a_group_without_a_majority() {
 
 #[test]
 #[ignore = "slow: starts a cluster four times"]
+fn a_disputed_group_refuses_clients_until_the_third_node_returns() {
+    let mut nodes = damaged_cluster(move_g0_to_n2, |_| {});
+    nodes.start_node(1);
+    nodes.start_node(2);
+    for id in [1, 2] {
+        nodes.await_condition(id, "there is no majority");
+    }
+    for command in ["get color", "--consistency lease get color", "--consistency stale get color"] {
+        expect_refused(&nodes, command);
+    }
+    for command in ["put color blue", "mput color=blue size=1", "scan", "export --snapshot", "health"] {
+        expect_refused(&nodes, command);
+    }
+    nodes.start_node(3);
+    nodes.await_condition(1, "differs from that of the majority");
+    kvctl(&nodes, &["health"]);
+    assert_eq!(kvctl(&nodes, &["get", "color"]).trim(), "green");
+}
+
+#[test]
+#[ignore = "slow: starts a cluster four times"]
 fn a_shardmaster_whose_routing_version_is_ahead_is_repaired() {
     let prepare = |nodes: &Nodes| {
         kvctl(nodes, &["member", "remove", "--group", "g0", "n3", "--wait"]);
@@ -143,7 +182,12 @@ fn a_shardmaster_whose_routing_version_is_ahead_is_repaired() {
     };
     let mut nodes = damaged_cluster(prepare, raise_routing_version);
     nodes.start_all();
-    nodes.await_condition(2, "there is no majority");
+    for id in [1, 2] {
+        nodes.await_condition(id, "there is no majority");
+    }
+    for command in ["config query", "tenant list", "member remove --group g1 n2", "health"] {
+        expect_refused(&nodes, command);
+    }
     remove_n1_from_g0(&nodes);
     kvctl(&nodes, &["member", "add", "--group", "g0", "n1"]);
     until("equal replicas of g0", TIMEOUT, || {

@@ -100,6 +100,7 @@ pub fn replica_problem(replica: Option<&ReplicaStatus>) -> Option<&'static str> 
     match replica {
         None => Some("has no replica here yet"),
         Some(replica) if replica.is_outvoted() => Some("has stopped here, because its state differs"),
+        Some(replica) if replica.is_disputed() => Some("refuses calls, because its replicas differ"),
         Some(replica) if replica.leader.is_none() => Some("has no leader that is known here"),
         // Before the lease has expired, the next node of a rolling restart couldn't transfer its leaderships to this one.
         Some(replica) if replica.waits_after_restart => {

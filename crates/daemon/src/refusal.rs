@@ -65,6 +65,17 @@ pub fn group_unreachable(group: GroupId) -> v1::Refusal {
     refusal(v1::Code::GroupUnreachable, &message, v1::Outcome::NotExecuted)
 }
 
+/// The refusal of a group whose replicas differ. It has the code of a group that is down, so that clients of all releases
+/// retry, and show the message.
+pub fn disputed(group: GroupId) -> v1::Refusal {
+    let message = format!(
+        "group {} refuses calls, because its replicas differ and no state has a majority: start all its voters, or \
+         remove the wrong replica as docs/how-to/recover.md describes",
+        group.0
+    );
+    refusal(v1::Code::GroupUnreachable, &message, v1::Outcome::NotExecuted)
+}
+
 /// The refusal of a request that this node can't read.
 pub fn old_release(node: NodeId) -> v1::Refusal {
     let message = format!(

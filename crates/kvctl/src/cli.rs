@@ -184,7 +184,7 @@ pub(crate) enum Command {
     /// Show nodes and groups; needs no quorum and works while nodes are down
     #[command(after_help = "Example:\n  kvctl status --watch")]
     Status(StatusArgs),
-    /// Check whether every group has a leader; exit code 5 if one doesn't
+    /// Check whether every group serves; exit code 5 if one doesn't
     #[command(
         after_help = "Examples:\n  kvctl health\n  kvctl health --wait 30s\n\nThe cluster is degraded if \
         one more failure would stop a group, or if a node reports a problem such as a full disk. The exit code is still 0 then."

@@ -182,6 +182,10 @@ impl Node for FakeNode {
         (1..=2).contains(&group.0).then_some(Generation(1))
     }
 
+    fn is_disputed(&self, group: GroupId) -> bool {
+        *self.disputed.lock() == Some(group)
+    }
+
     fn may_supply(&self, group: GroupId) -> bool {
         *self.disputed.lock() != Some(group)
     }

@@ -195,6 +195,9 @@ fn about_group(group: GroupId, found: &SalvagedGroup<Machine>) -> String {
     if found.is_outvoted {
         line.push_str("; this state differed from the majority's, so it may have wrong values");
     }
+    if found.is_disputed {
+        line.push_str("; the replicas differed, so this state may have wrong values: salvage each by itself, and compare");
+    }
     if !found.skipped.is_empty() && !found.is_complete {
         let _written = write!(
             line,
@@ -311,6 +314,7 @@ mod tests {
                 missing,
                 is_complete,
                 is_outvoted: false,
+                is_disputed: false,
                 skipped: Vec::new(),
             };
             about_group(GroupId(1), &found)
@@ -328,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outvoted_replica_that_was_left_out_is_named() {
+    fn a_replica_that_was_left_out_and_a_dispute_are_named() {
         let found = SalvagedGroup {
             state: None,
             nodes: vec![NodeId(5)],
@@ -337,9 +341,12 @@ mod tests {
             missing: Vec::new(),
             is_complete: false,
             is_outvoted: false,
+            is_disputed: false,
             skipped: vec![NodeId(1)],
         };
         assert!(about_group(GroupId(1), &found).contains("left out: node 1,"));
+        let disputed = SalvagedGroup { is_disputed: true, ..found };
+        assert!(about_group(GroupId(1), &disputed).contains("the replicas differed"));
     }
 
     #[test]

@@ -225,6 +225,30 @@ impl StateMachine for Machine {
         }
     }
 
+    /// The shardmaster's own members change through its log. Those of a store change without a request to the store.
+    fn is_request_for_repair(&self, request: &[u8]) -> bool {
+        use shardmaster::command::{Command, Request};
+        let (Machine::Master(_), Ok(request)) = (self, Request::decode(request)) else { return false };
+        match request.command {
+            Command::ChangeMembers { group, .. } | Command::SetPinned { group, .. } => group == SHARDMASTER,
+            Command::ReportMembers { group_ref, .. } => group_ref.group == SHARDMASTER,
+            Command::Register(_) => true,
+            _ => false,
+        }
+    }
+
+    /// Nodes must still find each other and report their load. A wrong route is harmless, because each group checks
+    /// that it has the shard.
+    fn is_query_for_repair(query: &Query) -> bool {
+        use shardmaster::command::Command;
+        use shardmaster::query::Query::{Drained, DryRun, Layout, Members, Nodes, Routing};
+        match query {
+            Query::Master(Routing { .. } | Nodes | Drained | Members | Layout) => true,
+            Query::Master(DryRun(Command::ChangeMembers { group, .. })) => *group == SHARDMASTER,
+            _ => matches!(query, Query::Store(query::Query::Copies)),
+        }
+    }
+
     fn checks_room(&self) -> bool {
         self.store().is_some_and(Store::checks_room)
     }

@@ -30,6 +30,7 @@ use crate::hosting::GroupInit;
 use crate::identity::{self, IdentityError};
 use crate::log::{self, LogError};
 use crate::node::StartError;
+use crate::node::disputes::SavedDisputes;
 use crate::node::verdicts::Verdicts;
 use crate::peers::memory;
 use crate::record::{GroupInstance, Replayed, ReplayedGroup};
@@ -99,6 +100,7 @@ struct Survivor {
     checkpoint: Option<StoredCheckpoint>,
     replayed: Replayed,
     verdicts: Verdicts,
+    disputes: SavedDisputes,
     /// The ends of the slots that other nodes reported to this one as accepted.
     reported_ends: BTreeMap<GroupInstance, Slot>,
     /// `None` if the directory has no file to lock, as a copy may have none.
@@ -122,6 +124,8 @@ pub struct SalvagedGroup<S> {
     pub is_complete: bool,
     /// Whether the state comes from a replica that differed from the majority.
     pub is_outvoted: bool,
+    /// Whether one of these nodes differed from another replica, and no majority had decided between them.
+    pub is_disputed: bool,
     /// The nodes whose replicas were left out, because they differed from the majority. They may have later entries.
     pub skipped: Vec<NodeId>,
 }
@@ -208,6 +212,7 @@ impl Survivors {
         let sources = self.nodes.iter_mut().filter(|survivor| !skipped.contains(&survivor.node));
         let mut sources: Vec<&mut Survivor> = sources.collect();
         let is_outvoted = sources.iter().any(|node| node.is_outvoted(instance));
+        let is_disputed = sources.iter().any(|node| node.is_disputed(instance));
         let (state_end, mut state) = newest_state(&mut sources, instance, fresh)?;
         let membership = state.membership();
         let replicas = sources.into_iter();
@@ -239,8 +244,18 @@ impl Survivors {
         let filled = holes.into_iter().filter(|hole| hole.end <= end);
         let missing = filled.chain((end < heard_end).then_some(end..heard_end)).collect();
         let state = (!is_lost).then(|| state.machine().clone());
-        let is_complete = is_majority && stays_majority && !lacks_chosen && !is_outvoted;
-        Ok(SalvagedGroup { state, nodes, end, heard_end, missing, is_complete, is_outvoted, skipped })
+        let is_complete = is_majority && stays_majority && !lacks_chosen && !is_outvoted && !is_disputed;
+        Ok(SalvagedGroup {
+            state,
+            nodes,
+            end,
+            heard_end,
+            missing,
+            is_complete,
+            is_outvoted,
+            is_disputed,
+            skipped,
+        })
     }
 }
 
@@ -266,6 +281,9 @@ impl Survivor {
             verdicts: Verdicts::load(&ReadOnlyFs, dir)
                 .map_err(StartError::Verdicts)
                 .map_err(unreadable(dir))?,
+            disputes: SavedDisputes::load(&ReadOnlyFs, dir)
+                .map_err(StartError::Verdicts)
+                .map_err(unreadable(dir))?,
             reported_ends: memory::reported_ends(&ReadOnlyFs, dir),
             _lock: lock,
         };
@@ -284,6 +302,10 @@ impl Survivor {
 
     fn is_outvoted(&self, instance: GroupInstance) -> bool {
         self.verdicts.of(instance.0, &self.replayed.instances).is_some()
+    }
+
+    fn is_disputed(&self, instance: GroupInstance) -> bool {
+        self.disputes.of(instance.0, &self.replayed.instances).next().is_some()
     }
 
     /// Reads the log, except for the entries below these ends.

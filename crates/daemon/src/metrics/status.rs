@@ -3,7 +3,7 @@
 use std::fmt;
 
 use monitoring::page::{Counter, Gauge, Page, label};
-use runtime::api::{Divergence, Health, NodeStatus, ReplicaStatus};
+use runtime::api::{Health, NodeStatus, ReplicaStatus};
 
 const CONDITIONS: [(&str, Health); 6] = [
     ("not_voting", Health::NotVoting),
@@ -33,7 +33,7 @@ const REPLICA_GAUGES: &[(&str, &str, OfReplica)] = &[
     (
         "replica_disputed",
         "Whether this replica's state differs from another's, and no state has a majority",
-        |r| u64::from(matches!(r.divergence, Some(Divergence::Disputed { .. }))),
+        |r| u64::from(r.is_disputed()),
     ),
     ("queued_requests", "Writes that wait to be proposed", |r| r.queued_requests as u64),
     (

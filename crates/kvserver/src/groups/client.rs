@@ -360,7 +360,9 @@ impl GroupClient {
                     why = format!("{node}: {}", failure.why);
                     // The leader's reason says more than that the next node doesn't lead.
                     refusal = failure.refusal.or(refusal);
-                    if refusal.as_ref().is_some_and(|refusal| refusal.code() == v1::Code::TooLarge) {
+                    // These refusals last, and the caller must get their reason before its own timeout.
+                    let code = refusal.as_ref().map(|refusal| refusal.code());
+                    if matches!(code, Some(v1::Code::TooLarge | v1::Code::GroupUnreachable)) {
                         break;
                     }
                     self.forget_leader(to.group);
@@ -385,9 +387,11 @@ impl GroupClient {
     /// The refusal to pass on to the caller, unless it only means that the node doesn't lead the group.
     fn reason_in(&self, refusal: &v1::Refusal) -> Option<v1::Refusal> {
         match refusal.code() {
-            v1::Code::Busy | v1::Code::DiskFull | v1::Code::TooLarge | v1::Code::OldRelease => {
-                Some(refusal.clone())
-            }
+            v1::Code::Busy
+            | v1::Code::DiskFull
+            | v1::Code::TooLarge
+            | v1::Code::OldRelease
+            | v1::Code::GroupUnreachable => Some(refusal.clone()),
             // This node has encoded the call, so only an older release can't read it.
             v1::Code::Invalid => self.context.too_old_for(Formats::BUNDLES, None).map(old_release),
             _ => None,

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use daemon::config::{self, Config};
 use daemon::refusal::{
-    Rejected, SPARE_NODES, STATE_FULL, group_unreachable, old_release, refusal, refusal_of,
+    Rejected, SPARE_NODES, STATE_FULL, disputed, group_unreachable, old_release, refusal, refusal_of,
 };
 use kvstore::command::ShardId;
 use kvstore::routing;
@@ -302,6 +302,7 @@ impl Directory {
             (RefusedReason::TooLarge, _) => (v1::Code::TooLarge, "the request is too large for a log entry"),
             (RefusedReason::Stopping, _) => (v1::Code::Stopping, "the node is stopping"),
             (RefusedReason::Unreachable(group), _) => return group_unreachable(group),
+            (RefusedReason::Disputed(group), _) => return disputed(group),
             (RefusedReason::OldRelease(node), _) => return old_release(node),
         };
         let outcome = if refused.outcome_unknown { v1::Outcome::Unknown } else { v1::Outcome::NotExecuted };

@@ -62,6 +62,11 @@ pub(crate) trait Node: Send + Sync {
         self.handle().generation(group)
     }
 
+    /// Whether the group's replica on this node refuses calls, because it differs from another.
+    fn is_disputed(&self, group: GroupId) -> bool {
+        self.handle().is_disputed(group)
+    }
+
     /// Whether the comparison of states allows a copy from the group's replica on this node.
     fn may_supply(&self, group: GroupId) -> bool {
         self.handle().may_supply(group)

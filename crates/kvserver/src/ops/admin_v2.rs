@@ -37,6 +37,12 @@ impl v2::admin_server::Admin for AdministrationV2 {
             overloads: status.replicas.iter().filter_map(overload_of).collect(),
             nodes: known_nodes(&self.context.directory),
             is_full: matches!(status.health, Health::MemoryFull | Health::DiskFull),
+            disputed_groups: status
+                .replicas
+                .iter()
+                .filter(|it| it.is_disputed())
+                .map(|it| it.group.0)
+                .collect(),
         }))
     }
 

@@ -90,7 +90,7 @@ impl ResultCode {
                 RefusedReason::Busy => ResultCode::Busy,
                 RefusedReason::DiskFull | RefusedReason::StateFull => ResultCode::Full,
                 RefusedReason::TooLarge | RefusedReason::OldRelease(_) => ResultCode::Invalid,
-                RefusedReason::Unreachable(_) => ResultCode::NoLeader,
+                RefusedReason::Unreachable(_) | RefusedReason::Disputed(_) => ResultCode::NoLeader,
             },
         }
     }

@@ -94,6 +94,17 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
         None
     }
 
+    /// Whether a replica takes this request although its state differs from another's, because the operator needs it to
+    /// remove the wrong replica.
+    fn is_request_for_repair(&self, _request: &[u8]) -> bool {
+        false
+    }
+
+    /// The same for a query. A wrong answer to it must do no lasting harm.
+    fn is_query_for_repair(_query: &Self::Query) -> bool {
+        false
+    }
+
     /// Whether `apply` checks the growth of the state against the [`Room`] of a batch.
     fn checks_room(&self) -> bool {
         false

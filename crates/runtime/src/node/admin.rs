@@ -150,7 +150,7 @@ impl<S: StateMachine> Node<S> {
     /// Shuts down: answers all waiting callers, ends the streams, and closes the log.
     pub(crate) fn end(mut self) {
         self.network.write_memory(&self.options.data_dir);
-        self.take_delayed_reads(self.env().now());
+        self.take_delayed_calls(self.env().now());
         let calls = self.inbox.calls.lock().take();
         for call in calls.into_iter().flatten() {
             self.take_call(call, self.env().now());

@@ -31,8 +31,21 @@ const REPEAT_US: u64 = 10_000_000;
 const SILENCE_US: u64 = 3 * REPEAT_US;
 /// Maximum time for which a new state waits for its first comparison, in µs. Peers may be down, or run an older release.
 const FIRST_COMPARISON_US: u64 = 3_000_000;
-/// Time until a dispute is shown, in µs. The report that decides it may be on its way.
-const DISPUTE_US: u64 = 3 * REPORT_US;
+/// Time until a dispute is shown and calls are refused, in µs. The report that decides it may be on its way. Calls wait
+/// meanwhile, so it is shorter than the second after which their senders try again.
+const DISPUTE_US: u64 = 750_000;
+
+/// Whether clients may use the state of a replica.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// No difference is known, or a majority has confirmed this state.
+    #[default]
+    Trusted,
+    /// A difference was just found. Calls wait for the reports of the other voters.
+    Doubted,
+    /// No majority has decided the difference. Calls are refused.
+    Disputed,
+}
 
 /// The hashes that one replica knows.
 #[derive(Default)]
@@ -114,6 +127,11 @@ impl Digests {
     /// Forgets everything about a state that a snapshot has replaced.
     pub(crate) fn on_installed(&mut self) {
         *self = Digests::default();
+    }
+
+    /// Continues a dispute from before a restart.
+    pub(crate) fn restore_dispute(&mut self, peer: NodeId, since: Slot, now: MonotonicTime) {
+        self.peers.entry(peer).or_default().relation = Relation::Different { since, found_at: now };
     }
 
     pub(crate) fn on_report(&mut self, from: NodeId, state: ReportedState, now: MonotonicTime) {
@@ -234,9 +252,9 @@ impl Digests {
         !self.is_confirmed() && self.began.is_some_and(|began| now < began.plus(FIRST_COMPARISON_US))
     }
 
-    /// Whether this replica or a peer waits for its first comparison.
+    /// Whether this replica or a peer waits for a comparison.
     pub(crate) fn is_urgent(&self, now: MonotonicTime) -> bool {
-        self.is_reply_wanted || self.awaits_first_comparison(now)
+        self.is_reply_wanted || self.awaits_first_comparison(now) || self.standing(now) == Standing::Doubted
     }
 
     /// Whether all peers should report at once. In a busy group, only such reports have a slot in common.
@@ -258,7 +276,7 @@ impl Digests {
     }
 
     /// The differences after which no majority has confirmed this replica.
-    fn undecided(&self) -> impl Iterator<Item = (NodeId, Slot, MonotonicTime)> {
+    pub(crate) fn undecided(&self) -> impl Iterator<Item = (NodeId, Slot, MonotonicTime)> {
         self.differences().filter(|(_, since, _)| self.confirmed < Some(*since))
     }
 
@@ -275,6 +293,14 @@ impl Digests {
     /// Whether this replica is disputed, and `peer` runs an older release, which can't know that.
     pub(crate) fn is_dispute_unknown_to(&self, peer: NodeId, now: MonotonicTime) -> bool {
         self.is_disputed() && !self.is_reporting(peer, now)
+    }
+
+    pub(crate) fn standing(&self, now: MonotonicTime) -> Standing {
+        match self.undecided().map(|(.., found_at)| found_at).min() {
+            None => Standing::Trusted,
+            Some(found_at) if now < found_at.plus(DISPUTE_US) => Standing::Doubted,
+            Some(_) => Standing::Disputed,
+        }
     }
 
     /// The dispute that the status shows.

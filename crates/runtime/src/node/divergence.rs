@@ -2,7 +2,8 @@
 //!
 //! - An outvoted replica stops until it is dropped. Its log may be wrong too, so it makes no step and answers no call. To
 //!   its group, it is a node that is down. The node's other replicas go on.
-//! - In a dispute, no replica stops. But a disputed replica becomes the leader only if no other one can.
+//! - A disputed replica refuses all calls but those of a repair, also after a restart. It still votes, so that a returning
+//!   voter can catch up and decide, and the members can change. It becomes the leader only if no other one can.
 //! - A copy would add a vote for its hash. So a disputed state isn't copied, and a standby is compared before it votes.
 
 use paxos::durable::Durable;
@@ -13,13 +14,16 @@ use paxos::quorum::DesiredMembers;
 use paxos::replica::{Recovered, Replica};
 use paxos::rsm::state_machine::StateMachine;
 
+use crate::file_format::SealError;
 use crate::hosting::TransferError;
 use crate::node::Node;
-use crate::node::api::{Call, Divergence, RefusedReason, Submitted};
+use crate::node::api::{Call, Divergence, ReadConsistency, RefusedReason, Submitted};
 use crate::node::calls::caller::Caller;
+use crate::node::digests::Standing;
+use crate::node::disputes::{Dispute, SavedDisputes};
 use crate::node::group_replica::GroupReplica;
 use crate::node::links::Stream;
-use crate::node::verdicts::Verdicts;
+use crate::node::verdicts::{ReplicaId, Verdicts};
 use crate::peers::hashes::{HashReport, ReportedState};
 use crate::peers::outbound::Link;
 use crate::record::{GroupInstance, copied_writes};
@@ -37,15 +41,17 @@ const DIRECTORY_GROUP: GroupId = GroupId(0);
 /// The node's part of the comparisons.
 pub(crate) struct Comparisons<S: StateMachine> {
     verdicts: Verdicts,
+    disputes: SavedDisputes,
     due: MonotonicTime,
     delays_reads_until: MonotonicTime,
-    delayed_reads: Vec<Submitted<S>>,
+    /// The calls that wait for a comparison, oldest first.
+    delayed_calls: Vec<Submitted<S>>,
 }
 
 impl<S: StateMachine> Comparisons<S> {
-    pub(super) fn new(verdicts: Verdicts) -> Self {
+    pub(super) fn new(verdicts: Verdicts, disputes: SavedDisputes) -> Self {
         let past = MonotonicTime(0);
-        Comparisons { verdicts, due: past, delays_reads_until: past, delayed_reads: Vec::new() }
+        Comparisons { verdicts, disputes, due: past, delays_reads_until: past, delayed_calls: Vec::new() }
     }
 
     /// Makes the next comparison due at once.
@@ -56,12 +62,18 @@ impl<S: StateMachine> Comparisons<S> {
 
 impl<S: StateMachine> Node<S> {
     /// Stops the replicas that were outvoted before this start. They have applied their logs, so that checkpoints can
-    /// replace those, and they haven't sent anything yet.
+    /// replace those, and they haven't sent anything yet. The other replicas continue their disputes.
     pub(super) fn restore_verdicts(&mut self) {
-        self.comparisons.delays_reads_until = self.env().now().plus(READ_DELAY_US);
+        let now = self.env().now();
+        self.comparisons.delays_reads_until = now.plus(READ_DELAY_US);
         for index in 0..self.hosted.len() {
             if self.is_outvoted(&self.hosted[index]) {
                 self.stop_replica(index);
+            } else if self.hosted[index].has_state() {
+                let hosted = &mut self.hosted[index];
+                for dispute in self.comparisons.disputes.of(hosted.instance.0, &self.instances) {
+                    hosted.digests.restore_dispute(dispute.peer, dispute.since, now);
+                }
             }
         }
     }
@@ -95,7 +107,7 @@ impl<S: StateMachine> Node<S> {
     /// The time of the next comparison, if it is worth a turn of its own.
     pub(super) fn urgent_comparison(&self, now: MonotonicTime) -> Option<MonotonicTime> {
         let is_urgent = self.stop_reason.is_none() && self.hosted.iter().any(|it| it.digests.is_urgent(now));
-        (is_urgent || !self.comparisons.delayed_reads.is_empty()).then_some(self.comparisons.due)
+        (is_urgent || !self.comparisons.delayed_calls.is_empty()).then_some(self.comparisons.due)
     }
 
     /// Compares and reports the hashes of all replicas, if that is due.
@@ -109,11 +121,15 @@ impl<S: StateMachine> Node<S> {
         if self.stop_reason.is_none() {
             for index in 0..self.hosted.len() {
                 self.compare_state(index, now);
+                self.update_standing(index, now);
                 self.report_hashes(index, now);
             }
         }
-        self.save_verdicts();
-        self.take_delayed_reads(now);
+        if let Err(error) = self.save_results() {
+            // The replica refuses its calls anyway, and the next comparison tries again.
+            tracing::debug!(%error, "failed to save the list of diverged or disputed replicas");
+        }
+        self.take_delayed_calls(now);
     }
 
     fn compare_state(&mut self, index: usize, now: MonotonicTime) {
@@ -133,6 +149,23 @@ impl<S: StateMachine> Node<S> {
         if let Some(evidence) = evidence {
             self.comparisons.verdicts.add(instance.0, &self.instances, evidence);
             self.stop_replica(index);
+        }
+    }
+
+    fn update_standing(&mut self, index: usize, now: MonotonicTime) {
+        let hosted = &mut self.hosted[index];
+        let group = hosted.instance.0;
+        let before = std::mem::replace(&mut hosted.standing, hosted.digests.standing(now));
+        if before == hosted.standing {
+            return;
+        }
+        if before == Standing::Trusted {
+            hosted.refuse_admitted();
+        }
+        if let Some(dispute) = hosted.digests.dispute(now) {
+            tracing::error!(reason = dispute.describe(group), "this replica refuses calls");
+        } else if hosted.standing == Standing::Trusted {
+            tracing::info!(%group, "the dispute has ended, and this replica serves again");
         }
     }
 
@@ -176,13 +209,38 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    fn save_verdicts(&mut self) {
+    /// Saves the verdicts first, so that a dispute leaves the disk only after its verdict has arrived.
+    fn save_results(&mut self) -> Result<(), SealError> {
+        let fs = self.options.env.fs();
         if self.pending_changes.is_empty() {
             self.comparisons.verdicts.prune(&self.instances);
         }
-        if let Err(error) = self.comparisons.verdicts.save(&*self.options.env.fs(), &self.options.data_dir) {
-            // The replica has stopped anyway, and the next comparison tries again.
-            tracing::debug!(%error, "failed to save the list of diverged replicas");
+        self.comparisons.verdicts.save(&*fs, &self.options.data_dir)?;
+        let mut disputes = Vec::new();
+        for hosted in &self.hosted {
+            let Some(replica) = ReplicaId::of(hosted.instance.0, &self.instances) else { continue };
+            disputes.extend(hosted.digests.undecided().map(|(peer, since, _)| Dispute {
+                replica,
+                peer,
+                since,
+            }));
+        }
+        self.comparisons.disputes.save(disputes, &*fs, &self.options.data_dir)
+    }
+
+    /// The standing that applies to a call. A repair needs no trusted state, but gets no promise of a quorum read either.
+    pub(super) fn standing_for(&self, index: usize, call: &Call<S>) -> Standing {
+        let hosted = &self.hosted[index];
+        let is_for_repair = || match call {
+            Call::Write { request, .. } => hosted.machine.machine().is_request_for_repair(request),
+            Call::Read { query, consistency } => {
+                *consistency != ReadConsistency::Quorum && S::is_query_for_repair(query)
+            }
+        };
+        if hosted.standing != Standing::Trusted && is_for_repair() {
+            Standing::Trusted
+        } else {
+            hosted.standing
         }
     }
 
@@ -194,18 +252,18 @@ impl<S: StateMachine> Node<S> {
             && !hosted.digests.is_confirmed()
     }
 
-    pub(super) fn delay_read(&mut self, index: usize, call: Call<S>, caller: Caller<S>) {
-        if self.comparisons.delayed_reads.len() >= self.options.bounds.queue_requests {
+    pub(super) fn delay_call(&mut self, index: usize, call: Call<S>, caller: Caller<S>) {
+        if self.comparisons.delayed_calls.len() >= self.options.bounds.queue_requests {
             return self.refuse(index, &caller, RefusedReason::Busy);
         }
         let Caller { sink, number } = caller;
         let group = self.hosted[index].instance.0;
-        self.comparisons.delayed_reads.push(Submitted { group, call, number, sink });
+        self.comparisons.delayed_calls.push(Submitted { group, call, number, sink });
     }
 
-    pub(super) fn take_delayed_reads(&mut self, now: MonotonicTime) {
-        for read in std::mem::take(&mut self.comparisons.delayed_reads) {
-            self.take_call(read, now);
+    pub(super) fn take_delayed_calls(&mut self, now: MonotonicTime) {
+        for call in std::mem::take(&mut self.comparisons.delayed_calls) {
+            self.take_call(call, now);
         }
     }
 

@@ -20,7 +20,7 @@ use crate::node::calls::reads::{PendingRead, ReadHandler, Reads};
 use crate::node::calls::writes::{Writer, Writes};
 use crate::node::catch_up::CatchUp;
 use crate::node::clock::Clock;
-use crate::node::digests::Digests;
+use crate::node::digests::{Digests, Standing};
 use crate::node::overload::Overload;
 use crate::node::timers::Timers;
 use crate::options::Bounds;
@@ -42,6 +42,8 @@ pub(crate) struct GroupReplica<S: StateMachine> {
     pub(crate) clock: Clock,
     pub(crate) backlog: Backlog,
     pub(crate) digests: Digests,
+    /// The result of the last comparison.
+    pub(crate) standing: Standing,
     /// The last known change of the members.
     pub(crate) members_since: Slot,
     /// The newest formats of the batches that were applied since the node started.
@@ -104,6 +106,7 @@ impl<S: StateMachine> GroupReplica<S> {
             catch_up: CatchUp::default(),
             backlog: Backlog::default(),
             digests: Digests::default(),
+            standing: Standing::default(),
             members_since: Slot::default(),
             applied_formats: Formats::BASE,
             members_progress: None,
@@ -302,6 +305,18 @@ impl<S: StateMachine> GroupReplica<S> {
     pub(crate) fn dismiss(&mut self, reason: RefusedReason) {
         self.refuse_all(reason, None);
         self.reads.refuse_begun(Refused::not_executed(reason, None), self.machine.log_time());
+    }
+
+    /// Rejects the callers that would get an answer from the present state, although the replica goes on. They retry.
+    pub(crate) fn refuse_admitted(&mut self) {
+        let time = self.machine.log_time();
+        let refused = Refused::not_executed(RefusedReason::NotLeader, None);
+        for writer in self.writes.queue.take_flagged(|_| true) {
+            self.writes.refuse(writer, refused, time);
+        }
+        self.writes.refuse_proposed(refused.reason, None, time);
+        self.reads.refuse_waiting(refused, time);
+        self.reads.refuse_begun(refused, time);
     }
 
     pub(crate) fn has_callers(&self) -> bool {

@@ -16,7 +16,7 @@
 //! | `overload` | decides which writes wait or get `BUSY`, and lists all reasons |
 //! | `capacity` | measures memory and disk |
 //! | `catch_up`, `fetching`, `flow_control` | help a replica that lags |
-//! | `digests`, `divergence`, `verdicts` | find and stop a replica whose state differs |
+//! | `digests`, `divergence`, `disputes`, `verdicts` | find and stop a replica whose state differs |
 //! | `group_replica` | has one replica with its part of all this |
 
 mod admin;
@@ -27,6 +27,7 @@ mod catch_up;
 mod checkpointing;
 mod clock;
 mod digests;
+pub(crate) mod disputes;
 mod divergence;
 mod fetching;
 mod flow_control;
@@ -78,6 +79,7 @@ use crate::node::capacity::{Capacity, Remedy};
 use crate::node::catch_up::StepKind;
 use crate::node::catch_up::own::Wanted;
 use crate::node::checkpointing::Checkpoints;
+use crate::node::digests::Standing;
 use crate::node::divergence::Comparisons;
 use crate::node::fetching::Fetches;
 use crate::node::group_lifecycle::PendingLifecycleChange;
@@ -220,7 +222,7 @@ impl<S: StateMachine> Node<S> {
         self.env().until(due.map_or(idle, |due| due.0.saturating_sub(now.0).min(idle)))
     }
 
-    /// Runs one turn. It waits for the disk only to save Genesis, a verdict or the state of an upgrade.
+    /// Runs one turn. It waits for the disk only to save Genesis, a dispute, a verdict or the state of an upgrade.
     fn turn(&mut self) {
         Counters::add(&self.shared.counters.turns, 1);
         self.inbox.skips_sync.swap(false, Ordering::AcqRel);
@@ -466,11 +468,11 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Queues the tasks that the state machine has created, if this replica leads. A new leader derives its
-    /// tasks from the state.
+    /// tasks from the state, and so does one whose dispute has ended.
     fn queue_due_tasks(&mut self, index: usize) {
         let hosted = &mut self.hosted[index];
         let due = hosted.machine.due();
-        if !due.is_empty() && hosted.replica.leading().is_some() {
+        if !due.is_empty() && hosted.replica.leading().is_some() && hosted.standing == Standing::Trusted {
             self.task_queue.push(hosted.instance.0, due);
         }
     }
@@ -646,17 +648,23 @@ impl<S: StateMachine> Node<S> {
         // A leader that only prepares again still takes calls, which wait in its queues.
         let leads =
             self.hosted[index].replica.leading().is_some() || self.hosted[index].was_leading.is_some();
+        // Any replica may answer a stale read. All other calls need the leader.
+        if !leads && !matches!(call, Call::Read { consistency: ReadConsistency::Stale, .. }) {
+            return self.refuse(index, &caller, RefusedReason::NotLeader);
+        }
+        // A state that is known to differ from another one may be the wrong one (P5, P7).
+        match self.standing_for(index, &call) {
+            Standing::Trusted => {}
+            Standing::Doubted => return self.delay_call(index, call, caller),
+            Standing::Disputed => return self.refuse(index, &caller, RefusedReason::Disputed(group)),
+        }
         match call {
-            // Any replica may answer a stale read. All other calls need the leader.
             Call::Read { consistency: ReadConsistency::Stale, .. } if self.delays_stale_read(index, now) => {
-                self.delay_read(index, call, caller);
+                self.delay_call(index, call, caller);
             }
             Call::Read { query, consistency: ReadConsistency::Stale } => {
                 Counters::add(&self.shared.counters.stale_reads, 1);
                 self.hosted[index].serve_stale(PendingRead { query, caller });
-            }
-            Call::Write { .. } | Call::Read { .. } if !leads => {
-                self.refuse(index, &caller, RefusedReason::NotLeader);
             }
             // While the lease holds, no other leader can acknowledge a write, so the local state is current. Without a
             // lease, the read waits for a round of heartbeats like a quorum read (P7).
@@ -738,6 +746,7 @@ impl<S: StateMachine> Node<S> {
             instance: hosted.instance,
             leader: hosted.replica.leader_hint(),
             is_outvoted: self.is_outvoted(hosted),
+            is_disputed: hosted.standing == Standing::Disputed,
             may_supply: self.may_be_copied(hosted, None),
         });
         let mut published = self.shared.leaders.lock();

@@ -34,6 +34,7 @@ use crate::log::{self, Committed, FatalError, Hooks, Log, LogError, LogOptions, 
 use crate::node::api::{Counters, Handle, Inbox, InboxGuard, Shared, Trace};
 use crate::node::capacity::{Capacity, Volume};
 use crate::node::checkpointing::Checkpoints;
+use crate::node::disputes::SavedDisputes;
 use crate::node::divergence::Comparisons;
 use crate::node::fetching::Fetches;
 use crate::node::links::Links;
@@ -77,7 +78,7 @@ pub enum StartError {
     /// The file with the hold of the upgrade can't be read.
     #[error("{0}; remove the file, and the node takes the hold of the upgrade from its peers")]
     Hold(SealError),
-    /// The file that lists the diverged replicas can't be read.
+    /// The file that lists the diverged or the disputed replicas can't be read.
     #[error("{0}; remove the file while all other nodes are up, and the node compares its replicas again")]
     Verdicts(SealError),
     /// The log can't be used, so this node must not vote.
@@ -163,10 +164,11 @@ async fn open<S: StateMachine>(
     let oldest_segment = SegmentNo((log.newest_segment().0 + 1).saturating_sub(log.segments() as u64));
     let volume = Volume::new(checkpoint::disk_bytes(&*env.fs(), &options.data_dir), oldest_segment);
 
-    // Load the small files: the records of peers, the hold of an upgrade, and the verdicts on diverged replicas.
+    // Load the small files: the records of peers, the hold of an upgrade, and the replicas that differ.
     let memory = Memory::open(&*env.fs(), &options.data_dir, granted_us(&options.limits));
     let saved_hold = Hold::load(&*env.fs(), &options.data_dir).map_err(StartError::Hold)?;
     let verdicts = Verdicts::load(&*env.fs(), &options.data_dir).map_err(StartError::Verdicts)?;
+    let disputes = SavedDisputes::load(&*env.fs(), &options.data_dir).map_err(StartError::Verdicts)?;
     let hold =
         if options.holds_upgrade { saved_hold.max(Hold::at_start(options.formats)) } else { saved_hold };
     let upgrade = Upgrade { readable: options.formats, in_use: identity.formats(), hold };
@@ -229,7 +231,7 @@ async fn open<S: StateMachine>(
         rng: env.rng(),
         checkpoints: Checkpoints::new(replayed.bytes, oldest_segment),
         fetches: Fetches::default(),
-        comparisons: Comparisons::new(verdicts),
+        comparisons: Comparisons::new(verdicts, disputes),
         reviewed_at: started,
         events: SlotEvents::default(),
         pauses: Pauses::default(),

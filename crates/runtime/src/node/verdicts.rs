@@ -39,7 +39,7 @@ pub(crate) struct Evidence {
 
 /// Distinguishes all replicas that a node ever has.
 #[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
-struct ReplicaId {
+pub(super) struct ReplicaId {
     instance: GroupInstance,
     /// `None` if the replica began together with its group.
     joined: Option<Slot>,
@@ -94,7 +94,7 @@ impl Evidence {
 }
 
 impl ReplicaId {
-    fn of(group: GroupId, instances: &GroupInstances) -> Option<ReplicaId> {
+    pub(super) fn of(group: GroupId, instances: &GroupInstances) -> Option<ReplicaId> {
         let hosted = instances.hosted.get(&group)?;
         let joined = hosted.joining.as_ref().map(|joining| joining.membership.since);
         Some(ReplicaId { instance: (group, hosted.generation), joined })

@@ -7,14 +7,14 @@ use paxos::ids::{Generation, GroupId, NodeId, Slot};
 use paxos::limits::Limits;
 use paxos::replica::FIRST_SLOT;
 use paxos::rsm::formats::Formats;
-use runtime::api::{CallResult, Divergence, Health, LinkFaults, ReadConsistency};
+use runtime::api::{CallResult, Divergence, Health, LinkFaults, ReadConsistency, Refused, RefusedReason};
 use runtime::hosting::TransferError;
 use runtime::options::Bounds;
 use runtime::salvage::{SalvagedGroup, Survivors};
 use tokio::time::sleep;
 
 use crate::cluster::{Cluster, GROUP, ask};
-use crate::journal::{DAMAGE, Journal, read, write};
+use crate::journal::{DAMAGE, HOLD, Journal, read, write};
 
 /// Long enough for a comparison, and for a dispute to be shown.
 const COMPARED: Duration = Duration::from_secs(6);
@@ -26,6 +26,11 @@ async fn start() -> Cluster {
     cluster.write(1, 10).await;
     sleep(Duration::from_secs(2)).await;
     cluster
+}
+
+fn is_dispute(result: &CallResult<Journal>) -> bool {
+    let reason = RefusedReason::Disputed(GROUP);
+    matches!(result, CallResult::Refused(it) if *it == Refused { reason, outcome_unknown: false, ..*it })
 }
 
 impl Cluster {
@@ -64,6 +69,16 @@ impl Cluster {
             let divergence = self.replica(*node, GROUP).await.unwrap().divergence;
             assert!(matches!(divergence, Some(Divergence::Disputed { .. })), "n{node}: {divergence:?}");
             assert!(!self.handle(*node).may_supply(GROUP));
+        }
+    }
+
+    /// Checks that the leader refuses every kind of call because of a dispute, and each of these nodes a stale read.
+    async fn expect_refusals(&self, nodes: &[u32]) {
+        let leader = self.leader().await;
+        let calls = [read(ReadConsistency::Quorum), read(ReadConsistency::Lease), write(7, &[0; 10])];
+        let stale_reads = nodes.iter().map(|node| (*node, read(ReadConsistency::Stale)));
+        for (node, call) in calls.map(|call| (leader, call)).into_iter().chain(stale_reads) {
+            assert!(is_dispute(&ask(self.handle(node), GROUP, call).await), "n{node} doesn't refuse");
         }
     }
 
@@ -197,15 +212,104 @@ async fn three_of_five_voters_outvote_two_that_agree() {
 }
 
 #[tokio::test]
-async fn a_dispute_stops_nothing_until_the_third_voter_returns() {
+async fn a_disputed_group_refuses_calls_until_the_third_voter_returns() {
+    for is_leader_damaged in [true, false] {
+        let mut cluster = start().await;
+        let [leader, follower, absent] = cluster.roles().await;
+        let damaged = if is_leader_damaged { leader } else { follower };
+        cluster.stop_node(absent).await;
+        cluster.damage(&[(damaged, 99)]).await;
+        cluster.expect_dispute(&[leader, follower]).await;
+        cluster.expect_refusals(&[leader, follower]).await;
+        cluster.write_to(OTHER_GROUP, 3, 10).await;
+
+        cluster.start_node(absent).await;
+        cluster.expect_outvoted(&[damaged]).await;
+        cluster.write(3, 10).await;
+        assert_eq!(cluster.read(ReadConsistency::Quorum).await, [1, 2, 3]);
+        cluster.finish().await;
+    }
+}
+
+#[tokio::test]
+async fn a_dispute_survives_crashes_until_a_majority_decides() {
     let mut cluster = start().await;
-    let [leader, follower, absent] = cluster.roles().await;
+    let [right, damaged, absent] = cluster.roles().await;
+    cluster.stop_node(absent).await;
+    cluster.damage(&[(damaged, 99)]).await;
+    cluster.expect_dispute(&[right, damaged]).await;
+    for node in [damaged, right, damaged] {
+        cluster.restart_alone(node).await;
+        assert!(is_dispute(&ask(cluster.handle(node), GROUP, read(ReadConsistency::Stale)).await));
+        cluster.expect_dispute(&[node]).await;
+    }
+    cluster.start_node(right).await;
+    cluster.expect_refusals(&[right, damaged]).await;
+
+    cluster.crash_node(damaged);
+    cluster.start_node(absent).await;
+    assert_eq!(cluster.read(ReadConsistency::Quorum).await, [1, 2]);
+    sleep(COMPARED).await;
+    cluster.restart_alone(right).await;
+    assert!(!cluster.refuses_stale_read(right).await, "the dispute has ended for good");
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn the_operator_ends_a_dispute_by_removing_its_file() {
+    let mut cluster = start().await;
+    let [right, lost, absent] = cluster.roles().await;
+    cluster.stop_node(absent).await;
+    sleep(Duration::from_secs(60)).await;
+    for number in 3..=12 {
+        cluster.write(number, 20_000).await;
+    }
+    cluster.damage(&[(lost, 99)]).await;
+    cluster.expect_dispute(&[right, lost]).await;
+    cluster.restart_alone(right).await;
+    cluster.start_node(absent).await;
+    cluster.expect_dispute(&[right]).await;
+
+    cluster.stop_node(right).await;
+    cluster.machine(right).unwrap().disk().put(&cluster.dir(right).join("disputed"), None);
+    cluster.start_node(right).await;
+    assert_eq!(cluster.read(ReadConsistency::Quorum).await.last(), Some(&2));
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_read_that_waits_when_a_dispute_begins_gets_no_answer() {
+    let mut cluster = start().await;
+    let [leader, _, absent] = cluster.roles().await;
     cluster.stop_node(absent).await;
     cluster.damage(&[(leader, 99)]).await;
-    cluster.expect_dispute(&[leader, follower]).await;
-    cluster.write(3, 10).await;
-    cluster.start_node(absent).await;
-    cluster.expect_outvoted(&[leader]).await;
+    let handle = cluster.handle(leader);
+    let (held, blocked) = tokio::join!(ask(handle, GROUP, write(3, &[HOLD])), async {
+        sleep(Duration::from_millis(20)).await;
+        ask(handle, GROUP, read(ReadConsistency::Quorum)).await
+    });
+    assert!(matches!(held, CallResult::Refused(refused) if refused.outcome_unknown));
+    assert!(matches!(blocked, CallResult::Refused(refused) if !refused.outcome_unknown));
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_damaged_follower_hardly_delays_the_calls_of_a_healthy_majority() {
+    let cluster = start().await;
+    let [leader, damaged, slow] = cluster.roles().await;
+    // The damaged replica's hash arrives first.
+    cluster
+        .handle(slow)
+        .set_faults(LinkFaults { slow: vec![(NodeId(leader), 150)], ..LinkFaults::default() });
+    cluster.damage(&[(damaged, 99)]).await;
+    let end = tokio::time::Instant::now() + COMPARED;
+    while tokio::time::Instant::now() < end {
+        let read = ask(cluster.handle(leader), GROUP, read(ReadConsistency::Lease));
+        let result = tokio::time::timeout(Duration::from_millis(500), read).await.unwrap();
+        assert!(!is_dispute(&result));
+        sleep(Duration::from_millis(10)).await;
+    }
+    cluster.expect_outvoted(&[damaged]).await;
     cluster.finish().await;
 }
 
@@ -251,7 +355,7 @@ async fn disputed_replicas_run_for_leader_late() {
     cluster.crash_node(leader);
     cluster.start_node(leader).await;
     let began = tokio::time::Instant::now();
-    cluster.write(3, 10).await;
+    cluster.leader().await;
     assert!(began.elapsed() > 3 * Duration::from_micros(Limits::default().election_max_us));
     cluster.finish().await;
 }
@@ -330,11 +434,11 @@ async fn a_leader_that_gets_no_snapshot_in_a_dispute_hands_over() {
     let mut cluster = start().await;
     let [leader, follower, laggard] = cluster.roles().await;
     cluster.stop_node(laggard).await;
-    cluster.damage(&[(follower, 99)]).await;
     sleep(Duration::from_secs(60)).await;
     for number in 3..=12 {
         cluster.write(number, 20_000).await;
     }
+    cluster.damage(&[(follower, 99)]).await;
     cluster.expect_dispute(&[leader, follower]).await;
     cluster.crash_node(leader);
     sleep(Duration::from_secs(1)).await;
@@ -376,6 +480,24 @@ async fn salvage_uses_an_outvoted_replica_only_if_no_other_has_a_state() {
 #[tokio::test]
 async fn salvage_uses_a_whole_log_although_a_new_member_has_no_state() {
     salvage_beside_an_empty_replica(start_with_outvoted_replica(Slot(0)).await).await;
+}
+
+#[tokio::test]
+async fn salvage_doesnt_call_a_disputed_state_complete() {
+    let mut cluster = Cluster::start(Bounds::default()).await;
+    cluster.write(1, 10).await;
+    cluster.stop_node(3).await;
+    let request = || write(2, &[DAMAGE, 1, 99]);
+    let has_effect = |result| (is_dispute(&result) || matches!(result, CallResult::Reply(_))).then_some(());
+    cluster.ask_leader(GROUP, request, has_effect).await;
+    cluster.until("no dispute", async || cluster.handle(1).is_disputed(GROUP)).await;
+    for node in [1, 2] {
+        cluster.stop_node(node).await;
+    }
+    let group = salvage(&cluster, &[1, 2]).await;
+    assert!(group.is_disputed);
+    assert!(!group.is_complete);
+    cluster.finish().await;
 }
 
 async fn salvage_beside_an_empty_replica(mut cluster: Cluster) {

@@ -22,6 +22,9 @@ pub(super) const GROUP: GroupId = GroupId(1);
 /// The message for a full memory.
 pub(super) const STATE_FULL: &str =
     "the state and the replies of the last 20 minutes fill limits.state; commands that free space still work";
+/// The message for replicas that differ.
+const DISPUTED: &str = "the service refuses calls, because its replicas differ and no state has a majority: start all \
+    members, or remove the wrong one";
 /// Maximum size of the results in one response, in bytes. The callers of further ones retry.
 const RESULTS_BYTES_MAX: usize = 4 * JSON_BYTES_MAX;
 
@@ -123,6 +126,7 @@ fn error_of(refused: Refused) -> Error {
         RefusedReason::NotLeader | RefusedReason::UnknownGroup | RefusedReason::Unreachable(_) => {
             (ErrorKind::Unavailable, NO_LEADER)
         }
+        RefusedReason::Disputed(_) => (ErrorKind::Unavailable, DISPUTED),
         RefusedReason::Stopping => (ErrorKind::Unavailable, "the node is stopping, or doesn't vote"),
         RefusedReason::Busy => (ErrorKind::Busy, "a queue of the leader is full or too slow"),
         RefusedReason::DiskFull => {

@@ -44,6 +44,9 @@ pub struct StatusResponse {
     /// Whether the node works, but its memory or its disk is full. False from release 0.5.0.
     #[prost(bool, tag = "4")]
     pub is_full: bool,
+    /// The groups whose replica on this node refuses calls, because it differs from another. Empty before release 0.7.0.
+    #[prost(uint32, repeated, tag = "5")]
+    pub disputed_groups: ::prost::alloc::vec::Vec<u32>,
 }
 /// A node that hasn't been removed from the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -1,4 +1,4 @@
-//! `health`: checks whether every group has a leader, and whether it would survive another failure.
+//! `health`: checks whether every group serves, and whether it would survive another failure.
 
 use std::time::Duration;
 

@@ -36,8 +36,8 @@ impl ClusterStatus {
         members
     }
 
-    /// Returns the groups that can't be written to because they have no leader, and the shards that wait for a
-    /// backup.
+    /// Returns the groups that can't be written to because they have no leader or their replicas differ, and the
+    /// shards that wait for a backup.
     pub(super) fn outages(&self) -> Vec<String> {
         let groups = self.groups();
         let members = self.expected_members();
@@ -54,8 +54,22 @@ impl ClusterStatus {
                 }
                 format!("{name} has no leader ({reached} of {} replicas reachable)", members.len())
             })
+            .chain(self.disputes())
             .chain(self.awaited_backup())
             .collect()
+    }
+
+    /// Describes each group that a node reports as disputed.
+    fn disputes(&self) -> Vec<String> {
+        let groups = self.details.iter().flatten().flat_map(|details| &details.disputed_groups);
+        let describe = |group: &u32| {
+            format!(
+                "{} refuses calls, because its replicas differ and no state has a majority (start all its voters, or \
+                 remove the wrong replica as docs/how-to/recover.md describes)",
+                group_name(*group)
+            )
+        };
+        groups.collect::<BTreeSet<_>>().into_iter().map(describe).collect()
     }
 
     /// Returns the reasons why the cluster is degraded: groups that would lose their majority if one more replica
@@ -304,6 +318,16 @@ mod tests {
 
         picture.answers[1].as_mut().unwrap().replicas[0].voters = vec![2];
         assert_eq!(picture.risks()[0], "one more failure would stop group 1 (it has only 1 replica)");
+    }
+
+    #[test]
+    fn a_dispute_is_an_outage_although_the_group_has_a_leader() {
+        let mut picture = picture();
+        let details = wire::v2::StatusResponse { disputed_groups: vec![1], ..Default::default() };
+        picture.details[..2].fill(Some(details));
+        let outages = picture.outages();
+        assert_eq!(outages.len(), 1);
+        assert!(outages[0].starts_with("group 1 refuses calls, because its replicas differ"), "{outages:?}");
     }
 
     #[test]

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use daemon::refusal::{old_release, refusal, status_of};
+use daemon::refusal::{disputed, old_release, refusal, status_of};
 use kvstore::command::ShardId;
 use kvstore::machine;
 use kvstore::query::{Answer, KeyFilter, Query, ShardChanges, WatchedKeys};
@@ -371,7 +371,11 @@ impl Feeds {
     }
 
     fn check_leaders(&self) {
-        let leaders = self.context.node.leaders();
+        let mut leaders = self.context.node.leaders();
+        // The leader of a disputed group serves as little as none.
+        for (group, leader) in &mut leaders {
+            leader.take_if(|_| self.context.node.is_disputed(*group));
+        }
         let now = Instant::now();
         let State { leaderless, silent, watchers, woken, .. } = &mut *self.state.lock();
         leaderless.retain(|group, _| leaders.contains(&(*group, None)));
@@ -493,6 +497,14 @@ impl Feeds {
             Ok(_) | Err(_) => self.context.directory.table().owners.clone(),
         };
         shards.iter().any(|shard| owners.get(usize::from(shard.0)).copied() != table.owner(*shard))
+    }
+
+    /// The status for a watcher of a group that doesn't serve. `trouble` continues a sentence about the group.
+    pub(crate) fn outage(&self, group: GroupId, trouble: &str) -> Status {
+        if self.context.node.is_disputed(group) {
+            return no_leader(&disputed(group).message);
+        }
+        no_leader(&format!("{group} {trouble}"))
     }
 
     fn is_here(&self, group: GroupRef) -> bool {

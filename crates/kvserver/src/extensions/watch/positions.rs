@@ -218,7 +218,7 @@ impl Locator {
         timeout(LEADERLESS, answer).await.map_err(|_| {
             match self.feeds.context.too_old_for(Formats::CHANGELOGS, None) {
                 Some(old) => Failure::Refused(status_of(&old_release(old))),
-                None => Failure::Down(no_leader(&format!("{} has no leader that answers", owner.group))),
+                None => Failure::Down(self.feeds.outage(owner.group, "has no leader that answers")),
             }
         })?
     }

@@ -76,6 +76,7 @@ pub(crate) struct PublishedReplica {
     pub(crate) instance: GroupInstance,
     pub(crate) leader: Option<NodeId>,
     pub(crate) is_outvoted: bool,
+    pub(crate) is_disputed: bool,
     pub(crate) may_supply: bool,
 }
 
@@ -154,6 +155,11 @@ impl<S: StateMachine> Handle<S> {
     /// Whether the group's replica on this node has stopped, because a majority has another state.
     pub fn is_outvoted(&self, group: GroupId) -> bool {
         self.shared.leaders.lock().iter().any(|it| it.instance.0 == group && it.is_outvoted)
+    }
+
+    /// Whether the group's replica on this node refuses calls, because it differs from another and no majority has decided.
+    pub fn is_disputed(&self, group: GroupId) -> bool {
+        self.shared.leaders.lock().iter().any(|it| it.instance.0 == group && it.is_disputed)
     }
 
     /// Whether data may be copied from the group's replica on this node. False in a dispute with a peer, and until the

@@ -162,6 +162,8 @@ pub enum RefusedReason {
     Stopping,
     /// The request also involves this group, which doesn't answer.
     Unreachable(GroupId),
+    /// The replicas of this group have different states, and no majority has decided between them.
+    Disputed(GroupId),
 }
 
 impl From<Shortage> for RefusedReason {

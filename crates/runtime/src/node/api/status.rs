@@ -165,7 +165,7 @@ pub enum Divergence {
         /// The majority, with its hash.
         others: Vec<(NodeId, u128)>,
     },
-    /// No state is known to have a majority. The replica goes on.
+    /// No state is known to have a majority. The replica votes, but refuses calls.
     Disputed {
         /// The end of the compared states.
         applied_end: Slot,
@@ -183,7 +183,7 @@ impl Divergence {
             ),
             Divergence::Disputed { applied_end, others } => format!(
                 "P5: the state of {group} at {applied_end} differs from that of {others}, and there is no majority: \
-                 start all voters, finish any upgrade, and delete nothing"
+                 the group refuses calls; start all voters, finish any upgrade, and delete nothing"
             ),
         }
     }
@@ -193,6 +193,11 @@ impl ReplicaStatus {
     /// Whether the replica has stopped, because a majority has another state.
     pub fn is_outvoted(&self) -> bool {
         matches!(self.divergence, Some(Divergence::Outvoted { .. }))
+    }
+
+    /// Whether the replica refuses calls, because it differs from another and no majority has decided.
+    pub fn is_disputed(&self) -> bool {
+        matches!(self.divergence, Some(Divergence::Disputed { .. }))
     }
 }
 

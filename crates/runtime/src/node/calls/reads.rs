@@ -124,7 +124,7 @@ impl<S: StateMachine> Reads<S> {
         }
     }
 
-    /// Rejects the reads whose rounds have begun or ended, because the replica will make no further step.
+    /// Rejects the reads whose rounds have begun or ended.
     pub(crate) fn refuse_begun(&mut self, refused: Refused, time: LogTime) {
         let in_rounds = std::mem::take(&mut self.rounds).into_iter().flat_map(|(_, reads)| reads);
         let confirmed = std::mem::take(&mut self.confirmed).into_iter().flat_map(|(_, reads)| reads);

@@ -267,7 +267,7 @@ impl Subscription {
         let owners = self.feeds.by_owner(self.places.keys().copied().collect(), |shard| *shard);
         match owners.keys().find_map(|owner| troubles.get_key_value(&owner.group)) {
             None => Ok(()),
-            Some((group, trouble)) => Err(no_leader(&format!("{group} {trouble}"))),
+            Some((group, trouble)) => Err(self.feeds.outage(*group, trouble)),
         }
     }
 
@@ -321,7 +321,7 @@ impl Subscription {
             let Some(GroupRead { asked, found: Some(by_shard), refusal }) = read else {
                 if read.is_some() {
                     self.failed.insert(owner);
-                    stuck = Some(no_leader(&format!("{} doesn't answer", owner.group)));
+                    stuck = Some(self.feeds.outage(owner.group, "doesn't answer"));
                 }
                 continue;
             };
