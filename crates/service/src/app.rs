@@ -1,8 +1,10 @@
 //! The trait that users implement, and the encodings of their types. Calls are JSON, so that people can read and write
 //! them. The state is MessagePack with field names, which allows any map keys.
 
+use std::any::Any;
 use std::io::{Read, Write};
 use std::ops::{Deref, DerefMut};
+use std::panic::catch_unwind;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::{Error, ErrorKind, Outcome};
+use crate::fingerprint::{check_copy, check_finite, has_some_null};
 use crate::nesting::{ShallowJson, USED_BYTES_MAX, limited, on_large_stack};
 use crate::strict;
 
@@ -21,7 +24,8 @@ pub(crate) const JSON_BYTES_MAX: usize = 8 << 20;
 /// A node clones the state for checkpoints and to measure it, and serves nothing meanwhile. So keep large data in
 /// collections whose clones are cheap, such as those of the crate `imbl`. A clone must not change with the original.
 ///
-/// A node reads the state back before each checkpoint. While that fails, it keeps its log and reports the problem.
+/// A node reads the state back before each checkpoint. While that fails or gives another state, as for `Some(None)`, it
+/// keeps its log and reports the problem. A command, query or result that JSON would change is an error too.
 pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
     /// The name of the service, of lowercase letters, digits and dashes. It is stored with the data, and can't change.
     const NAME: &'static str;
@@ -68,7 +72,7 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
 pub(crate) type JsonResult = Result<Bytes, Error>;
 
 /// An [`App`] of any type.
-pub(crate) trait AnyApp: Send + Sync {
+pub(crate) trait AnyApp: Any + Send + Sync {
     /// The outer error says why the command can't be read.
     fn apply_json(&mut self, command: &[u8]) -> Result<JsonResult, String>;
     fn query_json(&self, query: &[u8]) -> JsonResult;
@@ -76,6 +80,9 @@ pub(crate) trait AnyApp: Send + Sync {
     fn activate(&mut self, version: u32);
     fn save(&self, output: &mut dyn Write) -> Result<(), String>;
     fn load(&mut self, input: &mut dyn Read, is_strict: bool) -> Result<(), String>;
+    /// Checks that a state of the same type, which was read from this one's bytes, is the same.
+    fn check_copy(&self, copy: &dyn AnyApp) -> Result<(), String>;
+    fn has_some_null(&self) -> bool;
     fn clone_box(&self) -> Box<dyn AnyApp>;
 }
 
@@ -106,6 +113,14 @@ impl<A: App> AnyApp for A {
     fn load(&mut self, input: &mut dyn Read, is_strict: bool) -> Result<(), String> {
         *self = load(input, is_strict)?;
         Ok(())
+    }
+
+    fn check_copy(&self, copy: &dyn AnyApp) -> Result<(), String> {
+        check_copy(self, (copy as &dyn Any).downcast_ref().expect("a node has one type of state"))
+    }
+
+    fn has_some_null(&self) -> bool {
+        has_some_null(self)
     }
 
     fn clone_box(&self) -> Box<dyn AnyApp> {
@@ -189,12 +204,12 @@ const fn is_name(name: &str) -> bool {
 }
 
 /// Encodes a command or query. `what` names it in the error.
-pub(crate) fn request_json(what: &str, value: &impl Serialize) -> JsonResult {
-    checked_json(what, shallow_json(value), ErrorKind::Invalid)
+pub(crate) fn request_json(what: &str, value: &(impl Serialize + DeserializeOwned)) -> JsonResult {
+    checked_json(what, value, shallow_json(value), ErrorKind::Invalid)
 }
 
 /// Encodes a reply or answer. It may nest more deeply than a request, because other clients than ours can read that.
-fn result_json(what: &str, value: &impl Serialize) -> JsonResult {
+fn result_json(what: &str, value: &(impl Serialize + DeserializeOwned)) -> JsonResult {
     let json = shallow_json(value).or_else(|_| {
         let mut json = Vec::new();
         limited(&mut json, USED_BYTES_MAX, |output| {
@@ -202,7 +217,7 @@ fn result_json(what: &str, value: &impl Serialize) -> JsonResult {
         })?;
         Ok(json)
     });
-    checked_json(what, json, ErrorKind::Failed)
+    checked_json(what, value, json, ErrorKind::Failed)
 }
 
 fn shallow_json(value: &impl Serialize) -> Result<Vec<u8>, String> {
@@ -212,11 +227,27 @@ fn shallow_json(value: &impl Serialize) -> Result<Vec<u8>, String> {
 }
 
 /// The error has this kind, unless the value is too large.
-fn checked_json(what: &str, json: Result<Vec<u8>, String>, kind: ErrorKind) -> JsonResult {
-    let json =
-        json.map_err(|reason| Error::new(kind, format!("the {what} can't be written as JSON: {reason}")))?;
+fn checked_json(
+    what: &str,
+    value: &(impl Serialize + DeserializeOwned),
+    json: Result<Vec<u8>, String>,
+    kind: ErrorKind,
+) -> JsonResult {
+    let unwritable = |reason| Error::new(kind, format!("the {what} can't be written as JSON: {reason}"));
+    let json = json.map_err(unwritable)?;
     check_size(what, &json)?;
+    check_json(value, &json).map_err(unwritable)?;
     Ok(json.into())
+}
+
+/// Checks that the JSON of a value isn't read as another value. JSON that the type can't read at all passes: a Rust
+/// reader reports that itself, and other readers may understand it.
+pub fn check_json<T: Serialize + DeserializeOwned>(value: &T, json: &[u8]) -> Result<(), String> {
+    check_finite(value)?;
+    match catch_unwind(|| serde_json::from_slice::<T>(json)) {
+        Ok(Ok(copy)) => check_copy(value, &copy),
+        Ok(Err(_)) | Err(_) => Ok(()),
+    }
 }
 
 /// Encodes one of this crate's own types.
@@ -276,7 +307,7 @@ fn deserialize<'de, T: DeserializeOwned>(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use std::collections::{BTreeMap, HashMap, HashSet};
     use std::fmt::Debug;
     use std::net::IpAddr;
 
@@ -309,7 +340,9 @@ mod tests {
     #[track_caller]
     fn check<T: Clone + Debug + Ord + Serialize + DeserializeOwned>(values: &[T]) {
         let map: BTreeMap<T, T> = values.iter().map(|value| (value.clone(), value.clone())).collect();
+        assert_eq!(check_copy(&map, &reloaded(&map).unwrap()), Ok(()));
         assert_eq!(reloaded(&map), Ok(map));
+        assert!(request_json("command", &values.to_vec()).is_ok());
         assert_eq!(from_json(own_json(&values).as_bytes()), Ok(values.to_vec()));
     }
 
@@ -348,6 +381,7 @@ mod tests {
     #[test]
     fn a_value_that_would_overflow_the_stack_is_an_error() {
         /// Recurses without end, in large frames.
+        #[derive(Deserialize)]
         struct Endless;
 
         impl Serialize for Endless {
@@ -358,6 +392,52 @@ mod tests {
         }
         assert_eq!(save(&Endless, &mut Vec::new()), Err("it nests too deeply".to_owned()));
         assert!(result_json("reply", &Endless).unwrap_err().message.ends_with("it nests too deeply"));
+    }
+
+    #[test]
+    fn json_that_would_be_read_as_another_value_is_refused() {
+        #[track_caller]
+        fn refused(value: &(impl Serialize + DeserializeOwned)) -> String {
+            let request = request_json("value", value).unwrap_err();
+            let result = result_json("value", value).unwrap_err();
+            assert_eq!((request.kind, result.kind), (ErrorKind::Invalid, ErrorKind::Failed));
+            assert_eq!(request.message, result.message);
+            request.message.replace("the value can't be written as JSON: ", "")
+        }
+        types! {
+            struct Wrapper(Option<u8>);
+            #[serde(untagged)] enum Number { Small(u8), Large(u64) }
+            enum Command { Set { numbers: Vec<Number> } }
+        }
+        let some_null = "is `Some` of a null, which would be read back as `None`";
+        assert_eq!(refused(&Some(None::<u8>)), format!("it {some_null}"));
+        assert_eq!(refused(&(1, Some(()))), format!("`1` {some_null}"));
+        assert_eq!(refused(&vec![None, Some(Unit)]), format!("`[1]` {some_null}"));
+        assert_eq!(refused(&Ok::<_, ()>(Some(Wrapper(None)))), format!("`Ok` {some_null}"));
+        assert_eq!(refused(&BTreeMap::from([(7, Some(Value::Null))])), format!("`[7]` {some_null}"));
+        assert_eq!(refused(&Some(f64::NAN)), "it is a float that is infinite or NaN");
+        assert_eq!(refused(&[0.5, f32::NEG_INFINITY]), "`1` is a float that is infinite or NaN");
+        let command = Command::Set { numbers: vec![Number::Large(300), Number::Large(3)] };
+        assert_eq!(refused(&command), "`Set.numbers[1]` would be read back as another value");
+    }
+
+    #[test]
+    fn hash_maps_and_options_that_are_read_correctly_pass() {
+        fn some<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Option<Value>, D::Error> {
+            Value::deserialize(input).map(Some)
+        }
+        #[derive(Serialize, Deserialize)]
+        struct Job {
+            #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "some")]
+            result: Option<Value>,
+            tags: HashSet<u32>,
+            share: f32,
+        }
+        let job =
+            |id: u32| Job { result: (id > 9).then_some(Value::Null), tags: (0..id).collect(), share: 0.1 };
+        let jobs: HashMap<u32, Job> = (0..50).map(|id| (id, job(id))).collect();
+        assert!(request_json("command", &jobs).is_ok());
+        assert_eq!(check_copy(&jobs, &reloaded(&jobs).unwrap()), Ok(()));
     }
 
     #[test]

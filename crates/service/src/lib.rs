@@ -39,13 +39,14 @@
 //! | `state` | the replicated state: your type, the sessions, and the list of nodes |
 //! | `retry` | numbers commands, and repeats calls |
 //! | `app` | your type behind an interface of bytes, so that the other code isn't generic |
-//! | `error`, `nesting`, `panics`, `status`, `strict` | failures, deeply nested values, reports, and the refusal of unknown fields |
+//! | `error`, `fingerprint`, `nesting`, `panics`, `status`, `strict` | failures, values that change or nest deeply, reports, and the refusal of unknown fields |
 
 mod app;
 #[cfg(feature = "program")]
 mod cli;
 mod client;
 mod error;
+mod fingerprint;
 mod nesting;
 mod node;
 mod panics;
@@ -68,7 +69,8 @@ pub use crate::status::{NodeStatus, Role, Status};
 /// Parts that `testcluster` needs. They may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::app::{from_json, load, save};
+    pub use crate::app::{check_json, from_json, load, save};
+    pub use crate::fingerprint::check_copy;
     pub use crate::nesting::on_large_stack;
     pub use crate::node::serve_in;
     pub use crate::panics::guarded;

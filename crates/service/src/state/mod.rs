@@ -1,7 +1,8 @@
 //! The state machine of a service: the user's type, the sessions that execute each command once, and the roster.
 //!
 //! A snapshot consists of MessagePack values: the format, the version of the service that wrote it, [`Bookkeeping`], and
-//! the user's type. Serde writes values that it can't read, so a snapshot is read back before anything relies on it.
+//! the user's type. Serde writes values that it can't read, or reads as other values. So a snapshot is read back and
+//! compared before anything relies on it.
 
 pub(crate) mod checksums;
 pub(crate) mod entry;
@@ -47,8 +48,8 @@ const FORMAT: u32 = 1;
 const TICK_MS: u64 = 1000;
 /// The next step if a build can't read the data.
 const OTHER_BUILD: &str = "no data is lost: start a build that can read it";
-/// Maximum size of a state that is read back whenever it is measured, in bytes. A larger one waits for a checkpoint,
-/// because the trial needs memory for a second copy.
+/// Maximum size of a state that is read back whenever it is measured, in bytes. A larger one waits for a checkpoint
+/// or a suspicious value, because the trial needs memory for a second copy.
 const SMALL_STATE_BYTES: u64 = 4 << 20;
 
 #[derive(Clone)]
@@ -126,7 +127,8 @@ impl Machine {
         if is_written {
             self.size_offset.store(counter.0.wrapping_sub(self.command_bytes), Ordering::Relaxed);
         }
-        if !is_written || counter.0 <= SMALL_STATE_BYTES || self.unreadable().is_some() {
+        let is_suspicious = || guarded("serialize", b"the state", || self.app.has_some_null()) != Ok(false);
+        if !is_written || counter.0 <= SMALL_STATE_BYTES || self.unreadable().is_some() || is_suspicious() {
             let _remembered = self.check_pages();
         }
         self.state_bytes()
@@ -221,7 +223,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Writes a snapshot into memory, and reads it.
+    /// Writes a snapshot into memory, reads it, and compares the result with this state.
     fn read_back(&self) -> Result<(), String> {
         let mut pages = Vec::new();
         let mut put = |page| {
@@ -233,7 +235,8 @@ impl Machine {
         let input = PageReader { pages: &mut pages.into_iter(), body: Default::default(), bytes: 0 };
         let mut copy = Machine::new(self.definition, &[]);
         guarded("deserialize", b"the state", || limited(input, TRIAL_BYTES_MAX, |input| copy.read(input)))
-            .flatten()
+            .flatten()?;
+        guarded("serialize", b"the state", || self.app.check_copy(&*copy.app)).flatten()
     }
 
     /// It is no error if `put` wants no more pages.
@@ -305,6 +308,14 @@ impl StateMachine for Machine {
                 || (entry.kind == Kind::Command && request.len() >= LARGE_COMMAND_BYTES)
         })?;
         self.books.sessions.known_reply(&entry).filter(Result::is_ok)
+    }
+
+    fn is_request_for_repair(&self, request: &[u8]) -> bool {
+        Entry::decode(request).is_some_and(|entry| matches!(entry.kind, Kind::Members | Kind::Control))
+    }
+
+    fn is_query_for_repair(query: &Query) -> bool {
+        matches!(query, Query::Inspect(_))
     }
 
     fn wakes_in_ms(&self) -> Option<u64> {

@@ -208,3 +208,31 @@ fn each_kind_of_state_that_serde_writes_but_cant_read_is_reported() {
         assert_eq!(machine.check_pages(), Err(problem));
     }
 }
+
+#[test]
+fn each_kind_of_state_that_would_be_read_as_another_is_reported_with_its_place() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Number {
+        #[default]
+        Unknown,
+        Float(f64),
+        Integer(u64),
+    }
+    let large = "x".repeat(2 * SMALL_STATE_BYTES as usize);
+    for (machine, reason) in [
+        (holding(Some(None::<u8>)), "is `Some` of a null"),
+        (holding(vec![None, Some(())]), "[1]` is `Some` of a null"),
+        (holding(BTreeMap::from([('a', Some(serde_json::Value::Null))])), "[…]` is `Some` of a null"),
+        (holding(BTreeMap::from([(None, 1), (Some(None::<u8>), 2)])), "[…]` would be read back"),
+        (holding(BTreeMap::from([(Some(()), 2)])), "(a key)` is `Some` of a null"),
+        (holding((large, Some(()))), "1` is `Some` of a null"),
+        (holding(vec![Number::Integer(u64::MAX)]), "[0]` would be read back as another value"),
+    ] {
+        machine.clone().measure();
+        let problem = machine.unreadable().unwrap_or_default();
+        assert!(problem.contains(reason), "{reason:?} isn't in {problem:?}");
+        assert_eq!(machine.check_pages(), Err(problem));
+    }
+    assert_eq!(holding((Some(f64::NAN), f32::INFINITY)).check_pages(), Ok(()));
+}

@@ -44,7 +44,7 @@ impl<A: App> Audited<A> {
             let checked = effect.and_then(|effect| {
                 // The other replicas are compared with the first one.
                 if audit.steps.len() == self.steps {
-                    step.check_readable::<A>(&effect)?;
+                    step.check_readable(&self.app, &effect)?;
                 }
                 audit.add(self.steps, id, step, effect)
             });

@@ -105,7 +105,7 @@ impl<A: App> ServiceCheck<A> {
     }
 
     fn draw_command(&self, rng: &mut Prng) -> Result<String, String> {
-        serde_json::to_string(&(self.command)(rng))
+        determinism::to_json(&(self.command)(rng))
             .map_err(|error| format!("a command can't be written as JSON: {error}"))
     }
 

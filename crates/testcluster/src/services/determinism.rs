@@ -5,8 +5,9 @@ use std::time::Duration;
 use rmpv::Value;
 use rmpv::decode::read_value_with_max_depth;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use service::App;
-use service::internal::{from_json, guarded, load, save};
+use service::internal::{check_copy, check_json, from_json, guarded, load, save};
 
 /// Maximum number of characters of a value in a message.
 const SHOWN_CHARS_MAX: usize = 300;
@@ -17,8 +18,8 @@ pub(super) const CAUSES: &str =
 const STATE_CAUSES: &str = "look for a u128 or i128 inside flatten, tag or untagged, for fields that serde skips in \
     one direction only, and for very deep nesting";
 /// The same for a command or reply.
-const JSON_CAUSES: &str = "look for a u128 or i128 inside flatten, tag or untagged, for floats that aren't finite, \
-    and for more than 127 levels of nesting";
+const JSON_CAUSES: &str = "look for a u128 or i128 inside flatten, tag or untagged, and for more \
+    than 127 levels of nesting";
 
 /// A call of a function that changes the state.
 pub(super) enum Step {
@@ -62,10 +63,11 @@ impl Step {
     }
 
     /// Checks that a node could restart from the state after this step.
-    pub(super) fn check_readable<A: App>(&self, effect: &Effect) -> Result<(), String> {
+    pub(super) fn check_readable<A: App>(&self, app: &A, effect: &Effect) -> Result<(), String> {
         let (function, input) = self.describe();
+        let changed = |reason| format!("the state can't be saved: {reason}");
         decode::<A>(&effect.state)
-            .map(drop)
+            .and_then(|copy| check_copy(app, &copy).map_err(changed))
             .map_err(|problem| format!("after {function} of {input}, {problem}"))
     }
 }
@@ -74,11 +76,18 @@ impl Step {
 fn apply<A: App>(app: &mut A, command: &str) -> Result<String, String> {
     let command = from_json(command.as_bytes())
         .map_err(|reason| format!("is written, but can't be read: {reason}; {JSON_CAUSES}"))?;
-    let reply = serde_json::to_string(&app.apply(command))
-        .map_err(|error| format!("has a reply that can't be written as JSON: {error}"))?;
+    let reply = to_json(&app.apply(command))
+        .map_err(|reason| format!("has a reply that can't be written as JSON: {reason}"))?;
     serde_json::from_str::<A::Reply>(&reply)
         .map_err(|error| format!("has a reply that is written, but can't be read: {error}; {JSON_CAUSES}"))?;
     Ok(reply)
+}
+
+/// Writes a command or reply, unless JSON would change it.
+pub(super) fn to_json(value: &(impl Serialize + DeserializeOwned)) -> Result<String, String> {
+    let json = serde_json::to_string(value).map_err(|error| error.to_string())?;
+    check_json(value, json.as_bytes())?;
+    Ok(json)
 }
 
 impl Effect {
@@ -122,7 +131,7 @@ pub(super) fn check_checkpoints<A: App>(steps: &[Step], first: &[Effect]) -> Res
         if let Some(difference) = first.difference(&second) {
             return Err(format!(
                 "{function} isn't deterministic across a checkpoint: {input} gave {difference}; look for fields that \
-                 serde skips, an Option in an Option, and the order of a HashMap or HashSet"
+                 serde skips, and the order of a HashMap or HashSet"
             ));
         }
         if state_difference(&saved, &encode(&clone)?).is_some() {
@@ -130,7 +139,7 @@ pub(super) fn check_checkpoints<A: App>(steps: &[Step], first: &[Effect]) -> Res
                 "{function} of {input} also changed a clone of the state; look for an Arc<Mutex>"
             ));
         }
-        step.check_readable::<A>(&second)?;
+        step.check_readable(&app, &second)?;
         saved = second.state;
     }
     Ok(())

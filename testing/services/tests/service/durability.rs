@@ -8,7 +8,7 @@ use service::{Client, ErrorKind, Outcome};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 
-use crate::processes::{Nodes, expect, until};
+use crate::processes::{Nodes, expect, run, until};
 
 const ELECTIONS: &str = "synod_leader_changes_total{group=\"1\",cause=\"election\"}";
 
@@ -203,4 +203,48 @@ fn replicas_whose_replies_differ_say_so() {
     };
     let node = until(|| nodes.status().nodes.into_iter().find(differs));
     assert_eq!(nodes.metric(node.id, "synod_service_mismatches_total"), 1.0);
+}
+
+#[test]
+#[ignore = "slow: starts a cluster four times"]
+fn a_service_whose_replicas_differ_refuses_calls_until_the_wrong_one_is_removed() {
+    let mut nodes = Nodes::start("list", 2, "limits.checkpoint_log = '1MiB'");
+    let dir = nodes.dir.path().to_owned();
+    let shell = |nodes: &mut Nodes, script: &str| {
+        nodes.kill(1);
+        nodes.kill(2);
+        expect(run(std::process::Command::new("sh").args(["-ec", script]).current_dir(&dir)), 0, "");
+    };
+    let applied_end = |nodes: &Nodes| nodes.status().nodes[0].applied_end;
+    shell(&mut nodes, "mkdir common wrong; cp -R n1 n2 common");
+
+    // Node 1 gets the checkpoint of another history, in which the list has one element instead of two.
+    nodes.restart(1..=2);
+    expect(nodes.cli(r#"execute {"Push":1}"#), 0, "null");
+    assert_eq!(nodes.post(1, "execute", "", &format!(r#"{{"Pad":"{}"}}"#, "x".repeat(2 << 20))).0, 200);
+    until(|| (nodes.metric(1, "synod_checkpoints_total") > 0.0).then_some(()));
+    let wrong_end = applied_end(&nodes);
+    shell(&mut nodes, "mv n1 n2 wrong; mv common/* .");
+    nodes.restart(1..=2);
+    expect(nodes.cli(r#"execute {"Push":2}"#), 0, "null");
+    while applied_end(&nodes) < wrong_end + 5 {
+        expect(nodes.cli(r#"execute {"Pad":""}"#), 0, "null");
+    }
+    shell(&mut nodes, "rm -rf n1/checkpoint-*; mv wrong/n1/checkpoint-* wrong/n1/CURRENT n1");
+
+    nodes.spawn(1);
+    nodes.spawn(2);
+    for node in 1..=2 {
+        until(|| nodes.http(node, "GET /readyz", "", b"").1.contains("its replicas differ").then_some(()));
+    }
+    for line in ["query", r#"execute {"Push":4}"#] {
+        until(|| {
+            let (code, text) = run(nodes.command(line).env("LIST_TIMEOUT", "2s"));
+            assert_ne!(code, 0, "{text}");
+            (code == 5 && text.contains("its replicas differ")).then_some(())
+        });
+    }
+    expect(nodes.cli("member remove 1"), 0, "");
+    nodes.kill(1);
+    assert_eq!(nodes.cli("query"), (0, "2\n".to_owned()));
 }
