@@ -2,7 +2,7 @@
 //!
 //! Start `cargo demo`, then run `cargo run -p examples --example lock [ADDRESS]`.
 
-use client::{ClaimOptions, Client, ClientOptions, Error, Transaction};
+use client::{ClaimOptions, Client, ClientOptions, Error, ErrorKind, Transaction};
 
 async fn work(client: &Client, name: &str) -> Result<(), Error> {
     // Waits until the lock is free. The client renews it in the background, and it expires if this process dies.
@@ -11,10 +11,10 @@ async fn work(client: &Client, name: &str) -> Result<(), Error> {
 
     // The guard compares the token, so the write has no effect once another worker has the lock.
     let write = claim.guard(Transaction::new().put("report", name));
-    if client.transact(write).await?.held {
-        println!("{name} wrote the report");
-    } else {
-        println!("{name} has lost the lock");
+    match client.transact(write).await {
+        Ok(_) => println!("{name} wrote the report"),
+        Err(error) if error.kind == ErrorKind::LockLost => println!("{name} has lost the lock"),
+        Err(error) => return Err(error),
     }
     claim.release().await?;
     Ok(())

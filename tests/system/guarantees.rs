@@ -219,9 +219,9 @@ fn check_restore(layout: Layout) {
     let _new = Cluster::start_at(layout, Plan::new(1).with("--awaits_backup=true"), &addresses);
     kvctl(&endpoints, &["backup", "restore", &file]);
     program.restart(&endpoints);
-    let event =
-        until("the running watch continues", TIMEOUT, || program.runtime.block_on(running.next()).ok());
-    assert_eq!(event.kind, WatchKind::Resync);
+    until("the running watch ends", TIMEOUT, || {
+        program.runtime.block_on(running.next()).unwrap_err().is_another_cluster().then_some(())
+    });
     program.tenant_is_full();
     program.reads_the_whole_transaction();
     program.retry_is_not_executed_again(&endpoints);

@@ -15,6 +15,7 @@ mod compatibility;
 mod credentials;
 mod divergence;
 mod embedded;
+mod endpoints;
 mod endurance;
 mod exposure;
 mod forwarded_port;

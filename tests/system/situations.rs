@@ -289,7 +289,10 @@ impl User {
             "try a free lock" => drop(client.lock(&new, ONCE).await?),
             "try a held lock" => drop(client.lock(lock.name(), ONCE).await?),
             "write under the lock" => {
-                return Ok(client.transact(lock.guard(Transaction::new().put(key, "2"))).await?.held);
+                return match client.transact(lock.guard(Transaction::new().put(key, "2"))).await {
+                    Err(error) if error.kind == client::ErrorKind::LockLost => Ok(false),
+                    reply => reply.map(|_| true),
+                };
             }
             "release" => return lock.release().await,
             "await the loss of the lock" => lock.lost().await,

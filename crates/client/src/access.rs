@@ -142,6 +142,23 @@ impl Access {
         self.endpoint("localhost:1").map(drop).map_err(|e| invalid(explain(describe(&e))))
     }
 
+    /// Returns an endpoint without its scheme. `https://` requires TLS, which then applies to all connections, also those
+    /// to the addresses that a client learns from its cluster.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`] for `https://` if the connections wouldn't use TLS, and for an unknown scheme.
+    pub fn address_of<'a>(&self, endpoint: &'a str) -> Result<&'a str, Error> {
+        let endpoint = endpoint.trim();
+        let Some((scheme, address)) = endpoint.split_once("://") else { return Ok(endpoint) };
+        let has_tls = || self.tls.is_some() && self.network().is_none();
+        let why = match scheme.to_ascii_lowercase().as_str() {
+            "https" if !has_tls() => "requires TLS, but no CA certificate is given",
+            "http" | "https" if !address.contains("://") => return Ok(address.trim_end_matches('/')),
+            _ => "isn't host:port",
+        };
+        Err(Error::not_executed(ErrorKind::Invalid, format!("{endpoint:?} {why}")))
+    }
+
     /// Connects to a node. `tune` applies to TCP only, except for its connect timeout. `timeout` applies to
     /// other transports only, and limits the wait for the start of each response.
     pub(crate) async fn connect(
@@ -346,6 +363,18 @@ mod tests {
         let address = format!("{}1:7001", probe::SIMULATED_NETWORK);
         let access = Access::default().renewed_by(|| None);
         assert_eq!(access.check_reaches(&address).unwrap_err().kind, ErrorKind::Invalid);
+    }
+
+    #[test]
+    fn https_requires_tls() {
+        let plain = Access::default();
+        let secure = Access { tls: Some(Tls { ca: Vec::new(), identity: None }), ..Access::default() };
+        for endpoint in ["https://h:1", " HTTPS://h:1/"] {
+            assert_eq!(plain.address_of(endpoint).unwrap_err().kind, ErrorKind::Invalid);
+            assert_eq!(secure.address_of(endpoint), Ok("h:1"));
+        }
+        assert_eq!(plain.address_of("http://h:1"), Ok("h:1"));
+        assert!(plain.address_of("grpcs://h:1").is_err());
     }
 
     #[test]

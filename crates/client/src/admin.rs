@@ -64,6 +64,7 @@ impl Access {
 }
 
 async fn channel(endpoint: &str, timeout: Duration, access: &Access) -> Result<Channel, Error> {
+    let endpoint = access.address_of(endpoint)?;
     access.check_reaches(endpoint)?;
     let tuned = |target: Endpoint| target.connect_timeout(timeout).timeout(timeout).tcp_nodelay(true);
     let connected = access.connect(endpoint, Some(timeout), tuned).await;

@@ -258,7 +258,8 @@ pub(crate) async fn get(
     consistency: Consistency,
     lock: Option<Box<LockCall>>,
 ) -> Result<Option<(Vec<u8>, u64)>, Error> {
-    let observed = shared.observe_read(consistency);
+    // A holder's check of its lock gets no value, so it is no read of the key.
+    let observed = if lock.is_some() { None } else { shared.observe_read(consistency) };
     let asked =
         ask(shared, Target::Shard(shard), &Query::Get { shard, key: key.to_vec() }, consistency, lock)?;
     match asked.await? {

@@ -2,7 +2,9 @@
 //! share.
 
 mod claim;
+mod guard;
 mod lock_key;
+mod start;
 mod waiter;
 
 use std::sync::Arc;
@@ -26,7 +28,7 @@ use crate::background::Connection;
 use crate::backoff::Backoff;
 use crate::call::{self, Shared};
 use crate::contention::Contention;
-use crate::engine::{Engine, LinkId};
+use crate::engine::Engine;
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::expiry::{KeyExpiry, Ttl, millis};
 use crate::options::{ClientOptions, Consistency, ScanOptions};
@@ -39,9 +41,7 @@ use crate::snapshot::{MirrorCalls, Restore, Snapshot, SnapshotOptions};
 use crate::transaction::{self, NumberCompare, Transaction, Txn};
 use crate::watch::{Watch, WatchOptions};
 pub use claim::{Claim, ClaimOptions};
-
-/// How long [`Client::connect`] waits for an endpoint before it also tries the next one.
-const NEXT_ENDPOINT: Duration = Duration::from_millis(150);
+use guard::Limits;
 
 /// A connection to a cluster. Cheap to clone; all clones share the streams, the session and the routing
 /// table.
@@ -56,7 +56,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to the cluster and gets the routing table from the first endpoint that answers.
+    /// Connects to a cluster, and stays with it. The client asks all endpoints, and waits briefly for the others after the
+    /// first has answered. Of the two clusters of a mirror, it takes the one with the newest timeline.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), client::Error> {
@@ -69,14 +70,16 @@ impl Client {
     ///
     /// # Errors
     /// [`ErrorKind::Unavailable`] if no endpoint returns a routing table within the timeout,
-    /// [`ErrorKind::Invalid`] if there are no endpoints or a certificate can't be used,
+    /// [`ErrorKind::Invalid`] if there are no endpoints, a certificate can't be used, or an `https://` endpoint has no TLS
+    /// settings, one for which [`Error::is_another_cluster`] if the endpoints lead to unrelated clusters,
     /// [`ErrorKind::NotAuthenticated`] if every node rejects this client.
     pub async fn connect(mut options: ClientOptions) -> Result<Client, Error> {
         if options.endpoints.is_empty() {
             return Err(Error::not_executed(ErrorKind::Invalid, "no endpoint was given"));
         }
         options.access.check()?;
-        for endpoint in &options.endpoints {
+        for endpoint in &mut options.endpoints {
+            *endpoint = options.access.address_of(endpoint)?.to_owned();
             options.access.check_reaches(endpoint)?;
         }
         let probe = probe::attached(&options.access).map(|shared| shared.for_client());
@@ -94,50 +97,10 @@ impl Client {
         let mut rng: StdRng = seed.map_or_else(rand::make_rng, StdRng::seed_from_u64);
         let session = options.session.unwrap_or_else(|| (ClientId(rng.random()), Sequence(1)));
         let timeout = options.timeout;
-        let endpoints = options.endpoints.clone();
         let engine = Engine::new(options, session, rng.random(), Instant::now());
         let client = Client { connection: Arc::new(Connection::open(Shared::new(engine, observer))) };
-        match tokio::time::timeout(timeout, client.ready(endpoints.len())).await {
-            Ok(Ok(())) => {
-                let _late = tokio::time::timeout(NEXT_ENDPOINT, client.find_primary()).await;
-                Ok(client)
-            }
-            Ok(Err(why)) => Err(Error::not_executed(ErrorKind::NotAuthenticated, why)),
-            Err(_) => {
-                if let Some(why) = client.shared().with(|engine| {
-                    engine.cluster.rejection().filter(|_| engine.cluster.connected().is_empty())
-                }) {
-                    return Err(Error::not_executed(ErrorKind::NotAuthenticated, why));
-                }
-                let why = client.shared().with(|engine| engine.cluster.why_turned_away().map(str::to_string));
-                let message = why.unwrap_or_else(|| format!("no node answered at {}", endpoints.join(", ")));
-                Err(Error::not_executed(ErrorKind::Unavailable, message))
-            }
-        }
-    }
-
-    /// Waits for the other cluster of a mirror, because the first one to answer may have missed a failover.
-    async fn find_primary(&self) {
-        while self.shared().with(|engine| engine.cluster.may_be_superseded()) {
-            self.shared().raised(|engine| &mut engine.cluster.changed).await;
-        }
-    }
-
-    /// Tries the endpoints in turn, repeatedly, until there is a routing table.
-    async fn ready(&self, endpoints: usize) -> Result<(), String> {
-        let shared = self.shared();
-        for link in (0..endpoints).map(LinkId).cycle() {
-            if shared.with(|engine| engine.cluster.router.is_ready()) {
-                return Ok(());
-            }
-            if let Some(why) = shared.with(|engine| engine.cluster.locked_out()) {
-                return Err(why);
-            }
-            shared.with(|engine| engine.cluster.want(link));
-            let change = shared.raised(|engine| &mut engine.cluster.changed);
-            let _changed = tokio::time::timeout(NEXT_ENDPOINT, change).await;
-        }
-        Ok(())
+        start::choose_cluster(client.shared(), timeout).await?;
+        Ok(client)
     }
 
     /// Reads a key. Returns `None` if it is absent.
@@ -460,9 +423,10 @@ impl Client {
     /// # Errors
     /// [`ErrorKind::TxnFailed`] if an operation failed; the transaction then had no effect.
     /// [`ErrorKind::Conflict`] if other transactions blocked it until the deadline. [`ErrorKind::TooLarge`]
-    /// if it has more than 4,096 keys or 8 MiB. For others see [`Error`].
+    /// if it has more than 4,096 keys or 8 MiB. [`ErrorKind::LockLost`] if it has a [guard](Claim::guard), and the lock is
+    /// lost. For others see [`Error`].
     pub async fn transact(&self, txn: impl Into<Txn>) -> Result<TxnReply, Error> {
-        self.run(txn.into().into()).await
+        guard::run(self, txn.into().into(), Limits::Usual).await
     }
 
     /// Like [`Client::transact`], with additional conditions on numbers. The `then` branch runs if these and
@@ -521,7 +485,7 @@ impl Client {
         for expiry in expiries {
             expiry.add_to(&mut txn)?;
         }
-        self.run(txn).await
+        guard::run(self, txn, Limits::Usual).await
     }
 
     /// Like [`Client::transact_with`], with higher limits: 131,072 keys, and 16 MiB to carry and to write, where each
@@ -538,21 +502,11 @@ impl Client {
         expiries: impl IntoIterator<Item = KeyExpiry>,
         txn: impl Into<Txn>,
     ) -> Result<TxnReply, Error> {
-        let mut txn = Box::new(kvstore::txn::Txn::from(txn.into()));
+        let mut txn = kvstore::txn::Txn::from(txn.into());
         for expiry in expiries {
             expiry.add_to(&mut txn)?;
         }
-        let mut op = Op::Txn(txn);
-        // All releases can run the usual form, and it has no effect if it is too large.
-        match self.run_op(&op).await {
-            Err(error) if transaction::exceeds_usual_limits(&error) => transaction::make_large(&mut op),
-            result => return result,
-        }
-        self.run_op(&op).await
-    }
-
-    async fn run(&self, txn: kvstore::txn::Txn) -> Result<TxnReply, Error> {
-        self.run_op(&Op::Txn(Box::new(txn))).await
+        guard::run(self, txn, Limits::Large).await
     }
 
     /// The home shard of a transaction is the shard of the first key that it names, and is chosen once. All

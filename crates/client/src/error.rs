@@ -33,6 +33,13 @@ impl Error {
         Cause::AnotherCluster.error(&format!("{address}; it may lack writes that this client has seen"))
     }
 
+    /// The error of a client whose endpoints lead to clusters that aren't the two sides of a mirror.
+    pub(crate) fn unrelated_clusters(one: &str, other: &str) -> Error {
+        Cause::AnotherCluster.error(&format!(
+            "{other} than at {one}; the endpoints belong to several clusters that aren't one mirror"
+        ))
+    }
+
     /// Checks the size of a key or a value before anything is sent.
     pub(crate) fn check_size(bytes: &[u8], most: usize, what: &str) -> Result<(), Error> {
         if bytes.len() <= most {
@@ -61,7 +68,8 @@ impl Error {
     }
 
     /// Whether another cluster has replaced this client's, after a restore or the failover of a mirror. It may
-    /// lack writes that this client has seen, so the client never uses it. A new client does.
+    /// lack writes that this client has seen, so the client never uses it. A new client does. Connecting fails in
+    /// this way if the endpoints lead to unrelated clusters.
     pub fn is_another_cluster(&self) -> bool {
         Cause::AnotherCluster.explains(self)
     }
@@ -127,6 +135,7 @@ impl Error {
             | ErrorKind::TxnFailed { .. }
             | ErrorKind::SequenceReused
             | ErrorKind::AlreadyAcknowledged
+            | ErrorKind::LockLost
             | ErrorKind::Precondition
             | ErrorKind::Cancelled
             | ErrorKind::Protocol => false,
@@ -169,6 +178,7 @@ impl fmt::Display for Outcome {
 
 /// Kind of an [`Error`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub enum ErrorKind {
     /// No node that could answer was reachable before the deadline.
     Unavailable,
@@ -210,6 +220,8 @@ pub enum ErrorKind {
     SequenceReused,
     /// The session has already acknowledged the reply to this request, so the shard no longer has it.
     AlreadyAcknowledged,
+    /// The lock of a [guarded](crate::Claim::guard) transaction is lost, so neither branch ran.
+    LockLost,
     /// The shardmaster refused the request because it doesn't fit the current configuration.
     Precondition,
     /// This client doesn't have the permission.
@@ -241,6 +253,7 @@ impl ErrorKind {
             ErrorKind::SessionExpired => "SESSION_EXPIRED",
             ErrorKind::SequenceReused => "SEQUENCE_REUSED",
             ErrorKind::AlreadyAcknowledged => "ALREADY_ACKNOWLEDGED",
+            ErrorKind::LockLost => "LOCK_LOST",
             ErrorKind::Precondition => "PRECONDITION",
             ErrorKind::NotAllowed => "NOT_ALLOWED",
             ErrorKind::Cancelled => "CANCELLED",

@@ -145,6 +145,7 @@ mod scan;
 mod shardmaster;
 mod snapshot;
 mod stream;
+mod survey;
 mod trace;
 mod transaction;
 mod watch;
@@ -186,8 +187,12 @@ pub use snapshot::MirrorCalls;
 pub use snapshot::{
     Backup, BackupFileError, BackupReader, BackupWriter, Restore, Snapshot, SnapshotOptions, SnapshotScan,
 };
+#[doc(hidden)]
+pub use survey::Survey;
 pub use tonic::Status;
 pub use trace::traced;
+#[doc(hidden)]
+pub use transaction::is_guarded;
 pub use transaction::{NumberCompare, Transaction, Txn};
 pub use watch::{Watch, WatchCursor, WatchEvent, WatchFrom, WatchKind, WatchOptions};
 pub use wire::channel::{Carry, Channel, Dial, Timeouts};

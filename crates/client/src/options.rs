@@ -16,7 +16,8 @@ use crate::access::Access;
 pub struct ClientOptions {
     /// Addresses (`host:port`) of some nodes. One reachable node is enough: it names the others, and relays the
     /// calls for those that the client can't reach. The default is this machine's port 7001, and then 7101, the first
-    /// port of the demo.
+    /// port of the demo. `https://host:port` requires [`Access::tls`]. The nodes must belong to one cluster, or to the two
+    /// clusters of a mirror.
     pub endpoints: Vec<String>,
     /// Maximum duration of an operation, including retries.
     pub timeout: Duration,

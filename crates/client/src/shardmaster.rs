@@ -12,13 +12,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};
+use wire::v1::admin_client::AdminClient;
 use wire::v1::shardmaster_client::ShardmasterClient;
 use wire::v1::{
     ChangeMembersRequest, ChangeResponse, DrainRequest, DrainResponse, HistoryRequest, HistoryResponse,
     JoinRequest, LeaveRequest, MembersRequest, MembersResponse, MigrationsRequest, MigrationsResponse,
     MoveRequest, NodesRequest, NodesResponse, PinRequest, PinResponse, QueryRequest, RebalanceRequest,
-    RebalanceResponse, RemoveNodeRequest, ReplaceNodeRequest, SetTenantsRequest, ShardMap, Tenant,
-    TenantsRequest, TenantsResponse,
+    RebalanceResponse, RemoveNodeRequest, ReplaceNodeRequest, RoutingRequest, SetTenantsRequest, ShardMap,
+    Tenant, TenantsRequest, TenantsResponse,
 };
 
 use crate::access::{Access, Authorized};
@@ -36,7 +37,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 ///
 /// Each method tries the nodes one after another, until [`crate::ClientOptions::timeout`].
 /// [`ErrorKind::Precondition`] means that the request doesn't fit the configuration, for example because a
-/// group or a ShardMap doesn't exist. If all nodes reject this client's credentials, the call fails at once
+/// group or a ShardMap doesn't exist. A change returns before any shard or replica has moved: [`Shardmaster::migrations`]
+/// and [`Shardmaster::members`] show the progress. If all nodes reject this client's credentials, the call fails at once
 /// with [`ErrorKind::NotAuthenticated`].
 #[derive(Clone)]
 pub struct Shardmaster {
@@ -59,7 +61,8 @@ impl Shardmaster {
         self.ask(!dry_run, request, |mut node, request| async move { node.join(request).await }).await
     }
 
-    /// Removes a group and assigns its shards to the other groups. With `dry_run`, only reports what would
+    /// Assigns the shards of a group to the other groups, and then removes it. Its nodes are needed until
+    /// [`Shardmaster::members`] no longer lists it, even if the response lists no shard. With `dry_run`, only reports what would
     /// change.
     ///
     /// # Errors
@@ -260,9 +263,7 @@ impl Shardmaster {
         let mut last = Error::not_executed(ErrorKind::Unavailable, "no node is known");
         let mut has_reason = false;
         loop {
-            if let Some(error) =
-                self.shared.with(|engine| engine.cluster.replaced_at().map(Error::another_cluster))
-            {
+            if let Err(error) = self.shared.with(|engine| engine.cluster.check_not_replaced()) {
                 return Err(with_outcome(error, lost));
             }
             let mut locked_out = None;
@@ -273,7 +274,7 @@ impl Shardmaster {
                     return Err(with_outcome(last, lost));
                 }
                 let ask = |node| ask(node, request.clone());
-                let refused = match try_once(&address, within, &access, ask).await {
+                let refused = match try_once(&self.shared, &address, within, &access, ask).await {
                     Ok(answer) => return Ok(answer),
                     Err(refused) => refused,
                 };
@@ -325,6 +326,7 @@ enum Next {
 }
 
 async fn try_once<T, F, Answering>(
+    shared: &Shared,
     address: &str,
     within: Duration,
     access: &Access,
@@ -334,7 +336,7 @@ where
     F: FnOnce(ShardmasterClient<Authorized>) -> Answering,
     Answering: Future<Output = Result<Response<T>, Status>>,
 {
-    let node = crate::admin::shardmaster(address, within, access);
+    let node = connect(shared, address, within, access);
     // Without a connection, nothing was sent.
     let unsent = |error: Error| {
         let next = if error.kind == ErrorKind::NotAuthenticated { Next::NotHere } else { Next::Unreached };
@@ -354,6 +356,31 @@ where
             Err(Refused { error, lost: true, next: Next::Again })
         }
     }
+}
+
+/// Connects to a node of the client's cluster. A call to the shardmaster can't name its cluster, so the node must
+/// identify itself first, unless the client has a stream to it.
+async fn connect(
+    shared: &Shared,
+    address: &str,
+    within: Duration,
+    access: &Access,
+) -> Result<ShardmasterClient<Authorized>, Error> {
+    let channel = access.channel(address, within).await?;
+    if !shared.with(|engine| engine.cluster.connected().iter().any(|connected| connected == address)) {
+        let mut admin = AdminClient::new(access.authorize(channel.clone()))
+            .max_decoding_message_size(wire::MESSAGE_BYTES_MAX);
+        let metadata = match admin.get_routing(RoutingRequest {}).await {
+            Ok(response) => response.into_parts().0,
+            // A node that doesn't know the call, or denies it, still names its cluster.
+            Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
+                status.metadata().clone()
+            }
+            Err(status) => return Err(refused(address, &status).error),
+        };
+        shared.with(|engine| engine.cluster.check_response(address, &metadata))?;
+    }
+    Ok(ShardmasterClient::new(access.authorize(channel)).max_decoding_message_size(wire::MESSAGE_BYTES_MAX))
 }
 
 fn too_late(address: &str) -> String {

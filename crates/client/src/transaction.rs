@@ -2,13 +2,22 @@
 
 use kvstore::command::Op;
 use kvstore::limits::{KEY_BYTES_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX, VALUE_BYTES_MAX};
-use kvstore::txn::{Compare, FirstCondition as Condition, InvalidTxn, Relation, TxnError, TxnOp};
+use kvstore::txn::{
+    AsClause, Clause, Compare, FirstCondition as Condition, InvalidTxn, Predicate, Relation, TxnError, TxnOp,
+};
 use paxos::rsm::formats::Formats;
 
 use crate::error::{Cause, Error, ErrorKind, Outcome};
 
 /// A transaction: conditions, and operations on any keys that run atomically.
 pub type Txn = kvstore::txn::Txn<Condition>;
+
+/// A version that no key reaches.
+const NO_VERSION: u64 = u64::MAX;
+/// Follows the comparison of a lock's version, and makes it a guard. It always holds, so no program has another use for
+/// it. The mark is part of the [`Txn`], so that no conversion can drop a guard.
+pub(crate) const GUARD_MARK: Clause<'static> =
+    Clause::Compare(Predicate::Version(Relation::NotEqual, NO_VERSION));
 
 /// A condition on a value that is a decimal number, see [`crate::Client::transact_if`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -85,6 +94,15 @@ impl Transaction {
         self.when(key, Condition::Version(Relation::Equal, version))
     }
 
+    /// Requires that the lock `name` is still held with this token. Otherwise neither branch runs, and the transaction
+    /// fails with [`ErrorKind::LockLost`]. [`Claim::guard`](crate::Claim::guard) does the same for the holder itself.
+    #[must_use]
+    pub fn guarded_by(self, name: impl AsRef<[u8]>, token: u64) -> Transaction {
+        // An absent key has version 0, but nobody holds it.
+        let token = if token == 0 { NO_VERSION } else { token };
+        self.when_version(&name, token).when(name, Condition::Version(Relation::NotEqual, NO_VERSION))
+    }
+
     /// Starts the branch that runs if a condition doesn't hold. Operations added after this call belong to
     /// it.
     #[must_use]
@@ -153,6 +171,11 @@ impl From<Transaction> for Txn {
     fn from(transaction: Transaction) -> Txn {
         transaction.txn
     }
+}
+
+/// Whether a transaction has a guard. The client then sends it as one or more other transactions.
+pub fn is_guarded<C: AsClause>(txn: &kvstore::txn::Txn<C>) -> bool {
+    txn.clauses().any(|(_, clause)| clause == GUARD_MARK)
 }
 
 /// Checks the limits before anything is sent.

@@ -193,7 +193,7 @@ impl Watch {
     /// # Errors
     /// [`ErrorKind::Unavailable`] if no node answers, or a group of the keys has no leader, for
     /// [`crate::ClientOptions::timeout`]. Call it again to go on waiting; the watch then continues where it stands.
-    /// That is futile if [`Error::is_another_cluster`]: a mirror has failed over, or a mirrored cluster was replaced.
+    /// That is futile if [`Error::is_another_cluster`]: a mirror has failed over, or the cluster was replaced.
     /// [`ErrorKind::Busy`] if the keys change faster than this client reads them.
     pub async fn next(&mut self) -> Result<WatchEvent, Error> {
         loop {
@@ -302,7 +302,7 @@ impl Watch {
             };
             if is_over || !may_pass {
                 self.closed = None;
-                self.connection.shared.with(|engine| engine.cluster.check_mirror_not_replaced())?;
+                self.connection.shared.with(|engine| engine.cluster.check_not_replaced())?;
                 return Err(self.connection.shared.with_refusal_of_primary(error));
             }
         }
@@ -393,7 +393,11 @@ async fn open_at(connection: &Connection, address: &str, request: v1::WatchReque
     let mut request = tonic::Request::new(request);
     let timeline = connection.shared.with(|engine| engine.cluster.pair.timeline());
     request.metadata_mut().insert(wire::TIMELINE_KEY, timeline.into());
-    let mut responses = node.watch(request).await.map_err(failed)?.into_inner();
+    let response = node.watch(request).await;
+    let metadata = response.as_ref().map_or_else(Status::metadata, tonic::Response::metadata);
+    let checked = connection.shared.with(|engine| engine.cluster.check_response(address, metadata));
+    checked.inspect_err(|_| channels.remove(&channel))?;
+    let mut responses = response.map_err(failed)?.into_inner();
     let first = responses.message().await.map_err(failed)?;
     let ended = || Error::not_executed(ErrorKind::Unavailable, format!("{address} ended the watch"));
     let first = first.ok_or_else(ended)?;

@@ -279,7 +279,9 @@ impl From<client::Error> for Failure {
         // more data says itself what to do, and the maximum number of groups is unrelated to sizes.
         let is_about_sizes = !error.is_state_full() && !error.is_cluster_full();
         let hint = if error.is_another_cluster() {
-            Some("if the cluster was restored from a backup or has failed over, start kvctl again")
+            Some(
+                "check --endpoints; if the cluster was restored from a backup or has failed over, start kvctl again",
+            )
         } else if error.is_not_primary() {
             Some("list nodes of both clusters in --endpoints; `kvmirror status FILE` shows the roles")
         } else if error.is_old_release() {

@@ -174,13 +174,20 @@ pub fn plain_address(text: &str) -> Result<String, String> {
     address(text).ok_or_else(|| "expected HOST:PORT".to_owned())
 }
 
-/// Converts addresses or URLs to `host:port`.
-pub fn addresses(given: &[String]) -> Result<Vec<String>, Failure> {
-    let wrong = |text: &str| {
-        Failure::usage(format!("\"{}\" isn't host:port", text.trim()))
-            .hint("several addresses are separated by commas: 10.0.0.1:7101,10.0.0.2:7101")
+/// Converts addresses or URLs to `host:port`. `https://` is refused unless `access` has TLS.
+pub fn addresses(given: &[String], access: &Access) -> Result<Vec<String>, Failure> {
+    let convert = |text: &String| {
+        let bare = access.address_of(text).map_err(|error| {
+            Failure::usage(error.message).hint(
+                "write HOST:PORT; for TLS, name the nodes' authority with --cacert, or `cacert` in a file",
+            )
+        })?;
+        address(bare).ok_or_else(|| {
+            Failure::usage(format!("\"{}\" isn't host:port", text.trim()))
+                .hint("several addresses are separated by commas: 10.0.0.1:7101,10.0.0.2:7101")
+        })
     };
-    given.iter().map(|text| address(text).ok_or_else(|| wrong(text))).collect()
+    given.iter().map(convert).collect()
 }
 
 /// Splits a text at its commas into addresses.
@@ -202,29 +209,26 @@ impl Settings {
         file: File,
     ) -> Result<Settings, Failure> {
         let demo = demo.map(Path::to_owned).or_else(|| env("KVCTL_DEMO").map(PathBuf::from));
-        let endpoints = if !flags.endpoints.is_empty() {
-            Endpoints::Listed(addresses(&flags.endpoints).map_err(|e| e.at("--endpoints"))?)
-        } else if let Some(directory) = &demo {
-            Endpoints::Demo(directory.clone())
-        } else {
-            let (name, given) = match env("KVCTL_ENDPOINTS") {
-                Some(text) => ("KVCTL_ENDPOINTS", Some(listed(&text))),
-                None => ("endpoints", file.endpoints.map(Vec::from)),
-            };
-            let given = given.unwrap_or_else(|| DEFAULT_ENDPOINTS.map(str::to_owned).to_vec());
-            Endpoints::Listed(addresses(&given).map_err(|e| e.at(name))?)
-        };
-        let access = match &endpoints {
+        let (endpoints, access) = match &demo {
             // The credentials in the environment and the file are for other clusters.
-            Endpoints::Demo(directory) => flags.access_files().or_of_demo(directory),
-            Endpoints::Listed(_) => {
+            Some(directory) if flags.endpoints.is_empty() => {
+                (Endpoints::Demo(directory.clone()), flags.access_files().or_of_demo(directory).read()?)
+            }
+            Some(_) | None => {
                 let of_file = AccessFiles {
                     cacert: file.cacert,
                     cert: file.cert,
                     key: file.key,
                     token_file: file.token_file,
                 };
-                flags.access_files().or(AccessFiles::of_environment(env)).or(of_file)
+                let access = flags.access_files().or(AccessFiles::of_environment(env)).or(of_file).read()?;
+                let (name, given) = match env("KVCTL_ENDPOINTS") {
+                    _ if !flags.endpoints.is_empty() => ("--endpoints", Some(flags.endpoints.clone())),
+                    Some(text) => ("KVCTL_ENDPOINTS", Some(listed(&text))),
+                    None => ("endpoints", file.endpoints.map(Vec::from)),
+                };
+                let given = given.unwrap_or_else(|| DEFAULT_ENDPOINTS.map(str::to_owned).to_vec());
+                (Endpoints::Listed(addresses(&given, &access).map_err(|e| e.at(name))?), access)
             }
         };
         let timeout = pick_timeout(flags.timeout, env, "timeout", file.timeout)?.unwrap_or(DEFAULT_TIMEOUT);
@@ -240,7 +244,7 @@ impl Settings {
                 "KVCTL_CONSISTENCY",
                 file.consistency,
             )?,
-            access: access.read()?,
+            access,
             demo,
         })
     }
@@ -430,13 +434,26 @@ mod tests {
 
     #[test]
     fn addresses_may_be_urls_and_have_a_port() {
-        let read = |text: &str| addresses(&listed(text)).map_err(|failure| failure.report());
+        let read =
+            |text: &str| addresses(&listed(text), &Access::default()).map_err(|failure| failure.report());
         assert_eq!(
-            read("http://a:1/, b:2,https://[::1]:3"),
+            read("http://a:1/, b:2,http://[::1]:3"),
             Ok(["a:1", "b:2", "[::1]:3"].map(str::to_owned).to_vec())
         );
         for wrong in ["", "a", "a:99999", ":1", "a:1 b:2", "a:1,"] {
             assert!(read(wrong).unwrap_err().contains("isn't host:port"), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn https_without_an_authority_is_refused_from_every_source() {
+        let flag = Flags { endpoints: vec!["a:1".into(), "https://b:1".into()], ..Flags::default() };
+        for refused in [
+            resolve(&flag, &[], ""),
+            resolve(&Flags::default(), &[("KVCTL_ENDPOINTS", "a:1, HTTPS://b:1")], ""),
+            resolve(&Flags::default(), &[], "endpoints = ['https://b:1']"),
+        ] {
+            assert!(refused.unwrap_err().report().contains("requires TLS"));
         }
     }
 

@@ -1,5 +1,7 @@
 //! Finds the nodes of a cluster, and sends admin calls to all of them in parallel.
 
+mod endpoints;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +20,7 @@ use wire::v1::admin_client::AdminClient;
 use wire::v1::shardmaster_client::ShardmasterClient;
 use wire::v1::{
     MembersRequest, MembersResponse, MigrationsRequest, MigrationsResponse, NodesRequest, RegisteredNode,
-    Routing, RoutingRequest, StatusRequest, StatusResponse,
+    Routing, StatusRequest, StatusResponse,
 };
 use wire::v2::KnownNode;
 use wire::v2::admin_client::AdminClient as AdminV2;
@@ -27,6 +29,7 @@ use crate::context::Context;
 use crate::launcher::cluster::DemoDirectory;
 use crate::route::{self, Relay};
 use crate::states::role_of;
+use endpoints::Table;
 
 /// A node and its address for clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,7 +140,7 @@ pub fn reach(context: &Context) -> CallOptions {
 
 /// Returns the voters of all groups and of the shardmaster, ordered by id. They come from the first member that answers
 /// and, for a demo cluster, also from its directory. If no node answers, returns the endpoints themselves, but fails
-/// if one of them rejected this client.
+/// if one of them rejected this client. Also fails if the endpoints lead to unrelated clusters.
 pub async fn discover(context: &Context) -> Result<Vec<Node>, Failure> {
     let (mut nodes, known) = discover_known(context).await?;
     add_missing(&mut nodes, known.iter().filter(|node| node.has_shardmaster).map(Node::from));
@@ -154,33 +157,9 @@ async fn discover_known(context: &Context) -> Result<(Vec<Node>, Vec<KnownNode>)
         _ => context.endpoints()?.into_iter().map(|address| Node { id: None, address }).collect(),
     };
     let reach = reach(context).sharing_connections();
-    let mut asked = JoinSet::new();
-    for node in &known {
-        let address = node.address.clone();
-        let ask = |mut node: AdminClient<Authorized>| async move {
-            let response = node.get_routing(RoutingRequest {}).await?;
-            let relay = Relay::at(&address, response.metadata());
-            Ok(response.map(|routing| (routing, relay, address)))
-        };
-        asked.spawn(call(node.address.clone(), reach.clone(), ask));
-    }
-    let mut refused = None;
-    let mut best = None;
-    while let Some(answer) = asked.join_next().await {
-        match answer {
-            Ok(Ok((routing, relay, address))) if !routing.groups.is_empty() => {
-                // A node on an empty disk knows only its configuration, so any member knows more.
-                let is_member = relay.as_ref().is_none_or(Relay::knows_cluster);
-                best = Some((routing, relay, address));
-                if is_member {
-                    break;
-                }
-            }
-            Ok(Err(failure)) if failure.exit() == Exit::NotAllowed => refused = Some(failure),
-            Ok(Ok(_) | Err(_)) | Err(_) => {}
-        }
-    }
-    let Some((routing, relay, address)) = best else { return refused.map_or(Ok((known, Vec::new())), Err) };
+    let Some(Table { routing, relay, address }) = endpoints::choose(&known, &reach).await? else {
+        return Ok((known, Vec::new()));
+    };
     // The nodes of a demo are on this machine.
     *context.relay.lock() = relay.filter(|_| !context.speaks_to_demo());
     Ok((with_members(&known, &routing), nodes_known_to(address, &reach).await))
@@ -201,11 +180,26 @@ pub async fn discover_all(context: &Context) -> Result<(Vec<Node>, Vec<Registere
     add_missing(&mut all, known.iter().filter(|node| node.has_shardmaster).map(Node::from));
     let registered = registered(&all, &reach(context)).await;
     match &registered {
-        Some(registered) => add_missing(&mut all, registered.iter().map(Node::from)),
+        Some(registered) => {
+            add_missing(&mut all, registered.iter().map(Node::from));
+            omit_removed(&mut all, registered, &reach(context)).await;
+        }
         // This list may also have nodes that a configuration names, and that never started.
         None => add_missing(&mut all, known.iter().map(Node::from)),
     }
     Ok((all, registered.unwrap_or_default()))
+}
+
+/// Omits the nodes that the shardmaster has removed. The routing table of an endpoint may still name them.
+async fn omit_removed(all: &mut Vec<Node>, registered: &[RegisteredNode], reach: &CallOptions) {
+    let is_registered = |node: &Node| node.id.is_none_or(|id| registered.iter().any(|it| it.node == id));
+    if all.iter().all(is_registered) {
+        return;
+    }
+    // A founder is a member before it has registered.
+    let Some(MembersResponse { groups, .. }) = members(all, reach).await else { return };
+    let is_member = |id: u32| groups.iter().any(|it| it.voters.contains(&id) || it.desired.contains(&id));
+    all.retain(|node| is_registered(node) || node.id.is_some_and(is_member));
 }
 
 fn add_missing(nodes: &mut Vec<Node>, others: impl Iterator<Item = Node>) {

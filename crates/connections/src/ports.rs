@@ -51,6 +51,8 @@ pub async fn explain(failure: Failure, context: &Context) -> Failure {
 async fn recognize(address: String, access: Access) -> (String, Option<Port>) {
     let port = match over_grpc(&address, &access).await {
         Some(port) => Some(port),
+        // A user who asks for TLS gets no plain request.
+        None if access.tls.is_some() => None,
         None => over_http(&address).await,
     };
     (address, port)

@@ -38,6 +38,11 @@ impl Relay {
         !self.cluster.is_empty()
     }
 
+    /// The id of its cluster, if its node has found one.
+    pub(crate) fn cluster(&self) -> Option<u128> {
+        u128::from_str_radix(&self.cluster, 16).ok()
+    }
+
     /// Connects to the node with this id, whose own address is `address`.
     pub(crate) async fn connect(
         &self,

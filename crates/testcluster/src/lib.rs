@@ -44,7 +44,7 @@
 //! milliseconds. This one shows that a program that was paused can't write any more when another one has its lock:
 //!
 //! ```
-//! use testcluster::client::{ClaimOptions, Transaction};
+//! use testcluster::client::{ClaimOptions, ErrorKind, Transaction};
 //! use testcluster::{Mode, TestCluster};
 //!
 //! # #[tokio::main(flavor = "current_thread")]
@@ -56,7 +56,7 @@
 //! // Nobody renews a dropped claim, like that of a paused program.
 //! drop(claim);
 //! let next = other.lock(b"nightly", ClaimOptions::default()).await?;
-//! assert!(!one.transact(late).await?.held);
+//! assert_eq!(one.transact(late).await.unwrap_err().kind, ErrorKind::LockLost);
 //! assert!(next.is_held());
 //! # cluster.stop().await;
 //! # Ok(())

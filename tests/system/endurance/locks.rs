@@ -30,7 +30,7 @@ exec 9>>"$JOURNAL"
 flock -n 9
 echo "$SYNOD_TOKEN $KVCTL_PID $PPID $?" >&9
 while read -r line; do
-  "$@" --timeout 60s txn -c "version $LOCK = $SYNOD_TOKEN; put $LOCK-report $SYNOD_TOKEN"
+  "$@" --timeout 60s txn -c "lock $LOCK = $SYNOD_TOKEN; put $LOCK-report $SYNOD_TOKEN"
   echo $? >"$JOURNAL.$SYNOD_TOKEN"
 done"#;
 
@@ -207,7 +207,7 @@ fn the_token_stops_each_write_of_a_paused_holder() {
             assert!(next.overlaps, "the file lock shows that the paused command is alive");
             assert_eq!(lock.write_as(next), 0);
             // In the worst case the command wakes up before `kvctl` and its guard.
-            assert_eq!(lock.write_as(late), 4, "P13: {late:?} writes after {next:?}");
+            assert_eq!(lock.write_as(late), 1, "P13: {late:?} writes after {next:?}");
             let report = tests::kvctl(&nodes.endpoints(), &["get", &format!("{}-report", lock.name)]);
             assert_eq!(report.trim(), next.token.to_string());
             signal(late.guard_pid, Signal::CONT);

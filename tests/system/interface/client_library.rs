@@ -81,7 +81,7 @@ fn structs_have_the_fields_they_had() {
     assert_eq!((value, key.len()), (1, 1));
 }
 
-/// The codes that scripts and logs know, one for each kind; a new kind is a new case in every program that matches them all.
+/// The codes that scripts and logs know, one for each kind.
 #[test]
 fn errors_have_the_kinds_and_codes_they_had() {
     let failed = |error| ErrorKind::TxnFailed { op: 0, error };
@@ -103,6 +103,7 @@ fn errors_have_the_kinds_and_codes_they_had() {
         ErrorKind::SessionExpired,
         ErrorKind::SequenceReused,
         ErrorKind::AlreadyAcknowledged,
+        ErrorKind::LockLost,
         ErrorKind::Precondition,
         ErrorKind::NotAllowed,
         ErrorKind::Cancelled,
@@ -133,6 +134,8 @@ fn errors_have_the_kinds_and_codes_they_had() {
             ErrorKind::NotAllowed => "NOT_ALLOWED",
             ErrorKind::Cancelled => "CANCELLED",
             ErrorKind::Protocol => "PROTOCOL",
+            ErrorKind::LockLost => "LOCK_LOST",
+            _ => unreachable!("the list above has no other kind"),
         };
         assert_eq!((kind.code(), kind.to_string().as_str()), (code, code));
     }

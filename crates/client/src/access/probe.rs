@@ -33,7 +33,7 @@ pub trait Probe: Any + Send + Sync {
     fn wrap(&self, channel: Channel, timeout: Option<Duration>) -> Channel;
 }
 
-/// Sees the writes and the consistent reads of one client, including those for its locks.
+/// Sees the writes and the consistent reads of one client, including the writes for its locks.
 pub trait Observer: Send + Sync {
     /// A write begins. Returns its number for [`Observer::on_write_end`], if its result is wanted.
     fn on_write(&self, op: &Op<&[u8]>) -> Option<usize>;

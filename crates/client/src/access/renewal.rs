@@ -18,7 +18,7 @@ pub(super) struct Renewal {
 
 impl Access {
     /// Calls `read` whenever a client needs its credentials again, such as for a new connection. If it returns `None`,
-    /// as it should for a half-written file, the previous credentials stay. Open connections keep theirs until a node
+    /// as it should for a half-written file, the previous credentials stay. They also stay if the new ones would end TLS. Open connections keep theirs until a node
     /// closes them, which it does when they expire or are revoked.
     ///
     /// `read` runs on the client's tasks, so it must be quick. The result has its own [`Access::dialer`]; don't
@@ -56,7 +56,10 @@ impl Renewal {
     fn current(&self) -> Access {
         let newer = (self.read)();
         let mut last = self.last.lock();
-        if let Some(newer) = newer.filter(|newer| *newer != *last && newer.check().is_ok()) {
+        let keeps_tls = |newer: &Access| newer.tls.is_some() || last.tls.is_none();
+        if let Some(newer) =
+            newer.filter(|newer| *newer != *last && keeps_tls(newer) && newer.check().is_ok())
+        {
             *last = newer;
         }
         last.clone()
@@ -80,6 +83,12 @@ impl Dial for Renewal {
 mod tests {
     use super::*;
     use crate::{Tls, Token};
+
+    #[test]
+    fn a_renewal_never_ends_tls() {
+        let secure = Access { tls: Some(Tls { ca: Vec::new(), identity: None }), ..Access::default() };
+        assert!(secure.renewed_by(|| Some(Access::default())).renewed().unwrap().tls.is_some());
+    }
 
     #[test]
     fn the_last_usable_credentials_count() {

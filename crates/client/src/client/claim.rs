@@ -146,21 +146,28 @@ impl Claim {
         self.unrenewed_for(lost_after(self.held.key.ttl)).await;
     }
 
-    /// Adds the condition that this program still is the holder. The cluster checks it together with the operations,
-    /// so that even a program that was paused changes nothing.
+    /// Lets a transaction run only while this program is the holder. The cluster checks that together with the operations,
+    /// so even a program that was paused changes nothing. After the loss, neither branch runs, and the transaction fails
+    /// with [`ErrorKind::LockLost`]. A reply with `held == false` means that one of its own conditions failed.
+    ///
+    /// If a condition fails and [`Transaction::otherwise`] writes, the transaction takes several requests and sequence
+    /// numbers. It is still atomic.
     ///
     /// ```no_run
     /// # async fn example(client: client::Client) -> Result<(), client::Error> {
-    /// use client::{ClaimOptions, Transaction};
+    /// use client::{ClaimOptions, ErrorKind, Transaction};
     /// let claim = client.lock(b"nightly", ClaimOptions::default()).await?;
-    /// let reply = client.transact(claim.guard(Transaction::new().put("report", "done"))).await?;
-    /// println!("{}", if reply.held { "written" } else { "another client has the lock now" });
+    /// match client.transact(claim.guard(Transaction::new().put("report", "done"))).await {
+    ///     Ok(_) => println!("written"),
+    ///     Err(error) if error.kind == ErrorKind::LockLost => println!("the lock is lost"),
+    ///     Err(error) => return Err(error),
+    /// }
     /// # Ok(())
     /// # }
     /// ```
     #[must_use]
     pub fn guard(&self, transaction: Transaction) -> Transaction {
-        transaction.when_version(self.name(), self.token())
+        transaction.guarded_by(self.name(), self.token())
     }
 
     /// Releases the lock, or resigns. Returns `false` if the claim was lost before.

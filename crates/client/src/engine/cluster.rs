@@ -38,6 +38,7 @@ use paxos::rsm::formats::Formats;
 use rand::rngs::SmallRng;
 use shardmaster::ids::Owner;
 use tokio::time::Instant;
+use tonic::metadata::MetadataMap;
 use wire::v1::{self, Code};
 
 pub(super) use frame::{encode_call, probed_group};
@@ -49,6 +50,7 @@ use super::{Key, Response, Signal};
 use crate::backoff;
 use crate::error::{Error, ErrorKind};
 use crate::routing::Routing;
+use crate::survey::Survey;
 use frame::Frame;
 use link::{Item, Link};
 use search::Search;
@@ -99,6 +101,8 @@ pub(crate) struct Cluster {
     /// The routing table, updated by redirects and answers.
     pub(crate) router: Router,
     pub(crate) pair: Pair,
+    /// The clusters that have answered at the endpoints.
+    pub(crate) survey: Survey,
     links: Vec<Link>,
     /// The link that the client uses for each node.
     by_node: BTreeMap<NodeId, LinkId>,
@@ -127,6 +131,7 @@ impl Cluster {
             id: None,
             router: Router::default(),
             pair: Pair::default(),
+            survey: Survey::default(),
             links: endpoints.iter().map(|address| Link::new(address, None, now)).collect(),
             by_node: BTreeMap::new(),
             searches: Vec::new(),
@@ -169,7 +174,8 @@ impl Cluster {
 
     /// Requests connections to all nodes, and returns addresses for calls that any node accepts, the best first.
     ///
-    /// They are those of connected nodes, and the endpoints. Any other address may lead nowhere or to another cluster.
+    /// They are those of connected nodes, and the endpoints. Any other address may lead nowhere. An endpoint may lead to
+    /// another cluster, so a call must name its cluster, or use [`Cluster::check_response`].
     /// A later call also returns the addresses at which the new connections have succeeded.
     pub(crate) fn gather_addresses(&mut self) -> Vec<String> {
         self.want_all();
@@ -177,21 +183,30 @@ impl Cluster {
         let is_untried = |link: &Link| link.failures == 0 && !link.is_up();
         let is_listed = |link: &&Link| link.is_direct() || (link.endpoint && (is_alone || is_untried(link)));
         let mut links: Vec<&Link> = self.links.iter().filter(is_listed).collect();
-        if self.pair.id.is_some() {
-            // An endpoint may lead to the other cluster of the mirror.
-            links.retain(|link| link.node.is_some() && !link.foreign);
-        }
+        // With a mirror, an endpoint that hasn't answered yet is as likely to lead to the other cluster.
+        links.retain(|link| !link.foreign && (self.pair.id.is_none() || link.node.is_some()));
         links.sort_by_key(|link| (!link.is_usable(), link.failures));
         links.into_iter().map(|link| link.address.clone()).collect()
     }
 
-    /// Fails if another cluster has replaced a mirrored one. [`Cluster::gather_addresses`] omits its nodes, so calls to
-    /// those addresses can't find that out by themselves.
-    pub(crate) fn check_mirror_not_replaced(&self) -> Result<(), Error> {
-        match self.replaced_at() {
-            Some(address) if self.pair.id.is_some() => Err(Error::another_cluster(address)),
-            Some(_) | None => Ok(()),
+    /// Fails if another cluster has replaced this one. [`Cluster::gather_addresses`] omits its nodes, so calls to those
+    /// addresses can't find that out by themselves.
+    pub(crate) fn check_not_replaced(&self) -> Result<(), Error> {
+        self.replaced_at().map_or(Ok(()), |address| Err(Error::another_cluster(address)))
+    }
+
+    /// Fails if the metadata of a response from this address names another cluster, or a node that has none yet.
+    pub(crate) fn check_response(&self, address: &str, metadata: &MetadataMap) -> Result<(), Error> {
+        // The oldest releases don't send the header.
+        let Some((own, named)) = self.id.zip(metadata.get(wire::relay::CLUSTER_KEY)) else { return Ok(()) };
+        if *named == format!("{own:032x}") {
+            return Ok(());
         }
+        // The client's own cluster may answer elsewhere, so this error is temporary.
+        Err(Error::not_executed(
+            ErrorKind::Unavailable,
+            format!("{address} isn't a node of this client's cluster"),
+        ))
     }
 
     /// Addresses at which nodes of this cluster are connected, responsive ones first.
@@ -245,7 +260,7 @@ impl Cluster {
     }
 
     /// Requests connections to the endpoints.
-    pub(super) fn want_endpoints(&mut self) {
+    pub(crate) fn want_endpoints(&mut self) {
         for link in self.links.iter_mut().filter(|link| link.endpoint) {
             link.want(&mut self.wakers);
         }
@@ -295,6 +310,9 @@ impl Cluster {
             Path::Relayed => is_expected,
             Path::Direct | Path::DirectToOld => {
                 link.foreign = is_other && id.is_some();
+                if let Some(id) = id.filter(|_| link.endpoint) {
+                    self.survey.record(&link.address, id, hello.mirror.clone());
+                }
                 link.endpoint || (is_expected && !is_early)
             }
         };
@@ -337,6 +355,7 @@ impl Cluster {
             self.learn(&table, now);
         }
         self.want_endpoints();
+        self.changed.raise(&mut self.wakers);
     }
 
     /// Handles the first frame of a node, which was accepted. Returns the number of the stream.
@@ -484,12 +503,15 @@ impl Cluster {
         self.links.iter().filter(|link| link.is_trusted()).find_map(|link| link.refused.clone())
     }
 
-    /// Whether the cluster is mirrored, and an untried endpoint may lead to a newer primary.
-    pub(crate) fn may_be_superseded(&self) -> bool {
-        let is_untried = |link: &Link| link.endpoint && link.node.is_none() && link.failures == 0;
-        let knows_peer = self.links.iter().any(|link| link.foreign && link.is_of_pair);
-        self.pair.has_successor()
-            || (self.pair.id.is_some() && !knows_peer && self.links.iter().any(is_untried))
+    /// Whether the routing table lists all endpoints that have neither answered nor failed. `None` if there are none.
+    pub(crate) fn are_awaited_endpoints_members(&self) -> Option<bool> {
+        let is_awaited = |link: &&Link| {
+            link.endpoint
+                && link.failures == 0
+                && !link.is_direct()
+                && !self.survey.has_answered(&link.address)
+        };
+        self.links.iter().filter(is_awaited).map(|link| link.node.is_some()).reduce(|all, one| all && one)
     }
 
     /// Records why a node turned a connection away for now.

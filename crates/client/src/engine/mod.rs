@@ -76,6 +76,7 @@ use wire::v1;
 
 pub(crate) use call_state::{Kind, LockCall, Target};
 pub(crate) use cluster::{LinkId, NextFrame, Path, Verdict, cluster_id};
+pub(crate) use pair::decode_id;
 pub(crate) use response::{Refused, Response};
 pub(crate) use session::RequestStamp;
 pub(crate) use signal::Signal;
@@ -165,7 +166,12 @@ impl Engine {
 
     /// Draws a random pause.
     pub(crate) fn pause(&mut self, backoff: Backoff) -> Duration {
-        backoff.next(&mut 0, &mut self.random)
+        self.pause_after(backoff, &mut 0)
+    }
+
+    /// Draws a pause that grows with the number of failures, and counts one more.
+    pub(crate) fn pause_after(&mut self, backoff: Backoff, failures: &mut u32) -> Duration {
+        backoff.next(failures, &mut self.random)
     }
 
     /// Number of calls, including waiting and finished ones.

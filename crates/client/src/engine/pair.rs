@@ -120,6 +120,6 @@ impl Pair {
 }
 
 /// Decodes the id of a cluster or a mirror. Returns `None` unless it has 16 bytes.
-pub(super) fn decode_id(id: &[u8]) -> Option<u128> {
+pub(crate) fn decode_id(id: &[u8]) -> Option<u128> {
     id.try_into().map(u128::from_be_bytes).ok()
 }

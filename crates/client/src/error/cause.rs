@@ -1,6 +1,6 @@
 //! The causes that an [`ErrorKind`] doesn't distinguish. No other code in this crate reads the text of an error.
 //!
-//! Programs match `ErrorKind` exhaustively and construct [`Error`], so neither can get a further variant or field. A
+//! Programs match the kinds that these errors have, and construct [`Error`], so it can't get a further field. A
 //! fixed phrase in the message carries the cause instead. The client writes this phrase when a node sends the code of
 //! the cause. Nodes of releases 0.1.0 and 0.2.0 have no code for a full memory on streams, but send the same phrase.
 

@@ -179,7 +179,7 @@ impl Calls {
             }
             let pause = self.shared.with(|engine| engine.pause(backoff::SNAPSHOT));
             if Instant::now() + pause >= end {
-                self.shared.with(|engine| engine.cluster.check_mirror_not_replaced())?;
+                self.shared.with(|engine| engine.cluster.check_not_replaced())?;
                 return Err(self.shared.with_refusal_of_primary(reason.unwrap_or(error)));
             }
             sleep(pause).await;

@@ -72,7 +72,7 @@ async fn a_late_holder_renews_releases_and_writes_in_vain() {
     other.delete(NAME).await.unwrap();
     let next = lock(&other).await;
     let write = |claim: &Claim| claim.guard(Transaction::new().put("report", claim.token().to_string()));
-    assert!(!one.transact(write(&late)).await.unwrap().held);
+    assert_eq!(one.transact(write(&late)).await.unwrap_err().kind, ErrorKind::LockLost);
     assert!(other.transact(write(&next)).await.unwrap().held);
     timeout(seconds(4), late.lost()).await.unwrap();
     timeout(seconds(1), late.at_risk()).await.unwrap();

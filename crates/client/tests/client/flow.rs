@@ -7,7 +7,7 @@ use client::{Client, ClientOptions, Consistency};
 use fakecluster::{Fake, key_of};
 
 #[tokio::test(start_paused = true)]
-async fn many_callers_share_one_stream_and_its_frames() {
+async fn many_callers_share_one_stream_per_node_and_its_frames() {
     let fake = Fake::in_memory(1);
     let client = fake.client().await;
     let caller = |caller: u32| {
@@ -23,7 +23,7 @@ async fn many_callers_share_one_stream_and_its_frames() {
         caller.await.unwrap();
     }
     assert_eq!(fake.writes().len(), 256 * 20);
-    assert_eq!(fake.world.streams.load(Ordering::Relaxed), 1);
+    assert_eq!(fake.world.streams.load(Ordering::Relaxed), fake.endpoints().len());
     let frames = fake.world.frames.load(Ordering::Relaxed);
     assert!(frames < 256 * 20 / 8, "{frames} frames");
     for caller in 0..256_u32 {

@@ -6,9 +6,11 @@
 
 mod attempts;
 mod claims;
+mod endpoints;
 mod exactly_once;
 mod failover;
 mod flow;
+mod guards;
 mod moving;
 mod operations;
 mod outcomes;

@@ -21,7 +21,13 @@ pub(crate) async fn run(context: &Context) -> Result<(), Failure> {
             _ => status,
         })
     };
-    let answers = nodes::on_all(&endpoints, &nodes::reach(context), ask).await;
+    let reach = nodes::reach(context);
+    let (answers, discovered) =
+        tokio::join!(nodes::on_all(&endpoints, &reach, ask), nodes::discover(context));
+    // The answers below explain any other failure.
+    if let Some(failure) = discovered.err().filter(|failure| failure.wrong_cluster().is_some()) {
+        return Err(failure);
+    }
     let Some(user) = answers.iter().flatten().next() else {
         let failures = || answers.iter().filter_map(|answer| answer.as_ref().err());
         if failures().any(|failure| failure.code() == "UNIMPLEMENTED") {

@@ -476,3 +476,28 @@ fn commands_that_wait_may_start_during_an_outage() {
     cluster.elect(1);
     assert_eq!(waiting.map(|mut child| child.wait().unwrap().code()), [Some(0); 2]);
 }
+
+#[test]
+fn a_transaction_of_a_former_holder_runs_no_block() {
+    let cluster = Fake::start(2);
+    let script = r#"echo "$SYNOD_LOCK"; read -r line"#;
+    let mut command =
+        kvctl(&cluster, &["lock", "a", "--", "sh", "-c", &format!("echo $SYNOD_TOKEN; {script}")]);
+    let mut child = command.stdin(std::process::Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let (token, name) = (lines.next().unwrap(), lines.next().unwrap());
+    let txn = |verb: &str, otherwise: &str| {
+        let text = format!("{verb} a = {token}; present never; then: put k then; else: put k {otherwise}");
+        let mut command = kvctl(&cluster, &["txn", "-c", &text]);
+        result_of(&command.env("SYNOD_LOCK", &name).env("SYNOD_TOKEN", &token).output().unwrap())
+    };
+    assert_eq!(txn("lock", "held").0, 0);
+    drop(child.stdin.take());
+    child.wait().unwrap();
+    for verb in ["lock", "version"] {
+        let (code, _, stderr) = txn(verb, "late");
+        assert_eq!(code, 1, "{stderr}");
+        assert!(stderr.starts_with("error[LOCK_LOST]: "), "{stderr}");
+    }
+    assert_eq!(run(&cluster, &["get", "k"]).1, "held\n");
+}

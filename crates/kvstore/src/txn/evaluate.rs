@@ -169,6 +169,13 @@ fn replaces(op: &TxnOp) -> bool {
     }
 }
 
+impl Predicate<'_> {
+    /// Whether it holds for a key with this value and version, and this deadline.
+    pub fn holds(self, found: Option<(&[u8], u64)>, deadline: Option<u64>) -> bool {
+        holds(self, found, || deadline)
+    }
+}
+
 /// Whether a predicate holds for a key. `found` is the key's value and version, and `deadline` looks up its deadline.
 fn holds(predicate: Predicate<'_>, found: Option<(&[u8], u64)>, deadline: impl Fn() -> Option<u64>) -> bool {
     match predicate {

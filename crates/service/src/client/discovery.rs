@@ -1,11 +1,12 @@
 //! Finds the best node for a client: the leader, or else a node that can forward calls to it. All known addresses are
-//! asked at once, so that a silent node delays nothing.
+//! asked at once, so that a silent node delays nothing. Only the first search waits briefly for all endpoints, and fails
+//! if they belong to different clusters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::Access;
+use client::{Access, Survey};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use wire::service::{Calls, Results};
@@ -46,7 +47,7 @@ impl Discovery {
     ) -> Result<Discovery, Error> {
         let invalid = |message: &str| Error::new(ErrorKind::Invalid, message);
         let parse = |text: &String| {
-            textfile::host_and_port(text)
+            textfile::host_and_port(access.address_of(text).map_err(|error| invalid(&error.message))?)
                 .ok_or_else(|| invalid(&format!("\"{}\" isn't host:port", text.trim())))
         };
         let endpoints = endpoints.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
@@ -87,13 +88,15 @@ impl Discovery {
     }
 
     async fn ask_all(&mut self, mut deadline: Instant) -> Result<(String, Results), Error> {
+        if self.cluster.is_empty() {
+            self.check_endpoints(deadline).await?;
+        }
         let mut stubs = std::mem::take(&mut self.stubs);
         let mut addresses = [&self.endpoints[..], &self.discovered].concat();
         let mut asked = BTreeSet::new();
         let mut greetings = JoinSet::new();
         let mut best: Option<(String, Results)> = None;
-        let mut error =
-            Error::new(ErrorKind::Unavailable, format!("no answer from {}", self.endpoints.join(", ")));
+        let mut error = self.no_answer();
         loop {
             for address in addresses.drain(..).filter(|address| asked.insert(address.clone())) {
                 greetings.spawn(greet(
@@ -127,6 +130,51 @@ impl Discovery {
                 Err(_) => {}
             }
         }
+    }
+
+    /// Greets all endpoints, and takes their cluster as the client's. Fails if they name different ones.
+    async fn check_endpoints(&mut self, mut deadline: Instant) -> Result<(), Error> {
+        if self.endpoints.len() == 1 {
+            return Ok(());
+        }
+        let began = Instant::now();
+        let mut greetings = JoinSet::new();
+        for address in &self.endpoints {
+            greetings.spawn(greet(self.access.clone(), self.stubs.remove(address), address.clone(), true));
+        }
+        let mut first: Option<(String, String)> = None;
+        let mut error = self.no_answer();
+        while let Ok(Some(Ok(greeted))) = timeout_at(deadline, greetings.join_next()).await {
+            let (address, stub, greeting) = match greeted.and_then(|it| self.check(&it.0, &it.2).map(|()| it))
+            {
+                Ok(greeted) => greeted,
+                Err(newer) => {
+                    error = if error.is_temporary() { newer } else { error };
+                    continue;
+                }
+            };
+            self.stubs.insert(address.clone(), stub);
+            match &first {
+                _ if greeting.cluster.is_empty() => {}
+                Some((one, cluster)) if *cluster != greeting.cluster => {
+                    let message = format!("the endpoints {one} and {address} belong to different clusters");
+                    return Err(Error::new(ErrorKind::Invalid, message));
+                }
+                Some(_) => continue,
+                None => first = Some((address, greeting.cluster)),
+            }
+            let are_members = self.endpoints.iter().all(|endpoint| greeting.addresses.contains(endpoint));
+            deadline = deadline.min(Instant::now() + Survey::grace(began.elapsed(), are_members));
+        }
+        if self.stubs.is_empty() {
+            return Err(error);
+        }
+        self.cluster = first.map(|(_, cluster)| cluster).unwrap_or_default();
+        Ok(())
+    }
+
+    fn no_answer(&self) -> Error {
+        Error::new(ErrorKind::Unavailable, format!("no answer from {}", self.endpoints.join(", ")))
     }
 
     fn check(&self, address: &str, greeting: &Results) -> Result<(), Error> {

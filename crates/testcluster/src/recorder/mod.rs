@@ -357,6 +357,7 @@ impl Recorded {
         let answer = self.recorder.run(self.who, txn, operation, outcome).await;
         if let Err(error) = answer.as_ref()
             && error.failed_step().is_none()
+            && error.kind != client::ErrorKind::LockLost
         {
             let error = format!("client {}: {error} ({})", self.who, error.outcome);
             self.recorder.shared.seen.lock().errors.push(error);

@@ -58,7 +58,8 @@ impl CallRecorder {
     /// Adds a call of this client, unless the history already has it as an operation of [`Recorder::record`].
     fn push(&self, seen: &mut Seen, call: Call) -> Option<usize> {
         let running = self.recorder.running().and_then(|index| seen.history.operations.get(index));
-        if running.is_some_and(|operation| Txn::from(operation.txn.clone()) == call.txn) {
+        // A guarded transaction is one operation of the history, although the client sends others for it.
+        if running.is_some_and(|it| client::is_guarded(&it.txn) || Txn::from(it.txn.clone()) == call.txn) {
             return None;
         }
         let client = *self.who.get_or_init(|| seen.new_client());

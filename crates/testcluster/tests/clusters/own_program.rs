@@ -281,7 +281,33 @@ async fn another_client_takes_over_the_lock_of_one_that_is_cut_off() {
     assert!(next.token() > claim.token());
     cluster.check().all().await.unwrap();
     cut.heal().await.unwrap();
-    assert!(!holder.transact(claim.guard(Transaction::new().put("k", "late"))).await.unwrap().held);
+    let late = holder.transact(claim.guard(Transaction::new().put("k", "late"))).await;
+    assert_eq!(late.unwrap_err().kind, ErrorKind::LockLost);
+}
+
+#[tokio::test]
+async fn the_check_accepts_an_election_with_a_value() {
+    let cluster = start(Mode::Sim).await;
+    let client = cluster.client().await.unwrap();
+    let claim = client.campaign(b"scheduler", b"me", ClaimOptions::default()).await.unwrap();
+    assert_eq!(claim.confirm().await, Ok(true));
+    cluster.check().all().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_check_sees_each_guarded_transaction_once() {
+    let cluster = start(Mode::Sim).await;
+    let recorded = cluster.recorder().wrap(cluster.client().await.unwrap());
+    let client = recorded.client();
+    let claim = client.lock(b"lock", ClaimOptions::default()).await.unwrap();
+    let count = claim.guard(Transaction::new().when_absent("n").put("n", "1").otherwise().incr("n", 1));
+    assert!(recorded.transact(count.clone()).await.unwrap().held);
+    assert!(!recorded.transact(count.clone()).await.unwrap().held);
+    assert!(!client.transact(count.clone()).await.unwrap().held);
+    claim.release().await.unwrap();
+    assert_eq!(recorded.transact(count).await.unwrap_err().kind, ErrorKind::LockLost);
+    assert_eq!(recorded.get(b"n").await.unwrap().unwrap().value, b"3");
+    cluster.check().all().await.unwrap();
 }
 
 #[tokio::test]

@@ -6,6 +6,7 @@ mod changed;
 mod checks;
 mod command_line;
 mod durability;
+mod endpoints;
 mod ports;
 mod processes;
 mod simulated;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{ClaimOptions, Client, Consistency, Error, Transaction};
+use client::{ClaimOptions, Client, Consistency, Error, ErrorKind, Transaction};
 use parking_lot::Mutex;
 use paxos::invariants::Violation;
 use tokio::task::JoinSet;
@@ -102,23 +102,35 @@ impl Holders {
             let _ended = claim.release().await;
             return;
         }
-        let write = claim.guard(Transaction::new().put(format!("{lock}-report"), token.to_string()));
+        // The comparison fails from the second holder on, so both branches are tried.
+        let report = format!("{lock}-report");
+        let value = token.to_string();
+        let write =
+            Transaction::new().when_absent(&report).put(&report, &value).otherwise().put(&report, &value);
+        let write = claim.guard(write);
         self.leave(lock, token);
         drop(claim);
         sleep(time).await;
         let newest = self.newest(lock);
+        let mut has_written = false;
         for _ in 0..TRIES {
             match client.transact(write.clone()).await {
-                Ok(reply) if reply.held && newest > token => {
-                    let detail =
-                        format!("client {number} writes with token {token} of {lock}, after {newest}");
-                    return cluster.observer.violated(Violation { property: "P13", detail });
+                Ok(_) => has_written = true,
+                Err(error) if error.kind == ErrorKind::LockLost => {
+                    cluster.observer.count(|figures| figures.fenced += 1);
                 }
-                Ok(reply) => {
-                    return cluster.observer.count(|figures| figures.fenced += u64::from(!reply.held));
-                }
-                Err(Error { .. }) => {}
+                Err(_) => continue,
             }
+            break;
+        }
+        if newest == token {
+            return;
+        }
+        // An error must not hide a write.
+        let stored = client.get(report.as_bytes(), Consistency::Linearizable).await;
+        if has_written || stored.is_ok_and(|stored| stored.is_some_and(|it| it.value == value.as_bytes())) {
+            let detail = format!("client {number} writes with token {token} of {lock}, after {newest}");
+            cluster.observer.violated(Violation { property: "P13", detail });
         }
     }
 }

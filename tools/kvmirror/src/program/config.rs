@@ -117,7 +117,8 @@ impl Section {
             return Err(Failure::usage("a client certificate needs `cert`, `key` and `cacert`"));
         }
         let files = AccessFiles { cacert, cert, key, token_file };
-        Ok(Cluster { endpoints: settings::addresses(&endpoints)?, access: files.read()? })
+        let access = files.read()?;
+        Ok(Cluster { endpoints: settings::addresses(&endpoints, &access)?, access })
     }
 }
 

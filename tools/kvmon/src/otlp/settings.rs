@@ -90,10 +90,11 @@ impl Settings {
 /// Returns `host:port`. A URL without a port has that of its scheme.
 fn address(endpoint: &str) -> Option<String> {
     let endpoint = endpoint.trim().trim_end_matches('/');
-    let default_port = match endpoint.split_once("://") {
-        Some(("https", _)) => ":443",
-        Some(("http", _)) => ":80",
-        _ => "",
+    // The function `tls` makes sure that `https://` gets TLS.
+    let (endpoint, default_port) = match endpoint.split_once("://") {
+        Some(("https", rest)) => (rest, ":443"),
+        Some(("http", rest)) => (rest, ":80"),
+        _ => (endpoint, ""),
     };
     let address =
         settings::address(endpoint).or_else(|| settings::address(&format!("{endpoint}{default_port}")));

@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::ffi::OsString;
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
-use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::time::Duration;
 
 use client::{Claim, ClaimOptions, Client, Consistency, ErrorKind};
@@ -43,8 +43,8 @@ Examples:
 If kvctl can't renew the lock for half of the TTL (6s by default), it sends
 SIGTERM to COMMAND. It kills COMMAND before another client can get the lock.
 SYNOD_TOKEN is a number that grows with each holder. A write that checks this
-number has no effect once the lock is lost:
-  kvctl txn -c \"version nightly = $SYNOD_TOKEN; put report done\"
+number fails with LOCK_LOST, and has no effect, once the lock is lost:
+  kvctl txn -c \"lock nightly = $SYNOD_TOKEN; put report done\"
 
 kvctl exits with COMMAND's exit code. It exits with 4 if another client has the
 lock, with 1 if the lock was lost, and with 126 if COMMAND can't be executed.";
@@ -237,9 +237,11 @@ impl<'a> Holder<'a> {
 
     async fn run_job(&mut self, claim: &Claim) -> Result<Ended, Failure> {
         let stdin = self.stdin().map_err(|error| Failure::local("cannot pass stdin on", &error))?;
+        // A variable can't contain a zero byte.
+        let name = (!self.name.contains(&0)).then(|| OsString::from_vec(self.name.to_vec()));
         let job = Job {
             command: &self.work.command,
-            environment: &[("SYNOD_TOKEN", Some(claim.token().to_string().into()))],
+            environment: &[("SYNOD_LOCK", name), ("SYNOD_TOKEN", Some(claim.token().to_string().into()))],
             stdin: stdin.as_fd(),
             claim: Some(claim),
             format: self.context.settings.output,

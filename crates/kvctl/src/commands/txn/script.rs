@@ -25,6 +25,11 @@ run in order, as one atomic step. Without headings, comparisons belong to
     present K                    append K V          incr K [N]
     absent K                     del K...            cas K OLD NEW
     deadline K = D                                   cas --absent K NEW
+    lock K = TOKEN
+
+  `lock K = TOKEN` requires that the lock K still has this token. If it is lost,
+  no block runs, and kvctl fails with LOCK_LOST and exit code 1. In a command of
+  `kvctl lock K` or `kvctl elect K`, `version K = $SYNOD_TOKEN` means the same.
 
   `--ttl TIME` after put or cas, `expire K TIME` and `persist K` change when a
   key expires, at the end of their block. `put K V --keep-ttl` keeps the key's
@@ -164,7 +169,7 @@ impl Script {
     async fn part(&mut self, typed: &[Word], context: &Context) -> Result<(), Failure> {
         let is_quoted = typed.last().is_some_and(|word| word.is_quoted);
         let words: &[&str] = &typed.iter().map(|word| word.text.as_str()).collect::<Vec<_>>();
-        let is_compare = matches!(words[0], "value" | "version" | "present" | "absent" | "deadline");
+        let is_compare = matches!(words[0], "value" | "version" | "present" | "absent" | "deadline" | "lock");
         if is_compare {
             self.doubts.on_compare(typed)?;
         } else {
@@ -174,6 +179,9 @@ impl Script {
             // Before the first block, the first word determines the block.
             (None | Some(Block::Compare), true) if words[0] == "deadline" => {
                 self.deadlines.push(deadline_compare(words)?)
+            }
+            (None | Some(Block::Compare), true) if let Some(guard) = guard(words)? => {
+                self.txn.compares.extend(Txn::from(guard).compares)
             }
             (None | Some(Block::Compare), true) => match number_compare(words, is_quoted)? {
                 Some(compare) => self.numbers.push(compare),
@@ -196,7 +204,7 @@ impl Script {
             (Some(Block::Compare), false) => {
                 let message = format!("{} isn't a comparison", quoted(words[0].as_bytes()));
                 return Err(Failure::usage(message).hint(
-                    "comparisons are value, version, deadline, present and absent; operations go under `then:`",
+                    "comparisons are value, version, deadline, present, absent and lock; operations go under `then:`",
                 ));
             }
         }
@@ -272,6 +280,19 @@ async fn compare(words: &[&str], context: &Context) -> Result<Compare<Condition>
     Ok(Compare { key: bytes(key), condition })
 }
 
+/// Parses the comparison of a lock with its token. Returns `None` for other compares.
+fn guard(words: &[&str]) -> Result<Option<Transaction>, Failure> {
+    let [verb @ ("lock" | "version"), key, "=", given] = words else { return Ok(None) };
+    let is_set_to =
+        |variable: &str, text: &str| std::env::var_os(variable).is_some_and(|value| value == text);
+    // A holder that compares the version of its own lock must not reach `else` by losing the lock.
+    let is_own_lock = is_set_to("SYNOD_LOCK", key) && is_set_to("SYNOD_TOKEN", given);
+    if *verb == "version" && !is_own_lock {
+        return Ok(None);
+    }
+    Ok(Some(Transaction::new().guarded_by(key, number(given)?)))
+}
+
 fn deadline_compare(words: &[&str]) -> Result<KeyExpiry, Failure> {
     match words {
         [_, key, "=", "none"] => Ok(KeyExpiry::when_deadline(key, None)),
@@ -328,6 +349,7 @@ fn misused(words: &[&str]) -> Failure {
         "value" => "value K = V",
         "version" => "version K = N",
         "deadline" => "deadline K = D, or deadline K = none",
+        "lock" => "lock K = TOKEN",
         "present" => "present K",
         "absent" => "absent K",
         "get" => "get K",
