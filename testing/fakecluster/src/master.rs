@@ -31,6 +31,8 @@ pub struct Master {
     pub slowness: usize,
     /// The drained nodes.
     pub drained: BTreeSet<u32>,
+    /// The nodes that were replaced. The routing table still names them.
+    replaced: BTreeSet<u32>,
     /// The members of groups, if they aren't nodes 1 to 3.
     members: BTreeMap<u32, BTreeSet<u32>>,
 }
@@ -247,17 +249,20 @@ impl Shardmaster for Service {
     }
 
     async fn nodes(&self, _: Request<NodesRequest>) -> Result<Response<NodesResponse>, Status> {
-        let drained = &self.world.master.lock().drained;
+        let Master { drained, replaced, .. } = &*self.world.master.lock();
         let node = |(node, address): (u32, &String)| RegisteredNode {
             node,
             client_address: address.clone(),
             drained: drained.contains(&node),
         };
-        Ok(Response::new(NodesResponse { nodes: (1..).zip(&self.world.addresses).map(node).collect() }))
+        let nodes = (1..).zip(&self.world.addresses).filter(|(node, _)| !replaced.contains(node));
+        Ok(Response::new(NodesResponse { nodes: nodes.map(node).collect() }))
     }
 
     async fn members(&self, _: Request<MembersRequest>) -> Result<Response<MembersResponse>, Status> {
-        let groups: Vec<u32> = self.world.leaders.lock().keys().copied().collect();
+        let mut groups: BTreeSet<u32> = self.world.newest().groups.iter().map(|group| group.id).collect();
+        // A leaving group exists as long as it has a shard.
+        groups.extend(self.world.owners.lock().iter());
         let master = self.world.master.lock();
         let groups = std::iter::once(0).chain(groups).map(|group| master.members(group)).collect();
         Ok(Response::new(MembersResponse { waiting: Vec::new(), groups }))
@@ -298,6 +303,7 @@ impl Shardmaster for Service {
         let ReplaceNodeRequest { old, new, dry_run } = request.into_inner();
         let groups: Vec<u32> = self.world.leaders.lock().keys().copied().collect();
         let mut master = self.world.master.lock();
+        master.replaced.extend((!dry_run).then_some(old));
         let groups = std::iter::once(0).chain(groups);
         let groups = groups.map(|group| master.change_members(group, &[new], &[old], dry_run)).collect();
         Ok(Response::new(MembersResponse { waiting: Vec::new(), groups }))

@@ -23,7 +23,7 @@ const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
 /// Flags of the commands that change members.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct MembersArgs {
-    /// Wait until the groups have the new members
+    /// Wait until the groups have the new members, and a removed node is gone
     #[arg(long, conflicts_with = "dry_run")]
     wait: bool,
     /// Maximum time to wait
@@ -68,6 +68,18 @@ impl Change {
             Change::Removal { nodes } => nodes,
         }
     }
+
+    /// Says how a later change has undone this one.
+    fn contradiction(&self, groups: &[GroupMembers]) -> Option<String> {
+        // The removal of a node is permanent.
+        let Change::Group { group, add, remove } = self else { return None };
+        let Some(GroupMembers { desired, .. }) = groups.iter().find(|it| it.group == *group) else {
+            return Some(format!("has removed {}", group_name(*group)));
+        };
+        let is_undone = add.iter().any(|node| !desired.contains(node) && !remove.contains(node))
+            || remove.iter().any(|node| desired.contains(node) && !add.contains(node));
+        is_undone.then(|| format!("gives {} the members {}", group_name(*group), names(desired)))
+    }
 }
 
 /// Announces a change, makes it unless this is a dry run, and waits for it if requested.
@@ -92,7 +104,7 @@ pub(crate) async fn change(change: &Change, args: &MembersArgs, context: &Contex
     }
     if args.wait {
         context.tally.begin(Work::Waiting);
-        wait(&planned, &deadline, &shardmaster).await?;
+        wait(change, &planned, &deadline, &shardmaster).await?;
     }
     if context.is_json() {
         return output::object(json!({
@@ -135,8 +147,9 @@ fn names(nodes: &[u32]) -> String {
     nodes.iter().map(|node| format!("n{node}")).collect::<Vec<_>>().join(" ")
 }
 
-/// Waits until these groups have the members that they should have. A later change may have replaced this one.
+/// Waits until these groups have their new members, and the removed nodes are gone.
 async fn wait(
+    change: &Change,
     changed: &[GroupMembers],
     deadline: &Deadline,
     shardmaster: &Shardmaster,
@@ -144,11 +157,17 @@ async fn wait(
     let bar = output::spinner();
     let began = Instant::now();
     loop {
-        let left = match shardmaster.members().await {
-            Ok(MembersResponse { groups, .. }) => {
+        let left = match look(change, shardmaster).await {
+            Ok((groups, _)) if let Some(how) = change.contradiction(&groups) => {
+                bar.finish_and_clear();
+                let message = format!("the change was made, but a later one {how}");
+                return Err(Failure::new(Exit::Precondition, "PRECONDITION", message).executed());
+            }
+            Ok((groups, registered)) => {
                 let is_changed = |group: &GroupMembers| changed.iter().any(|it| it.group == group.group);
                 let left = groups.iter().filter(|group| is_changed(group) && !group.settled);
-                left.map(|group| format!("{} {}", group_name(group.group), group.progress)).collect()
+                let left = left.map(|group| format!("{} {}", group_name(group.group), group.progress));
+                left.chain(registered.iter().map(|node| format!("a group may still need n{node}"))).collect()
             }
             // Leaders may change in the meantime, so only the timeout ends the wait.
             Err(error) if error.is_temporary() => {
@@ -173,6 +192,19 @@ async fn wait(
         }
         tokio::time::sleep(POLL).await;
     }
+}
+
+/// Returns the members of all groups, and the nodes that the change removes but that are still registered.
+async fn look(
+    change: &Change,
+    shardmaster: &Shardmaster,
+) -> Result<(Vec<GroupMembers>, Vec<u32>), client::Error> {
+    let groups = shardmaster.members().await?.groups;
+    if change.removed().is_empty() {
+        return Ok((groups, Vec::new()));
+    }
+    let registered = shardmaster.nodes().await?.nodes.into_iter().map(|registered| registered.node);
+    Ok((groups, registered.filter(|node| change.removed().contains(node)).collect()))
 }
 
 /// Lists the members of all groups.
@@ -216,6 +248,18 @@ pub(crate) fn under_way(members: &MembersResponse) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_later_change_contradicts_a_change_of_members() {
+        let change = Change::Group { group: 1, add: vec![4], remove: vec![3] };
+        let group = |desired: &[u32]| {
+            [GroupMembers { group: 1, desired: desired.to_vec(), ..GroupMembers::default() }]
+        };
+        assert_eq!(change.contradiction(&group(&[1, 4, 5])), None);
+        assert!(change.contradiction(&group(&[1, 2, 5])).is_some());
+        assert!(change.contradiction(&group(&[1, 3, 4])).is_some());
+        assert!(change.contradiction(&[]).is_some());
+    }
 
     #[test]
     fn a_change_lists_old_and_new_members() {

@@ -108,14 +108,14 @@ fn shards_move_and_are_listed() {
 }
 
 #[test]
-fn a_superseded_change_is_not_waited_for() {
+fn the_wait_for_a_superseded_change_fails() {
     let cluster = Fake::start(2);
     cluster.world.master.lock().slowness = usize::MAX;
     let waiting = crate::kvctl(&cluster, &["shard", "move", "0", "--to", "2", "--wait"]).spawn().unwrap();
     crate::until("the move is requested", || json_of(&cluster, &["config", "query"])["newest"] == 2);
     assert_eq!(run(&cluster, &["shard", "move", "0", "--to", "1"]).0, 0);
     let output = waiting.wait_with_output().unwrap();
-    assert_eq!(output.status.code(), Some(0));
+    assert_eq!(output.status.code(), Some(4));
 }
 
 #[test]
@@ -239,4 +239,26 @@ fn nodes_and_members_are_replaced() {
         run(&cluster, &change),
         (0, "no group will change\nnothing to do: the change was already made\n".into(), String::new())
     );
+}
+
+#[test]
+fn a_wait_covers_the_moves_of_earlier_commands() {
+    let cluster = Fake::start(2);
+    cluster.world.master.lock().slowness = usize::MAX;
+    assert_eq!(run(&cluster, &["shard", "move", "4..8", "--to", "1"]).0, 0);
+    // The first command changes only shard 0, and the second one none.
+    assert_eq!(run(&cluster, &["shard", "move", "0", "--to", "2"]).0, 0);
+    for command in [&["shard", "move", "0", "7", "--to", "1"][..], &["group", "leave", "2"]] {
+        let (code, _, stderr) = run(&cluster, &[command, &["--wait", "--wait-timeout", "300ms"]].concat());
+        assert_eq!(code, 1, "{command:?}: {stderr}");
+        assert!(stderr.starts_with("error[TIMEOUT]: "), "{stderr}");
+    }
+}
+
+#[test]
+fn a_replaced_node_isnt_listed_although_a_routing_table_names_it() {
+    let cluster = Fake::start(1);
+    assert_eq!(run(&cluster, &["node", "replace", "3", "--with", "4", "--wait"]).0, 0);
+    let listed = json_of(&cluster, &["node", "list"]);
+    assert_eq!(Vec::from_iter(listed["nodes"].as_array().unwrap().iter().map(|node| &node["id"])), [1, 2]);
 }

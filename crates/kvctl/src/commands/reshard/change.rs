@@ -1,6 +1,6 @@
-//! Makes a change of the desired assignment, and optionally waits until its shards have moved.
+//! Makes a change of the desired assignment, and optionally waits for the state that the command promises.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use client::Shardmaster;
@@ -8,7 +8,7 @@ use connections::context::Context;
 use connections::tally::Work;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
-use wire::v1::{ChangeResponse, Migration, MigrationsResponse, ShardChange, ShardMap};
+use wire::v1::{ChangeResponse, MigrationsResponse, ShardChange, ShardMap};
 
 use crate::deadline::Deadline;
 use crate::failure::{Exit, Failure};
@@ -20,7 +20,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// Flags of all commands that change the assignment.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct ChangeArgs {
-    /// Wait until the shards of this change have moved, or a later change assigns them elsewhere
+    /// Wait until the shards have arrived, and a leaving group is gone; fail if a later change prevents that
     #[arg(long, conflicts_with = "dry_run")]
     pub(super) wait: bool,
     /// Maximum time to wait
@@ -37,33 +37,60 @@ impl ChangeArgs {
     }
 }
 
-/// Selects the migrations of a change that was made earlier, because the response to a repeated change lists
-/// no shards.
+/// The state that a command promises. It may need the moves of earlier changes, which the response doesn't list.
 #[derive(Clone, Debug)]
-pub(crate) enum MigrationFilter {
-    /// Migrations to groups that joined.
-    To(Vec<u32>),
-    /// Migrations from a group that left.
-    From(u32),
-    /// Migrations of these shards to a group.
-    Shards(Vec<u32>, u32),
+pub(crate) enum Goal {
+    /// These groups have all shards that are assigned to them.
+    Joined(Vec<u32>),
+    /// This group is gone, so its nodes may stop.
+    Left(u32),
+    /// These shards are in this group.
+    Moved(Vec<u32>, u32),
 }
 
-impl MigrationFilter {
-    fn holds(&self, migration: &Migration) -> bool {
+impl Goal {
+    /// Says how a later change contradicts the goal.
+    fn contradiction(&self, newest: &ShardMap) -> Option<String> {
+        let stays = |id: u32| {
+            newest.groups.iter().any(|it| it.id == id && matches!(it.state.as_str(), "joining" | "active"))
+        };
         match self {
-            MigrationFilter::To(groups) => groups.contains(&migration.to),
-            MigrationFilter::From(group) => migration.from == *group,
-            MigrationFilter::Shards(shards, to) => migration.to == *to && shards.contains(&migration.shard),
+            Goal::Joined(groups) => {
+                groups.iter().find(|id| !stays(**id)).map(|id| format!("removes group {id}"))
+            }
+            Goal::Left(id) => stays(*id).then(|| format!("adds group {id} again")),
+            Goal::Moved(shards, to) => shards.iter().find_map(|shard| {
+                let group = desired(newest, *shard).filter(|group| group != to)?;
+                Some(format!("assigns shard {shard} to group {group}"))
+            }),
         }
     }
+
+    /// Number of shards that still have to move, for the goal or for the change itself.
+    fn pending(&self, change: &ChangeResponse, migrations: &MigrationsResponse, newest: &ShardMap) -> usize {
+        let is_needed = |shard: u32, from: u32, to: u32| match self {
+            Goal::Joined(groups) => desired(newest, shard).is_some_and(|group| groups.contains(&group)),
+            Goal::Left(group) => [from, to].contains(group),
+            Goal::Moved(shards, _) => shards.contains(&shard),
+        };
+        let is_changed = |shard: u32| {
+            change.changes.iter().any(|it| it.shard == shard && desired(newest, shard) == Some(it.to))
+        };
+        let pending = migrations.migrations.iter();
+        let pending = pending.filter(|it| is_needed(it.shard, it.from, it.to) || is_changed(it.shard));
+        pending.map(|it| it.shard).collect::<BTreeSet<u32>>().len()
+    }
+}
+
+fn desired(map: &ShardMap, shard: u32) -> Option<u32> {
+    map.desired.get(shard as usize).copied()
 }
 
 /// Requests a change, waits for it with `--wait`, and prints it. Repeating the request must be harmless.
 pub(crate) async fn make(
     what: &str,
     request: impl AsyncFn(&Shardmaster) -> Result<ChangeResponse, client::Error>,
-    of: &MigrationFilter,
+    goal: &Goal,
     args: &ChangeArgs,
     context: &Context,
 ) -> Result<(), Failure> {
@@ -72,7 +99,7 @@ pub(crate) async fn make(
     let change = deadline.retry(async || Ok(request(&shardmaster).await?)).await?;
     if args.wait {
         context.tally.begin(Work::Waiting);
-        wait(&change, of, &deadline, &shardmaster).await?;
+        wait(&change, goal, &deadline, &shardmaster).await?;
     }
     if context.is_json() {
         let changes: Vec<_> = change.changes.iter().map(change_json).collect();
@@ -124,71 +151,78 @@ pub(crate) fn table(changes: &[ShardChange]) -> output::Table {
     table
 }
 
+/// Waits until the goal is reached.
 pub(super) async fn wait(
     change: &ChangeResponse,
-    of: &MigrationFilter,
+    goal: &Goal,
     deadline: &Deadline,
     shardmaster: &Shardmaster,
 ) -> Result<(), Failure> {
-    let mut wanted: BTreeMap<u32, u32> = change.changes.iter().map(|c| (c.shard, c.to)).collect();
     let mut bar: Option<ProgressBar> = None;
+    let mut obstacle = "some of its shards are still moving".to_owned();
     loop {
-        // The leader of the shardmaster may change in the meantime, so only the timeout ends the wait.
-        if let Some((migrations, newest)) = look(change.config, shardmaster).await? {
-            let known = !wanted.is_empty() || bar.is_some();
-            if change.already && !known {
-                let mine = migrations.migrations.iter().filter(|migration| of.holds(migration));
-                wanted = mine.map(|migration| (migration.shard, migration.to)).collect();
-            }
-            let left = pending(&wanted, &migrations, newest.as_ref());
-            let bar = bar.get_or_insert_with(|| progress(wanted.len()));
-            bar.set_position(wanted.len().saturating_sub(left) as u64);
-            if left == 0 {
-                bar.finish_and_clear();
+        match look(change, goal, shardmaster).await {
+            Ok(Progress::Reached) => {
+                bar.inspect(ProgressBar::finish_and_clear);
                 return Ok(());
             }
+            Ok(Progress::Moving(left)) => {
+                let bar = bar.get_or_insert_with(|| progress(left));
+                bar.set_position(bar.length().unwrap_or(0).saturating_sub(left as u64));
+            }
+            Ok(Progress::Retiring(group)) => obstacle = format!("group {group} hasn't confirmed its end"),
+            Ok(Progress::Contradicted(how)) => {
+                let message =
+                    format!("the change was made (config {}), but a later one {how}", change.config);
+                return Err(Failure::new(Exit::Precondition, "PRECONDITION", message)
+                    .hint("`kvctl config history` lists the changes")
+                    .executed());
+            }
+            // The leader of the shardmaster may change in the meantime, so only the timeout ends the wait.
+            Err(error) if error.is_temporary() => {}
+            Err(error) => return Err(Failure::from(error).executed()),
         }
         if deadline.has_passed() {
-            let message = format!(
-                "the change was made (config {}), but some of its shards are still moving",
-                change.config
-            );
+            let message = format!("the change was made (config {}), but {obstacle}", change.config);
             return Err(Failure::new(Exit::Failed, "TIMEOUT", message)
-                .hint("`kvctl migration list` shows what they are waiting for")
+                .hint("`kvctl migration list` shows what the shards are waiting for, and `kvctl status` the groups")
                 .executed());
         }
         tokio::time::sleep(POLL).await;
     }
 }
 
-/// Returns the migrations, and the newest map if it is later than `config`. Returns `None` if the shardmaster
-/// can't answer at the moment.
+/// The distance to a goal.
+enum Progress {
+    Reached,
+    /// This number of shards still has to move.
+    Moving(usize),
+    /// This group has no shards any more, but still exists.
+    Retiring(u32),
+    Contradicted(String),
+}
+
 async fn look(
-    config: u64,
+    change: &ChangeResponse,
+    goal: &Goal,
     shardmaster: &Shardmaster,
-) -> Result<Option<(MigrationsResponse, Option<ShardMap>)>, Failure> {
-    let Some(migrations) = later(shardmaster.migrations().await)? else { return Ok(None) };
-    if migrations.config <= config {
-        return Ok(Some((migrations, None)));
+) -> Result<Progress, client::Error> {
+    let migrations = shardmaster.migrations().await?;
+    // The map and the migrations must describe the same assignment.
+    let newest = shardmaster.query(migrations.config).await?;
+    if let Some(how) = goal.contradiction(&newest) {
+        return Ok(Progress::Contradicted(how));
     }
-    Ok(later(shardmaster.query(0).await)?.map(|map| (migrations, Some(map))))
-}
-
-fn later<T>(answer: Result<T, client::Error>) -> Result<Option<T>, Failure> {
-    match answer {
-        Ok(answer) => Ok(Some(answer)),
-        Err(error) if error.is_temporary() => Ok(None),
-        Err(error) => Err(Failure::from(error).executed()),
+    let left = goal.pending(change, &migrations, &newest);
+    if left > 0 {
+        return Ok(Progress::Moving(left));
     }
-}
-
-/// Returns the number of shards that still have to move and that no later change assigns elsewhere.
-fn pending(wanted: &BTreeMap<u32, u32>, migrations: &MigrationsResponse, newest: Option<&ShardMap>) -> usize {
-    let moves = |shard: u32| migrations.migrations.iter().any(|migration| migration.shard == shard);
-    let superseded = |shard: u32, to: u32| {
-        newest.is_some_and(|map| map.desired.get(shard as usize).is_some_and(|group| *group != to))
-    };
-    wanted.iter().filter(|(shard, to)| moves(**shard) && !superseded(**shard, **to)).count()
+    if let Goal::Left(group) = goal
+        && shardmaster.members().await?.groups.iter().any(|it| it.group == *group)
+    {
+        return Ok(Progress::Retiring(*group));
+    }
+    Ok(Progress::Reached)
 }
 
 fn progress(shards: usize) -> ProgressBar {
@@ -204,17 +238,44 @@ fn progress(shards: usize) -> ProgressBar {
 
 #[cfg(test)]
 mod tests {
+    use wire::v1::{MapGroup, Migration};
+
     use super::*;
 
+    fn map(desired: &[u32], groups: &[(u32, &str)]) -> ShardMap {
+        let group = |(id, state): &(u32, &str)| MapGroup {
+            id: *id,
+            state: (*state).to_owned(),
+            ..MapGroup::default()
+        };
+        ShardMap {
+            desired: desired.to_vec(),
+            groups: groups.iter().map(group).collect(),
+            ..ShardMap::default()
+        }
+    }
+
     #[test]
-    fn a_shard_that_is_wanted_elsewhere_is_not_waited_for() {
-        let wanted = BTreeMap::from([(0, 2), (1, 2), (2, 2)]);
-        let moving = |shard| Migration { shard, from: 1, to: 2, ..Migration::default() };
-        let migrations =
-            MigrationsResponse { migrations: vec![moving(0), moving(1)], ..MigrationsResponse::default() };
-        assert_eq!(pending(&wanted, &migrations, None), 2);
-        let newest = ShardMap { desired: vec![1, 2, 2], ..ShardMap::default() };
-        assert_eq!(pending(&wanted, &migrations, Some(&newest)), 1);
-        assert_eq!(pending(&wanted, &MigrationsResponse::default(), None), 0);
+    fn a_goal_waits_for_the_moves_of_earlier_changes() {
+        let moving = |shard, from, to| Migration { shard, from, to, ..Migration::default() };
+        let migrations = vec![moving(0, 1, 2), moving(1, 1, 2), moving(2, 3, 1)];
+        let migrations = MigrationsResponse { migrations, ..MigrationsResponse::default() };
+        let newest = map(&[2, 4, 1], &[]);
+        let pending = |goal: Goal| goal.pending(&ChangeResponse::default(), &migrations, &newest);
+        assert_eq!(pending(Goal::Left(3)), 1);
+        assert_eq!(pending(Goal::Moved(vec![0], 2)), 1);
+        assert_eq!(pending(Goal::Joined(vec![4])), 1, "the shard's move to group 2 must end first");
+        assert_eq!(pending(Goal::Joined(vec![5])), 0);
+    }
+
+    #[test]
+    fn a_later_change_contradicts_a_goal() {
+        let newest = map(&[1, 1], &[(1, "active"), (2, "leaving")]);
+        for goal in [Goal::Left(1), Goal::Joined(vec![2]), Goal::Joined(vec![3]), Goal::Moved(vec![1], 2)] {
+            assert!(goal.contradiction(&newest).is_some(), "{goal:?}");
+        }
+        for goal in [Goal::Left(2), Goal::Left(3), Goal::Joined(vec![1]), Goal::Moved(vec![0, 1], 1)] {
+            assert_eq!(goal.contradiction(&newest), None, "{goal:?}");
+        }
     }
 }

@@ -4,7 +4,7 @@ use client::Shardmaster;
 use connections::context::Context;
 use serde_json::json;
 
-use super::change::{self, ChangeArgs, MigrationFilter};
+use super::change::{self, ChangeArgs, Goal};
 use super::group_add;
 use crate::admin::names::{self, NodeList};
 use crate::failure::Failure;
@@ -61,19 +61,13 @@ pub(crate) async fn run(command: &GroupCommand, context: &Context) -> Result<(),
         GroupCommand::Join { group, nodes, change: args } => {
             let nodes = names::joined(nodes);
             let join = async |shardmaster: &Shardmaster| shardmaster.join(*group, &nodes, args.dry_run).await;
-            change::make(
-                &format!("adding group {group}"),
-                join,
-                &MigrationFilter::To(vec![*group]),
-                args,
-                context,
-            )
-            .await
+            change::make(&format!("adding group {group}"), join, &Goal::Joined(vec![*group]), args, context)
+                .await
         }
         GroupCommand::Leave { group, change: args } => {
             let leave = async |shardmaster: &Shardmaster| shardmaster.leave(*group, args.dry_run).await;
             let what = format!("removing group {group}");
-            change::make(&what, leave, &MigrationFilter::From(*group), args, context).await
+            change::make(&what, leave, &Goal::Left(*group), args, context).await
         }
         GroupCommand::List => list(context).await,
     }

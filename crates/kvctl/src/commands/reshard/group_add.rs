@@ -10,7 +10,7 @@ use shardmaster::limits::Limits;
 use shardmaster::placement::Cluster;
 use wire::v1::ChangeResponse;
 
-use super::change::{self, ChangeArgs, MigrationFilter};
+use super::change::{self, ChangeArgs, Goal};
 use crate::admin::placement;
 use crate::deadline::Deadline;
 use crate::failure::{Exit, Failure};
@@ -42,9 +42,8 @@ pub(super) async fn run(count: u32, args: &ChangeArgs, context: &Context) -> Res
     if args.wait {
         context.tally.begin(Work::Waiting);
         let ids = groups.iter().map(|group| group.id).collect();
-        // The answer to a retried join lists no shards, so the migrations themselves say what to wait for.
         let all = ChangeResponse { config, already: true, changes: Vec::new() };
-        change::wait(&all, &MigrationFilter::To(ids), &deadline, &shardmaster).await?;
+        change::wait(&all, &Goal::Joined(ids), &deadline, &shardmaster).await?;
     }
     if context.is_json() {
         let groups: Vec<_> =

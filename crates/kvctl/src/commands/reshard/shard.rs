@@ -9,7 +9,7 @@ use connections::nodes;
 use serde_json::json;
 use wire::v1::{Migration, ShardLoad, ShardMap};
 
-use super::change::{self, ChangeArgs, MigrationFilter};
+use super::change::{self, ChangeArgs, Goal};
 use crate::admin::names;
 use crate::failure::Failure;
 use crate::output::{self, human_bytes};
@@ -49,8 +49,8 @@ pub(crate) async fn run(command: &ShardCommand, context: &Context) -> Result<(),
     all.sort_unstable();
     all.dedup();
     let request = async |shardmaster: &Shardmaster| shardmaster.move_shards(&all, *to, args.dry_run).await;
-    let filter = MigrationFilter::Shards(all.clone(), *to);
-    change::make(&format!("assigning shards to group {to}"), request, &filter, args, context).await
+    let goal = Goal::Moved(all.clone(), *to);
+    change::make(&format!("assigning shards to group {to}"), request, &goal, args, context).await
 }
 
 /// The state of all shards.
