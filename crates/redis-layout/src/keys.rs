@@ -36,7 +36,7 @@ pub struct Id {
 impl Id {
     /// No collection has this id. The gateway's copies of popped elements are stored like its pages.
     pub const RECEIPT: Id = Id { number: 0, format: Format::Plain };
-    /// No collection has this id either. Its keys sort after all pages.
+    /// No collection has this id either. Its keys sort after all pages. A [date record](crate::date) is one of them.
     pub const LAST: Id = Id { number: u64::MAX, format: Format::Plain };
 
     /// Returns an id that no collection has had.

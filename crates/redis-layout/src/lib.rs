@@ -9,6 +9,7 @@
 //! `docs/contributing/redis-format.md` describes the format.
 
 pub mod assembly;
+pub mod date;
 pub mod encoding;
 pub mod head;
 pub mod keys;

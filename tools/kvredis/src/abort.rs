@@ -12,7 +12,7 @@ pub(crate) enum Abort {
     TryAgain(String),
     /// The writes may have been executed, or may still be. Clients repeat `TRYAGAIN`, so this needs a code of its own.
     Unknown(String),
-    /// Nothing was executed, because of a right, a quota or a size. The text begins with its code.
+    /// Nothing was executed, because of a right, a quota, a size or an old node. The text begins with its code.
     Refused(String),
     /// Nothing was executed, because another client has changed a key. The round begins again.
     Conflict,
@@ -36,6 +36,11 @@ impl Abort {
     /// Whether the cluster or the tenant had no room.
     pub(crate) fn is_store_full(&self) -> bool {
         matches!(self, Abort::Refused(text) if text.starts_with("OOM") && text != BUFFERS_FULL)
+    }
+
+    /// Whether the nodes or an upgrade hold allow no such request yet.
+    pub(crate) fn needs_upgrade(&self) -> bool {
+        matches!(self, Abort::Refused(text) if text.starts_with("TRYAGAIN"))
     }
 
     /// Adds a hint for a removal that has found no room for its stage.
@@ -111,6 +116,8 @@ impl From<client::Error> for Abort {
             ErrorKind::NotAuthenticated => "NOAUTH",
             ErrorKind::DiskFull => "OOM",
             _ if error.is_quota_exceeded() || error.is_state_full() => "OOM",
+            // The gateway doesn't wait for an upgrade.
+            _ if error.is_old_release() => return Abort::Refused(Abort::TryAgain(error.message).text()),
             _ if error.is_temporary() || error.is_another_cluster() => return Abort::TryAgain(error.message),
             _ => "ERR",
         };

@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use crate::gateway::{ClusterMemory, Health};
+use crate::lineage::OLD_PRIMARY;
 use crate::logins::{Background, Logins, REFUSED_PAUSE, is_refusal};
 use crate::user::User;
 
@@ -45,6 +46,9 @@ pub(crate) async fn watch(logins: Arc<Logins>) {
             problem.get_or_insert_with(|| {
                 "no node has accepted the TLS settings or the shared credentials".to_owned()
             });
+        }
+        if background.has_met_old_primary() {
+            problem = Some(OLD_PRIMARY.to_owned());
         }
         match (&problem, logged.is_some()) {
             (Some(problem), false) => tracing::warn!("{problem}; check --endpoints and `kvctl status`"),

@@ -22,6 +22,7 @@ use crate::faults::Faults;
 use crate::gateway::Gateway;
 use crate::layout;
 use crate::limits::USERS_MAX;
+use crate::lineage::{Lineage, OLD_PRIMARY};
 use crate::passwords::{self, Check, NO_USERS};
 use crate::user::User;
 
@@ -56,6 +57,7 @@ pub(crate) struct Logins {
     pub(crate) gateway: Arc<Gateway>,
     upstream: Upstream,
     known: Mutex<HashMap<LoginId, KnownLogin>>,
+    lineage: Mutex<Lineage>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -81,7 +83,7 @@ impl KnownLogin {
 
 impl Logins {
     pub(crate) fn new(gateway: Arc<Gateway>, upstream: Upstream) -> Logins {
-        Logins { gateway, upstream, known: Mutex::default() }
+        Logins { gateway, upstream, known: Mutex::default(), lineage: Mutex::default() }
     }
 
     /// The name only selects a root. The token decides the rights.
@@ -219,7 +221,8 @@ impl Logins {
             let engines = Vec::from_iter(self.roots().iter().flat_map(|root| self.engines(root)));
             // The nodes log each refusal, so the token of a user is better than the gateway's own credentials.
             let access = engines.first().map(|engine| engine.user.access.clone()).or_else(|| {
-                refused_at.is_none_or(|at| at.elapsed() >= REFUSED_PAUSE).then(|| self.own_access())
+                let is_due = refused_at.is_none_or(|at| at.elapsed() >= REFUSED_PAUSE);
+                (is_due || self.gateway.serves_nobody.load(Relaxed)).then(|| self.own_access())
             });
             if let Some(access) = access {
                 let check = self.check(&access).await;
@@ -271,6 +274,7 @@ impl Logins {
     async fn connect(&self, id: &LoginId, token: Option<Token>) -> Result<Arc<Engine>, Abort> {
         let has_token = token.is_some();
         match self.start_engine(&id.root, self.access(token, self.upstream.shares_credentials)).await {
+            Ok(engine) if engine.user.is_retired() => Err(Abort::TryAgain(OLD_PRIMARY.to_owned())),
             Ok(engine) if id.needs_check => self.require_check(&engine.user.access).await.map(|()| engine),
             Ok(engine) => Ok(engine),
             Err(error) if error.kind == ErrorKind::NotAuthenticated => {
@@ -286,13 +290,16 @@ impl Logins {
         }
     }
 
+    /// The user is retired already if its client has reached the old primary of a mirror.
     async fn start_engine(&self, root: &str, access: Access) -> Result<Arc<Engine>, client::Error> {
         let Upstream { options, consistency, .. } = &self.upstream;
         let options = ClientOptions { access, ..options.clone() };
         let client = Client::connect(options.clone()).await?;
         self.gateway.has_reached_cluster.store(true, Relaxed);
-        let user = User::new(self.gateway.clone(), client, *consistency, options, root.to_owned());
-        Ok(Arc::new(Engine::new(user)))
+        let user = User::new(self.gateway.clone(), client, *consistency, options, root.to_owned()).await;
+        let engine = Engine::new(user);
+        self.lineage.lock().admit(&engine.user);
+        Ok(Arc::new(engine))
     }
 
     /// `shares` adds the gateway's own credentials.
@@ -318,11 +325,13 @@ pub(crate) struct Background {
     /// The time of the last refusal of the gateway's own credentials, and the pause after it.
     refused_at: Option<Instant>,
     pause: Duration,
+    /// Whether the last login has reached only the old primary of a mirror.
+    has_met_old_primary: bool,
 }
 
 impl Background {
     pub(crate) fn new(logins: Arc<Logins>, root: String, pause: Duration) -> Background {
-        Background { logins, root, own: None, refused_at: None, pause }
+        Background { logins, root, own: None, refused_at: None, pause, has_met_old_primary: false }
     }
 
     /// Logs in with the gateway's own credentials, unless it has done so, or they were refused lately.
@@ -333,12 +342,17 @@ impl Background {
         }
         let started = self.logins.start_engine(&self.root, self.logins.own_access()).await;
         self.refused_at = started.as_ref().is_err_and(is_refusal).then(Instant::now);
-        self.own = Some(started?);
+        self.has_met_old_primary = started.as_ref().is_ok_and(|engine| engine.user.is_retired());
+        self.own = Some(started?).filter(|_| !self.has_met_old_primary);
         Ok(())
     }
 
     pub(crate) fn has_own_login(&self) -> bool {
         self.own.is_some()
+    }
+
+    pub(crate) fn has_met_old_primary(&self) -> bool {
+        self.has_met_old_primary
     }
 
     /// The gateway's own login comes first.

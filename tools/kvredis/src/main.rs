@@ -2,8 +2,8 @@
 //!
 //! A command passes these modules: `server` accepts the client, `resp` parses its bytes, and `connection` gathers its
 //! commands into a job. `logins` finds the user's `engine`, which runs `commands` and `scripts` on a `view` of the keys,
-//! and commits their effects as one transaction. `layout` and `collection` define the stored form, and `predictor` saves
-//! reads.
+//! and commits their effects as one transaction. `layout` and `collection` define the stored form, `dates` makes keys
+//! expire on time, and `predictor` saves reads.
 //!
 //! In the background, `waiters` wakes blocked commands, `bus` delivers messages, `sweeper` deletes unused pages, `evictor`
 //! makes room, and `health` checks the cluster. `copy` is a command of its own, and only a client of Redis' protocol.
@@ -18,6 +18,7 @@ mod collection;
 mod commands;
 mod connection;
 mod copy;
+mod dates;
 mod demand;
 mod demo;
 mod engine;
@@ -29,6 +30,7 @@ mod glob;
 mod health;
 mod layout;
 mod limits;
+mod lineage;
 mod logins;
 mod metrics;
 mod passwords;

@@ -68,7 +68,7 @@ impl Collector for Metrics {
         )?;
         let reads = [("linearizable", stats.quorum_reads), ("lease", stats.lease_reads)];
         let reads = reads.into_iter().map(|(kind, count)| (vec![label("consistency", kind)], Counter(count)));
-        page.family("kvredis_reads", "Reads of keys and pages, except for a lone GET", reads)?;
+        page.family("kvredis_reads", "Reads of keys and pages", reads)?;
         page.metric("kvredis_transactions", "Transactions of commands", Counter(stats.transactions))?;
         page.metric(
             "kvredis_blocked_connections",

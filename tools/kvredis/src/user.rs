@@ -6,13 +6,16 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use client::{Access, Client, ClientOptions, Consistency, ErrorKind, KeyExpiry, Txn, TxnReply};
+use client::{
+    Access, Client, ClientOptions, Consistency, ErrorKind, KeyExpiry, NumberCompare, Txn, TxnReply,
+};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::abort::Abort;
 use crate::bus::Bus;
 use crate::cache::Cache;
+use crate::dates::Dates;
 use crate::demand::Demand;
 use crate::gateway::Gateway;
 use crate::layout;
@@ -45,6 +48,7 @@ pub(crate) struct User {
     pub(crate) cursors: Mutex<Cache<u64>>,
     pub(crate) peers: Mutex<BTreeMap<u64, Arc<Peer>>>,
     pub(crate) predictor: Predictor,
+    pub(crate) dates: Dates,
     /// The time until which reads use the query of release 0.4.0.
     pub(crate) has_old_nodes_until: Mutex<Instant>,
     is_retired: AtomicBool,
@@ -52,14 +56,16 @@ pub(crate) struct User {
 }
 
 impl User {
-    pub(crate) fn new(
+    pub(crate) async fn new(
         gateway: Arc<Gateway>,
         client: Client,
         consistency: Consistency,
         options: ClientOptions,
         root: String,
     ) -> User {
+        let dates = Dates::new(client.routing().await.shards);
         User {
+            dates,
             scripts: Mutex::new(Cache::new(SCRIPTS_BYTES_MAX, gateway.budget.reserve())),
             cursors: Mutex::new(Cache::new(CURSORS_BYTES_MAX, gateway.budget.reserve())),
             waiters: Arc::new(Waiters::new(client.clone(), gateway.budget.reserve())),
@@ -92,18 +98,20 @@ impl User {
         result.map_err(|_| Abort::timeout())?.map_err(|error| self.on_error(error))
     }
 
-    /// A large transaction pauses the nodes, and needs their newest formats. So it is only for a single command.
+    /// A large transaction pauses the nodes, and needs their newest formats. So it is only for a single command. It
+    /// can have no guards.
     pub(crate) async fn transact(
         &self,
+        guards: Vec<NumberCompare>,
         expiries: Vec<KeyExpiry>,
         txn: Txn,
         may_be_large: bool,
     ) -> Result<TxnReply, client::Error> {
         self.gateway.stats.lock().transactions += 1;
-        if may_be_large {
+        if may_be_large && guards.is_empty() {
             self.client.transact_large(expiries, txn).await
         } else {
-            self.client.transact_with([], expiries, txn).await
+            self.client.transact_with(guards, expiries, txn).await
         }
     }
 

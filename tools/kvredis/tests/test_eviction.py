@@ -38,7 +38,8 @@ def test_keys_go_by_deadline_and_then_by_age_and_others_stay(small, stack):
     for key in ["cache:no", "z.tmp", "cache:a", "cache:b", "cache:c"]:
         assert client("SET", key, value) == "OK"
     client.pipeline("EXPIRE cache:no 5000", "EXPIRE cache:b 9000", "EXPIRE cache:c 7000")
-    small.kvctl("tenant", "set", "app", "--prefix", "redis/0/", "--keys", "5", "--wait-timeout", "2m")
+    # The date of `cache:no` takes one of these keys.
+    small.kvctl("tenant", "set", "app", "--prefix", "redis/0/", "--keys", "6", "--wait-timeout", "2m")
     order = ["cache:c", "cache:b", "z.tmp", "cache:a"]
     jobs = 0
     while (reply := client(f"SET job:{jobs} 1")) == "OK":

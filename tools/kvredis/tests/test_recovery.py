@@ -5,6 +5,7 @@ import subprocess
 import pytest
 
 from mirrors import KVMIRROR, Mirror
+from resp import Refusal
 from servers import start_gateway
 from support import until
 
@@ -43,6 +44,26 @@ def test_a_subscriber_notices_the_restore_of_a_mirrored_cluster(start_cluster, s
     target.kill(1)
     new.restart(1)
     assert subscriber.ends()
+
+
+def test_a_later_login_does_not_return_to_the_old_primary(start_cluster, stack, tmp_path):
+    source, target = (start_cluster("--nodes", "1", "--shards", "4") for _ in range(2))
+    mirror = Mirror(tmp_path / "mirror.toml", source.endpoints, target.endpoints)
+    mirror.file.write_text(f"timeout = '1m'\nsource.endpoints = {mirror.source}\ntarget.endpoints = {mirror.target}\n")
+    with subprocess.Popen([KVMIRROR, "run", mirror.file]) as process:
+        try:
+            until(mirror.has_copy)
+        finally:
+            process.kill()
+    source.kill(1)
+    mirror.fail_over()
+    gateway = stack.enter_context(start_gateway(mirror.source + mirror.target, user_root="app=redis"))
+    assert gateway.connect()("SET a new") == "OK"
+    target.kill(1)
+    source.restart(1)
+    assert gateway.connect()("AUTH app first") == Refusal("TRYAGAIN", "old primary")
+    target.restart(1)
+    until(lambda: gateway.connect()("AUTH app second") == "OK")
 
 
 def reads(gateway, value):

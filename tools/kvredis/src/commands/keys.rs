@@ -97,7 +97,7 @@ pub(super) fn copy(view: &mut View, args: &[Bytes]) -> Outcome {
 fn duplicate(view: &mut View, name: &[u8], destination: Vec<u8>) -> Result<(), Stop> {
     let source = view.key(name);
     let value = view.get(&source)?.ok_or(NO_SUCH_KEY)?;
-    let expiry = view.ttl_ms(&source)?.map_or(Expiry::Never, Expiry::In);
+    let expiry = view.ms_until_deadline(&source)?.map_or(Expiry::Never, Expiry::In);
     match (value.kind()?, value) {
         (Kind::String, Value::Stored(stored)) => Ok(view.put(destination, stored, expiry)?),
         (kind, _) => {

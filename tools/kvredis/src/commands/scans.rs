@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use client::{Cursors, Scan, ScanOptions};
+use client::{Cursors, Pair, Scan, ScanOptions};
 use futures_util::future::join_all;
+use redis_layout::date;
 use redis_layout::keys::{Id, PageKey, page_key};
 
 use super::Outcome;
@@ -15,7 +16,7 @@ use crate::limits::{DATABASES, REPLY_BYTES_MAX};
 use crate::resp::Reply;
 use crate::user::User;
 use crate::view::View;
-use crate::{glob, layout};
+use crate::{glob, layout, reader};
 
 #[derive(Clone, Copy)]
 pub(crate) enum Kind {
@@ -98,7 +99,9 @@ async fn flush_in_round(view: &mut View, args: &[Bytes], all: bool) -> Outcome {
 
 fn databases(view: &View, all: bool) -> Vec<Pages> {
     let selected = (0..DATABASES).filter(|database| all || *database == view.database);
-    selected.map(|database| Pages::all(view, view.user.key(database, b""))).collect()
+    selected
+        .map(|database| Pages { hides_overdue: false, ..Pages::all(view, view.user.key(database, b"")) })
+        .collect()
 }
 
 async fn count(view: &View) -> Outcome {
@@ -171,6 +174,7 @@ struct Pages {
     prefix: Vec<u8>,
     position: Cursors,
     only: Option<layout::Kind>,
+    hides_overdue: bool,
 }
 
 impl Pages {
@@ -194,7 +198,14 @@ impl Pages {
             page,
             cursors,
         };
-        Pages { scan: view.user.client.scan(&prefix, options.clone()), options, prefix, position, only }
+        Pages {
+            scan: view.user.client.scan(&prefix, options.clone()),
+            options,
+            prefix,
+            position,
+            only,
+            hides_overdue: true,
+        }
     }
 
     async fn next(&mut self, view: &View) -> Result<Option<BTreeSet<Vec<u8>>>, Abort> {
@@ -212,9 +223,13 @@ impl Pages {
             self.options.cursors = Some(next.clone());
             self.scan = view.user.client.scan(&self.prefix, self.options.clone());
         }
+        let dated = if self.hides_overdue { possibly_dated(&pairs, next.end) } else { Vec::new() };
         let is_wanted = |kind| self.only.is_none_or(|only| kind == Ok(only));
         let wanted = pairs.into_iter().filter(|pair| is_wanted(layout::Kind::of(&pair.value)));
         let mut keys: BTreeSet<_> = wanted.map(|pair| pair.key).collect();
+        for key in Box::pin(reader::find_overdue(&view.user, &dated)).await? {
+            keys.remove(key);
+        }
         for (key, value) in view.changed_keys() {
             let is_in_page =
                 Some(key) > self.position.after.as_ref() && (next.end || Some(key) <= next.after.as_ref());
@@ -224,8 +239,18 @@ impl Pages {
                 keys.insert(key.clone());
             }
         }
-        keys.retain(|key| PageKey::of_collection(key).is_none());
+        keys.retain(|key| PageKey::of_collection(key).is_none() && date::owner(key).is_none());
         self.position = next;
         Ok(Some(keys))
     }
+}
+
+/// The keys of a page whose date records are in that page, or would come after it. A record begins with its key.
+fn possibly_dated(pairs: &[Pair], is_last_page: bool) -> Vec<Vec<u8>> {
+    let owners = BTreeSet::from_iter(pairs.iter().filter_map(|pair| date::owner(&pair.key)));
+    let end = pairs.last().filter(|_| !is_last_page);
+    let keys = pairs.iter().map(|pair| &pair.key);
+    keys.filter(|key| owners.contains(&key[..]) || end.is_some_and(|end| end.key.starts_with(key)))
+        .cloned()
+        .collect()
 }

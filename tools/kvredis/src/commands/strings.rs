@@ -87,7 +87,9 @@ pub(super) fn set(view: &mut View, args: &[Bytes]) -> Outcome {
     {
         return Ok(old.unwrap_or(Reply::Null));
     }
-    write(view, &args[0], args[1].clone(), options.expiry)?;
+    // An overdue key has no time to live to keep.
+    let is_new = options.expiry == Expiry::Keep && !view.exists(&view.key(&args[0]))?;
+    write(view, &args[0], args[1].clone(), if is_new { Expiry::Never } else { options.expiry })?;
     Ok(old.unwrap_or_else(Reply::ok))
 }
 

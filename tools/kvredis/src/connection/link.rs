@@ -107,6 +107,15 @@ impl Link {
     }
 
     pub(super) fn send(&mut self, reply: &Reply) {
+        self.send_within(reply, SMALL_REPLY_BYTES);
+    }
+
+    /// Sends a reply that may be the only copy of removed data, even without room in the budget. Its round had that room.
+    pub(super) fn send_removed(&mut self, reply: &Reply) {
+        self.send_within(reply, usize::MAX);
+    }
+
+    fn send_within(&mut self, reply: &Reply, excess_max: usize) {
         if self.has_dropped_reply {
             return;
         }
@@ -114,7 +123,7 @@ impl Link {
         let peak = self.output_peak.max(self.output.len() + size);
         if self.memory.resize(peak).is_err() {
             self.is_over_budget = true;
-            if size > SMALL_REPLY_BYTES {
+            if size > excess_max {
                 return self.send(&Reply::error(
                     "UNKNOWN the command ran, but the gateway has no memory for its reply",
                 ));
@@ -270,5 +279,27 @@ impl Link {
         self.output_peak = 0;
         self.is_over_budget = false;
         Pin::new(&mut self.socket).poll_flush(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::cli::Cli;
+
+    #[tokio::test]
+    async fn a_full_budget_replaces_no_reply_with_removed_data() {
+        let gateway = Arc::new(Cli::parse_from(["kvredis"]).gateway());
+        let mut others = gateway.budget.reserve();
+        others.resize(gateway.budget.limit - gateway.budget.used()).unwrap();
+        let peer = Peer::new(0, ([0; 4], 0).into());
+        let mut link = Link::new(Box::new(tokio::io::duplex(1).0), gateway, peer, watch::channel(()).1);
+        let element = Reply::bulk(vec![0; 1000]);
+        link.send_removed(&element);
+        assert!(link.output.split().starts_with(b"$1000"));
+        link.send(&element);
+        assert!(link.output.starts_with(b"-UNKNOWN"));
     }
 }

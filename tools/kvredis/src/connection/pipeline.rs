@@ -261,9 +261,10 @@ impl Pipeline {
             Verdict::Split => 0,
             Verdict::Done(replies, database) => {
                 link.peer.state.lock().database = database;
+                let send = if job.stake() == Stake::Removal { Link::send_removed } else { Link::send };
                 for (unit, reply) in job.units.iter().zip(&replies) {
                     link.count_write(unit.commands(), reply);
-                    link.send(reply);
+                    send(link, reply);
                 }
                 replies.len()
             }

@@ -210,9 +210,10 @@ impl Session {
             Blocked { engine, link: &mut self.link, pipeline: &mut self.pipeline, began: Instant::now() };
         match blocked.run(command.clone(), wait).await {
             Ok((reply, receipt)) => {
+                let send = if command.spec.may_write() { Link::send_removed } else { Link::send };
                 self.link.count_write(&[command], &reply);
                 self.link.break_after_drop().await?;
-                self.answer(reply);
+                send(&mut self.link, &reply);
                 self.keep(receipt);
                 self.pipeline.is_failing |= self.link.has_left;
             }
@@ -226,8 +227,6 @@ impl Session {
     }
 
     fn keep(&mut self, receipt: Option<Receipt>) {
-        // Without memory, an error may have replaced the element.
-        let receipt = receipt.filter(|_| !self.link.is_congested(usize::MAX));
         if self.link.input.is_empty() {
             self.receipt = receipt;
         } else {

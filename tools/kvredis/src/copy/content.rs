@@ -18,7 +18,7 @@ pub(super) const PART_BYTES: usize = 1 << 20;
 pub(super) const TRANSACTION_BYTES_MAX: usize = 4 * PART_BYTES;
 /// Assumed size of an element if the server refuses `MEMORY USAGE`.
 const ASSUMED_BYTES: usize = 4 << 10;
-/// Maximum difference between deadlines that count as equal. A write takes time, and Synod's pause during elections.
+/// Maximum difference between deadlines that count as equal. A write takes time, and may wait for an election.
 const DEADLINE_TOLERANCE: Duration = Duration::from_secs(10);
 
 /// The facts about a key that are known before it is read.

@@ -1,10 +1,10 @@
 //! Runs a job of simple commands as one operation or transaction, without reading first. So it never conflicts.
 //!
 //! If anything about a job is unusual, a round runs it and finds the right errors: Synod undoes a whole transaction, while
-//! Redis fails only one command.
+//! Redis fails only one command. So does a job that meets an overdue key.
 
-use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use client::{KeyExpiry, Txn, TxnOp, TxnResult};
@@ -15,11 +15,12 @@ use crate::commands::Command;
 use crate::commands::expiry::Time;
 use crate::commands::strings::{SetOptions, step};
 use crate::extra_time::KEY_BYTES;
-use crate::layout;
-use crate::limits::{KEYS_MAX, LARGE_TXN_BYTES_MAX};
+use crate::limits::{KEYS_MAX, LARGE_TXN_BYTES_MAX, TXN_KEYS_MAX};
+use crate::reader::{self, Reader};
 use crate::resp::Reply;
 use crate::user::User;
 use crate::view::Expiry;
+use crate::{dates, layout};
 
 /// Makes the reply of a command from the results of its operations.
 type Decoder = fn(Vec<TxnResult>) -> Reply;
@@ -31,6 +32,8 @@ pub(super) struct Plan {
     ttls: BTreeMap<Vec<u8>, Duration>,
     /// For each command, the number of its operations and their decoder.
     decoders: Vec<(usize, Decoder)>,
+    /// The time since 1970 from which the times to live count.
+    now_ms: i64,
 }
 
 impl Plan {
@@ -40,8 +43,8 @@ impl Plan {
         if job.watched.is_some() || is_too_large {
             return None;
         }
-        let now_ms = SystemTime::UNIX_EPOCH.elapsed().ok()?.as_millis().try_into().ok()?;
-        let mut plan = Plan::default();
+        let now_ms = dates::now_ms();
+        let mut plan = Plan { now_ms, ..Plan::default() };
         for command in job.commands() {
             let before = plan.ops.len();
             let decoder = plan.add(command, &|name| user.key(job.database, name), now_ms)?;
@@ -55,28 +58,51 @@ impl Plan {
     }
 
     /// Returns `None` if nothing has happened, and a round must run the job.
-    pub(super) async fn run(mut self, user: &User, job: &Job) -> Option<Verdict> {
-        // The plan and its encoding are two more copies of the commands.
+    pub(super) async fn run(self, user: &User, job: &Job) -> Option<Verdict> {
+        // The plan, its transaction and the encoding of that are three more copies of the commands.
         let mut memory = user.gateway.budget.reserve();
         let bytes = job.commands().map(Command::bytes).sum::<usize>() + self.ops.len() * KEY_BYTES;
-        memory.resize(2 * bytes).ok()?;
+        memory.resize(3 * bytes).ok()?;
         job.allow_extra_time(bytes);
-        if !job.begin_commit() {
-            return Some(Verdict::Failed(Abort::timeout()));
-        }
-        let to_abort = |error: client::Error| {
-            // A round may do without a large transaction, because it compares versions instead of returning values.
-            if error.is_old_release() { Abort::Refused(error.message) } else { user.on_error(error) }
-        };
-        let sent = client::resolve_writes(job.retry_time(user), self.send(user, job.requests() == 1));
-        match sent.await.map_err(to_abort) {
+        match self.execute(user, job).await {
             Ok(results) => Some(Verdict::Done(self.replies(job, results), job.database)),
-            Err(Abort::Refused(_)) => {
+            Err(Abort::Refused(_) | Abort::Conflict) => {
                 job.undo_commit();
                 None
             }
             Err(abort) => Some(Verdict::Failed(abort)),
         }
+    }
+
+    /// Fails with a conflict if a key may be overdue.
+    async fn execute(&self, user: &User, job: &Job) -> Result<Vec<TxnResult>, Abort> {
+        if let ([TxnOp::Get { key }], true) = (&self.ops[..], self.ttls.is_empty()) {
+            return Ok(vec![get(user, key).await?]);
+        }
+        let observed = self.observed_keys();
+        // Guards need a usual transaction.
+        if 2 * self.ops.len() <= TXN_KEYS_MAX || observed.is_empty() {
+            match self.send(user, job, &observed).await {
+                // A single delete also works on a full disk, and for a value that is too large for a usual transaction.
+                Err(Abort::Refused(_)) if matches!(self.ops[..], [TxnOp::Delete { .. }]) => {
+                    job.undo_commit();
+                }
+                result => return result,
+            }
+        }
+        if !Box::pin(reader::find_overdue(user, &observed)).await?.is_empty() {
+            return Err(Abort::Conflict);
+        }
+        Box::pin(self.send(user, job, &[])).await
+    }
+
+    /// The keys on whose earlier state a reply depends.
+    fn observed_keys(&self) -> Vec<Vec<u8>> {
+        let keys = self.ops.iter().filter_map(|op| match op {
+            TxnOp::Get { key } | TxnOp::Delete { key } | TxnOp::Incr { key, .. } => Some(key),
+            _ => None,
+        });
+        BTreeSet::from_iter(keys).into_iter().cloned().collect()
     }
 
     fn add(&mut self, command: &Command, key: &dyn Fn(&[u8]) -> Vec<u8>, now_ms: i64) -> Option<Decoder> {
@@ -140,29 +166,52 @@ impl Plan {
         Some(value)
     }
 
-    async fn send(&mut self, user: &User, may_be_large: bool) -> Result<Vec<TxnResult>, client::Error> {
-        let client = &user.client;
-        let written = |written: client::Written| TxnResult::Written { length: written.length };
-        let result = match (&self.ops[..], self.ttls.values().next()) {
-            ([TxnOp::Get { key }], None) => TxnResult::Value(
-                client.get(key, user.consistency).await?.map(|found| (found.value, found.version)),
-            ),
-            // A single `EXPIRE` needs to know only whether the key exists.
-            ([TxnOp::Get { key }], Some(ttl)) => {
-                TxnResult::Value(client.expire(key, *ttl).await?.then(Default::default))
-            }
-            ([TxnOp::Put { key, value }], None) => written(client.put(key, value).await?),
-            ([TxnOp::Put { key, value }], Some(ttl)) => written(client.put_for(key, value, *ttl).await?),
-            ([TxnOp::Delete { key }], _) => TxnResult::Deleted { existed: client.delete(key).await? },
-            ([TxnOp::Incr { key, by }], _) => TxnResult::Number { value: client.incr(key, *by).await?.value },
-            _ => {
-                let expiries: Vec<_> =
-                    self.ttls.iter().map(|(key, ttl)| KeyExpiry::new(key, Some(*ttl))).collect();
-                let txn = Txn { then: std::mem::take(&mut self.ops), ..Txn::default() };
-                return Ok(Box::pin(user.transact(expiries, txn, may_be_large)).await?.results);
-            }
+    /// Commits the plan unless one of the `guarded` keys is overdue.
+    async fn send(&self, user: &User, job: &Job, guarded: &[Vec<u8>]) -> Result<Vec<TxnResult>, Abort> {
+        if !job.begin_commit() {
+            return Err(Abort::timeout());
+        }
+        let sent = async {
+            let client = &user.client;
+            let result = match (&self.ops[..], self.ttls.is_empty() && guarded.is_empty()) {
+                ([TxnOp::Put { key, value }], true) => {
+                    TxnResult::Written { length: client.put(key, value).await?.length }
+                }
+                ([TxnOp::Delete { key }], true) => TxnResult::Deleted { existed: client.delete(key).await? },
+                _ => return Box::pin(self.transact(user, guarded, job.requests() == 1)).await,
+            };
+            Ok(Some(vec![result]))
         };
-        Ok(vec![result])
+        let results = client::resolve_writes(job.retry_time(user), sent).await;
+        results.map_err(|error| user.on_error(error))?.ok_or(Abort::Conflict)
+    }
+
+    /// Returns `None` if a guard has failed. The operations on date records come last, so no decoder gets their results.
+    async fn transact(
+        &self,
+        user: &User,
+        guarded: &[Vec<u8>],
+        may_be_large: bool,
+    ) -> Result<Option<Vec<TxnResult>>, client::Error> {
+        let dates = &user.dates;
+        let mut ops = self.ops.clone();
+        if !guarded.is_empty() && dates.are_in_use() {
+            for op in &self.ops {
+                if let TxnOp::Delete { key } = op {
+                    ops.push(TxnOp::Delete { key: dates.record_key(key) });
+                }
+            }
+        }
+        let mut expiries = Vec::new();
+        for (key, ttl) in &self.ttls {
+            let (put, expiry) = dates.write(key, self.now_ms, *ttl);
+            ops.push(put);
+            expiries.extend([KeyExpiry::new(key, Some(*ttl)), expiry]);
+        }
+        let guards = guarded.iter().map(|key| dates.guard(key)).collect();
+        let reply =
+            user.transact(guards, expiries, Txn { then: ops, ..Txn::default() }, may_be_large).await?;
+        Ok(reply.held.then_some(reply.results))
     }
 
     fn replies(&self, job: &Job, results: Vec<TxnResult>) -> Vec<Reply> {
@@ -176,6 +225,13 @@ impl Plan {
         };
         job.units.iter().map(reply).collect()
     }
+}
+
+async fn get(user: &User, key: &[u8]) -> Result<TxnResult, Abort> {
+    let keys = [key];
+    let mut part = Reader::new(user, &keys).with_dates().next().await?.expect("there is a key to read");
+    let state = part.states.remove(0).filter(|_| !part.is_overdue(0));
+    Ok(TxnResult::Value(state.map(|state| (state.value, state.version))))
 }
 
 fn value(mut results: Vec<TxnResult>) -> Reply {

@@ -312,7 +312,10 @@ impl Evictor {
 }
 
 async fn evict(user: &User, victim: &Victim) -> Result<(), Error> {
-    let delete = Transaction::new().when_version(&victim.key, victim.version).delete(&victim.key);
+    let mut delete = Transaction::new().when_version(&victim.key, victim.version).delete(&victim.key);
+    if victim.expires() {
+        delete = delete.delete(user.dates.record_key(&victim.key));
+    }
     if !user.client.transact(delete).await?.held {
         return Ok(());
     }

@@ -8,6 +8,7 @@ use std::mem;
 use std::time::Duration;
 
 use client::{Cursors, Error, KeyState, Pair, ScanOptions};
+use redis_layout::date;
 use redis_layout::head::Head;
 use redis_layout::keys::{Id, PageKey};
 use tokio::time::Instant;
@@ -33,7 +34,7 @@ pub(super) struct Victim {
     pub(super) version: u64,
     /// The id of a collection's pages.
     pub(super) pages: Option<Id>,
-    /// Its size with those pages.
+    /// Its size with those pages and its date record.
     pub(super) volume: Volume,
     shard: u16,
     rank: Rank,
@@ -57,6 +58,10 @@ impl Victim {
                 Rank::Expires(at) => state.ttl.is_some_and(|ttl| Instant::now() + ttl < at + DEADLINE_ERROR),
                 Rank::Permanent { .. } => true,
             }
+    }
+
+    pub(super) fn expires(&self) -> bool {
+        matches!(self.rank, Rank::Expires(_))
     }
 
     fn memory(&self) -> usize {
@@ -151,8 +156,11 @@ impl Survey {
         let routing = user.client.routing().await;
         let now = Instant::now();
         for pair in pairs {
-            if let Some(page) = PageKey::of_collection(&pair.key) {
-                self.add_page(page, pair.key.len() + pair.value.len());
+            let bytes = pair.key.len() + pair.value.len();
+            if let Some(owner) = date::owner(&pair.key) {
+                self.add_part(owner, bytes, Victim::expires);
+            } else if let Some(page) = PageKey::of_collection(&pair.key) {
+                self.add_part(page.head, bytes, |victim| victim.pages == Some(page.id));
             } else if is_evictable(user, &pair.key)
                 && let Some(place) = routing.locate(&pair.key)
                 && self.scope.groups.as_ref().is_none_or(|groups| groups.contains(&place.group))
@@ -192,10 +200,10 @@ impl Survey {
         self.victims.push(victim);
     }
 
-    /// The victims are in the order of their keys, and a page comes after its head.
-    fn add_page(&mut self, page: PageKey<'_>, bytes: usize) {
-        if let Ok(index) = self.victims.binary_search_by(|victim| victim.key[..].cmp(page.head))
-            && self.victims[index].pages == Some(page.id)
+    /// Counts a page or a date record. The victims are in the order of their keys, and a part comes after its owner.
+    fn add_part(&mut self, owner: &[u8], bytes: usize, is_used: impl Fn(&Victim) -> bool) {
+        if let Ok(index) = self.victims.binary_search_by(|victim| victim.key[..].cmp(owner))
+            && is_used(&self.victims[index])
         {
             self.victims[index].volume.add(Volume { keys: 1, bytes });
             self.scanned.add(Volume { keys: 1, bytes });

@@ -3,6 +3,7 @@
 //! A seed fixes the faults and the commands. It doesn't replay a run exactly, because scripts run on real threads.
 
 mod costs;
+mod dates;
 mod faults;
 mod full;
 mod pauses;

@@ -1,8 +1,9 @@
-//! Deletes the pages of collections that no longer exist, and redelivers the elements of abandoned receipts.
+//! Deletes the pages of collections that no longer exist and cancelled date `records`, and redelivers the elements of abandoned receipts.
 //!
 //! This module decides when a `pass` runs: after each interval, less often in a large root, and at once on [`Demand`].
 
 mod pass;
+mod records;
 
 use std::mem;
 use std::sync::{Arc, Weak};

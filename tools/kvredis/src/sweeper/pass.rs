@@ -10,10 +10,12 @@ use std::time::Duration;
 
 use client::{Consistency, Cursors, Error, ErrorKind, KeyState, Pair, ScanOptions, Transaction};
 use futures_util::future::join_all;
+use redis_layout::date;
 use redis_layout::keys::{Format, Id, PageKey, page_key};
 use redis_layout::stage::{self, FIRST_MARKER, State};
 use tokio::time::{Instant, sleep};
 
+use super::records::{self, Records};
 use crate::census::Census;
 use crate::collection::Collection;
 use crate::layout;
@@ -50,6 +52,7 @@ pub(super) struct Pass {
     pub(super) census: Census,
     pub(super) has_deleted: bool,
     after: Option<Vec<u8>>,
+    records: Records,
 }
 
 /// Consecutive pages of one collection.
@@ -66,7 +69,9 @@ impl Pass {
         let mut scan = user.client.scan(prefix.as_bytes(), keys_after(self.after.clone(), user)).with_ttls();
         let Some(pairs) = self.paced(scan.next_page()).await? else { return Ok(false) };
         fn owner(pair: &Pair) -> Option<(&[u8], Id)> {
-            PageKey::of_collection(&pair.key).map(|page| (page.head, page.id))
+            PageKey::of_collection(&pair.key)
+                .filter(|page| page.id != Id::LAST)
+                .map(|page| (page.head, page.id))
         }
         let runs = pairs.chunk_by(|a, b| owner(a) == owner(b));
         let runs = Vec::from_iter(
@@ -85,20 +90,40 @@ impl Pass {
             after = after.max(Some(page_key(head, id, FIRST_MARKER - 1)));
             self.census.cost += pages.len() + KEYS_PER_HEAD;
         }
+        let mut cancelled = Vec::new();
         for Pair { key, .. } in pairs.iter().filter(|pair| owner(pair).is_none()) {
             self.census.cost += 1;
+            let ttl = scan.take_ttl(key);
+            if self.records.is_suspect(key, ttl) {
+                cancelled.push(&key[..]);
+            }
+            if date::owner(key).is_some() {
+                continue;
+            }
             if PageKey::parse(key).is_some() {
                 suspects.receipts.entry(key.clone()).or_insert_with(Instant::now);
             } else if let Some((database, _)) = layout::parse_key(&user.root, key) {
                 let counts = &mut self.census.databases[usize::from(database)];
-                let ttl = scan.take_ttl(key);
                 counts.keys += 1;
                 counts.expiring += u64::from(ttl.is_some());
                 counts.ttl_ms = counts.ttl_ms.saturating_add(ttl.map_or(0, |ttl| ttl.as_millis() as u64));
             }
         }
         self.after = after;
+        self.delete_records(user, &cancelled).await?;
         Ok(!scan.cursors().end)
+    }
+
+    async fn delete_records(&mut self, user: &User, suspects: &[&[u8]]) -> Result<(), Error> {
+        for chunk in suspects.chunks(DELETES_MAX) {
+            let deletes = chunk.iter().map(|record| records::delete_if_cancelled(user, record));
+            for deleted in self.paced(join_all(deletes)).await {
+                if deleted? {
+                    self.count_deletes(user, 0);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Returns the runs that are garbage, and the others.

@@ -2,7 +2,7 @@
 //!
 //! With `--split-large-writes`, the strings that don't fit into it follow in further transactions.
 
-use client::{Condition, ErrorKind, KeyExpiry, Transaction, TxnError};
+use client::{Condition, ErrorKind, KeyExpiry, NumberCompare, Transaction, TxnError};
 
 use super::changes::{Change, Expiry, Value};
 use super::fetch::Source;
@@ -32,7 +32,11 @@ impl Commit<'_> {
         if !view.has_changes() && is_one_moment(view).await? {
             return Ok(());
         }
-        match Draft::of(view, &placed, false).send(view, !is_merged).await {
+        let mut result = Draft::of(view, &placed, Form::Whole).send(view, !is_merged).await;
+        if !is_merged && result.as_ref().is_err_and(|abort| may_succeed_without_dates(view, abort)) {
+            result = Box::pin(Draft::of(view, &placed, Form::WithoutDates).send(view, true)).await;
+        }
+        match result {
             Err(abort)
                 if abort == Abort::commit_too_large()
                     && view.user.gateway.splits_large_writes
@@ -62,6 +66,17 @@ impl Commit<'_> {
     }
 }
 
+/// Date records must not lower the limits of a command, or keep a client from freeing a full store with `EXPIRE`.
+fn may_succeed_without_dates(view: &View, abort: &Abort) -> bool {
+    let changes = || view.changes.by_key.values();
+    let puts_date = changes().any(|change| matches!(change, Change::Put(_, Expiry::In(_))));
+    let adds_date = changes().any(|change| matches!(change, Change::Expire(Expiry::In(_))));
+    if *abort == Abort::commit_too_large() || abort.needs_upgrade() {
+        return puts_date || adds_date || view.fetched.values().any(|fetched| fetched.date.is_some());
+    }
+    abort.is_store_full() && if puts_date { view.is_frugal() } else { adds_date }
+}
+
 /// Whether a change replaces a value with a string, whatever the key was before.
 fn is_overwrite(view: &View, key: &[u8], change: &Change) -> bool {
     matches!(change, Change::Put(Value::Stored(_), Expiry::Never | Expiry::In(_)))
@@ -73,11 +88,11 @@ async fn send_split(view: &View, placed: &Placed) -> Result<(), Abort> {
     let overwrites = view.changes.by_key.iter().filter(|(key, change)| is_overwrite(view, key, change));
     let mut overwrites = Vec::from_iter(overwrites).into_iter().peekable();
     let mut has_begun = false;
-    let mut draft = Draft::of(view, placed, true);
+    let mut draft = Draft::of(view, placed, Form::Split);
     loop {
         let mut bytes = 0;
         for (key, change) in overwrites.by_ref().take(TXN_KEYS_MAX) {
-            draft = draft.write(key, change);
+            draft = draft.write(key, change).write_date(view, key, change);
             bytes += key.len() + change.size();
             if bytes >= BATCH_BYTES_MAX {
                 break;
@@ -114,7 +129,8 @@ async fn is_one_moment(view: &View) -> Result<bool, Abort> {
     while let Some(part) = reader.next().await? {
         for (at, (state, first)) in part.states.iter().zip(&mut earlier).enumerate() {
             let second = Stamp::of(state.as_ref());
-            if first.exists() != state.is_some()
+            if (first.exists() || first.is_overdue()) != state.is_some()
+                || (first.is_overdue() && first.stamp != second)
                 || (first.observed.value && first.stamp.version != second.version)
                 || (first.observed.deadline && first.stamp.deadline != second.deadline)
             {
@@ -138,22 +154,38 @@ fn is_steady(first: &Fetched, later_revision: Option<u64>) -> bool {
     }
 }
 
+/// The writes that a transaction has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Whole,
+    /// Its keys then expire only by their times to live.
+    WithoutDates,
+    /// It lacks the overwrites.
+    Split,
+}
+
 #[derive(Default)]
 struct Draft {
+    guards: Vec<NumberCompare>,
     transaction: Transaction,
     expiries: Vec<KeyExpiry>,
 }
 
 impl Draft {
-    fn of(view: &View, placed: &Placed, is_split: bool) -> Draft {
+    fn of(view: &View, placed: &Placed, form: Form) -> Draft {
         let mut draft = Draft::default();
         for (key, fetched) in view.observed() {
             draft = draft.compare(key, fetched);
+            if fetched.is_predicted() && fetched.exists() {
+                draft.guards.push(view.user.dates.guard(key));
+            }
         }
         for (key, change) in &view.changes.by_key {
-            if !(is_split && is_overwrite(view, key, change)) {
-                draft = draft.write(key, change);
-            }
+            draft = match form {
+                Form::Split if is_overwrite(view, key, change) => draft,
+                Form::Whole | Form::Split => draft.write(key, change).write_date(view, key, change),
+                Form::WithoutDates => draft.write(key, change),
+            };
         }
         for (key, value) in placed.heads.iter().chain(&placed.pages) {
             draft.transaction = draft.transaction.put(key, value);
@@ -173,9 +205,12 @@ impl Draft {
     }
 
     async fn send(self, view: &View, may_be_large: bool) -> Result<(), Abort> {
-        match view.user.transact(self.expiries, self.transaction.into(), may_be_large).await {
+        let has_guards = !self.guards.is_empty();
+        match view.user.transact(self.guards, self.expiries, self.transaction.into(), may_be_large).await {
             Ok(reply) if reply.held => Ok(()),
             Ok(_) => Err(Abort::Conflict),
+            // The next round predicts nothing, so it may use a large transaction.
+            Err(error) if is_too_large(&error) && has_guards => Err(Abort::Conflict),
             Err(error) if is_too_large(&error) => Err(Abort::commit_too_large()),
             Err(error) => Err(view.on_write_error(error)),
         }
@@ -184,10 +219,12 @@ impl Draft {
     fn compare(mut self, key: &[u8], fetched: &Fetched) -> Draft {
         self.transaction = match fetched.compared_value() {
             Some(value) if !seeded::is_on(Bug::PresenceCompared) => self.transaction.when_value(key, value),
-            None if fetched.observed.value => self.transaction.when_version(key, fetched.stamp.version),
+            None if fetched.observed.value || fetched.is_overdue() => {
+                self.transaction.when_version(key, fetched.stamp.version)
+            }
             _ => self.transaction.when(key, Condition::Present(fetched.exists())),
         };
-        if fetched.observed.deadline {
+        if fetched.observed.deadline || fetched.is_overdue() {
             self.expiries.push(KeyExpiry::when_deadline(key, fetched.stamp.deadline));
         }
         self
@@ -206,6 +243,23 @@ impl Draft {
             Change::Put(_, expiry) | Change::Expire(expiry) => {
                 self.expiries.push(KeyExpiry::new(key, expiry.duration()))
             }
+        }
+        self
+    }
+
+    /// A record that the view doesn't know is cancelled by the change, and left to the sweeper.
+    fn write_date(mut self, view: &View, key: &[u8], change: &Change) -> Draft {
+        let dates = &view.user.dates;
+        let expiry = match change {
+            Change::Put(_, expiry) | Change::Expire(expiry) => *expiry,
+            Change::Delete => Expiry::Never,
+        };
+        if let Some(ttl) = expiry.duration() {
+            let (put, expiry) = dates.write(key, view.now_ms(), ttl);
+            self.transaction = self.transaction.run(put);
+            self.expiries.push(expiry);
+        } else if expiry == Expiry::Never && view.fetched.get(key).is_some_and(|it| it.date.is_some()) {
+            self.transaction = self.transaction.delete(dates.record_key(key));
         }
         self
     }

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::{Value, View};
 use crate::abort::Abort;
+use crate::dates;
 use crate::limits::KEYS_MAX;
 use crate::predictor::Prediction;
 use crate::reader::Reader;
@@ -37,12 +38,15 @@ impl Stamp {
         state.map(|state| Stamp { version: state.version, deadline: state.deadline }).unwrap_or_default()
     }
 
+    /// An overdue key gets the stamp of an absent one.
     pub(crate) async fn read<K: AsRef<[u8]> + Sync>(user: &User, keys: &[K]) -> Result<Vec<Stamp>, Abort> {
-        let mut reader = Reader::new(user, keys);
+        let mut reader = Reader::new(user, keys).with_dates();
         reader.wants_values = false;
         let mut stamps = Vec::with_capacity(keys.len());
         while let Some(part) = reader.next().await? {
-            stamps.extend(part.states.iter().map(|state| Stamp::of(state.as_ref())));
+            let states = part.states.iter().enumerate();
+            stamps
+                .extend(states.map(|(at, state)| Stamp::of(state.as_ref().filter(|_| !part.is_overdue(at)))));
         }
         Ok(stamps)
     }
@@ -52,6 +56,9 @@ pub(super) struct Fetched {
     pub(super) content: Content,
     /// The time to live, and when the gateway received it.
     pub(super) ttl: Option<(Duration, Instant)>,
+    /// The date at which it expires, in ms since 1970, if a record has it.
+    pub(super) date: Option<i64>,
+    /// That in the store, even if the key is overdue.
     pub(super) stamp: Stamp,
     pub(super) source: Source,
     pub(super) observed: Observed,
@@ -68,6 +75,8 @@ pub(super) enum Source {
 
 pub(super) enum Content {
     Absent,
+    /// The store still has the key, but its date has passed.
+    Overdue,
     /// The key exists, but its value wasn't fetched.
     Skipped,
     Present(Value),
@@ -82,7 +91,16 @@ pub(super) struct Observed {
 
 impl Fetched {
     pub(super) fn exists(&self) -> bool {
-        !matches!(self.content, Content::Absent)
+        !matches!(self.content, Content::Absent | Content::Overdue)
+    }
+
+    pub(super) fn is_overdue(&self) -> bool {
+        matches!(self.content, Content::Overdue)
+    }
+
+    /// The stamp that `WATCH` compares.
+    pub(super) fn visible_stamp(&self) -> Stamp {
+        if self.is_overdue() { Stamp::default() } else { self.stamp }
     }
 
     pub(super) fn is_predicted(&self) -> bool {
@@ -96,11 +114,11 @@ impl Fetched {
     }
 
     /// Whether a later read agrees. For a predicted key, it must include the value.
-    pub(super) fn matches(&self, state: Option<&KeyState>) -> bool {
+    pub(super) fn matches(&self, state: Option<&KeyState>, is_overdue: bool) -> bool {
         match &self.source {
             Source::Read { .. } => self.stamp == Stamp::of(state),
             Source::Predicted(prediction) => {
-                prediction.value.as_deref() == state.map(|state| &state.value[..])
+                !is_overdue && prediction.value.as_deref() == state.map(|state| &state.value[..])
             }
         }
     }
@@ -153,16 +171,17 @@ impl View {
         self.fetches += 1;
         let user = self.user.clone();
         let is_first = self.fetched.is_empty();
-        let mut reader = Reader::new(&user, &keys).with(self.consistency());
+        let mut reader = Reader::new(&user, &keys).with(self.consistency()).with_dates();
         loop {
             reader.wants_values = reader.unread() > guesses || self.fetched_bytes < guessed_bytes_max;
-            let Some(part) = reader.next().await? else { break };
+            let Some(mut part) = reader.next().await? else { break };
             self.is_time_outdated |= self.time.is_some() && part.states.iter().any(Option::is_some);
-            for (at, (key, state)) in part.keys.iter().zip(part.states).enumerate() {
+            for (at, (key, state)) in part.keys.iter().zip(std::mem::take(&mut part.states)).enumerate() {
                 if (part.has_values || state.is_none()) && PageKey::of_collection(key).is_none() {
-                    self.teach_read(key, state.as_ref().map(|state| &state.value[..]));
+                    let visible = state.as_ref().filter(|_| !part.is_overdue(at));
+                    self.teach_read(key, visible.map(|state| &state.value[..]));
                 }
-                self.store(key, state, part.revisions.get(at).copied(), part.has_values)?;
+                self.store(key, state, part.date(at), part.revisions.get(at).copied(), part.has_values)?;
             }
             self.check_size()?;
         }
@@ -173,7 +192,7 @@ impl View {
     fn assume_absent(&mut self, keys: Vec<Vec<u8>>) -> Result<(), Abort> {
         self.is_atomic = false;
         for key in keys {
-            self.store(&key, None, None, true)?;
+            self.store(&key, None, None, None, true)?;
             self.assumed.push(key);
         }
         self.check_size()
@@ -197,12 +216,19 @@ impl View {
         &mut self,
         key: &[u8],
         state: Option<KeyState>,
+        date: Option<i64>,
         revision: Option<u64>,
         has_value: bool,
     ) -> Result<(), Abort> {
-        let is_same = self.fetched.get(key).is_none_or(|earlier| earlier.matches(state.as_ref()));
+        // A key that the commands have seen doesn't expire within their round.
+        let is_overdue = dates::has_passed(date) && self.fetched.get(key).is_none_or(Fetched::is_predicted);
+        let is_same = self.fetched.get(key).is_none_or(|earlier| earlier.matches(state.as_ref(), is_overdue));
         let stamp = Stamp::of(state.as_ref());
-        let mut ttl = state.as_ref().and_then(|state| state.ttl).map(|ttl| (ttl, Instant::now()));
+        let mut ttl = state
+            .as_ref()
+            .and_then(|state| state.ttl)
+            .filter(|_| !is_overdue)
+            .map(|ttl| (ttl, Instant::now()));
         let value = state.map(|state| Bytes::from(state.value));
         if PageKey::of_collection(key).is_some() {
             if has_value {
@@ -221,12 +247,13 @@ impl View {
         self.fetched_bytes += value.as_ref().map_or(0, Bytes::len);
         let content = match value {
             None => Content::Absent,
+            Some(_) if is_overdue => Content::Overdue,
             Some(value) if has_value => Content::Present(Value::Stored(value)),
             Some(_) => Content::Skipped,
         };
         self.fetched.insert(
             key.to_vec(),
-            Fetched { content, ttl, stamp, source: Source::Read { revision }, observed },
+            Fetched { content, ttl, date, stamp, source: Source::Read { revision }, observed },
         );
         Ok(())
     }

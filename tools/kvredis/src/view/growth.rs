@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use client::GroupId;
+use redis_layout::date;
 use redis_layout::keys::page_key;
 
-use super::changes::{Change, Value};
+use super::changes::{Change, Expiry, Value};
 use super::{View, pages};
 use crate::abort::Abort;
 use crate::collection::Collection;
@@ -69,6 +70,13 @@ impl View {
                 Change::Expire(_) => continue,
             }
             keys.push(key);
+        }
+        let dated =
+            self.changes.by_key.iter().filter(|(_, change)| matches!(change, Change::Put(_, Expiry::In(_))));
+        let records = Vec::from_iter(dated.map(|(key, _)| self.user.dates.record_key(key)));
+        for record in &records {
+            after.add(pair(record, &date::encode(self.now_ms())));
+            keys.push(record);
         }
         let mut reader = Reader::new(&self.user, &keys);
         while let Some(part) = reader.next().await? {

@@ -230,7 +230,7 @@ impl View {
                 let fetched = self.observe(key).map_err(|_| missing())?;
                 fetched.observed.value = true;
                 match &fetched.content {
-                    Content::Absent => Ok(None),
+                    Content::Absent | Content::Overdue => Ok(None),
                     Content::Skipped => Err(missing()),
                     Content::Present(value) => Ok(Some(value.clone())),
                 }
@@ -242,12 +242,14 @@ impl View {
     pub(crate) fn ttl_ms(&mut self, key: &[u8]) -> Result<Option<i64>, Stop> {
         let ttl = match self.changes.expiry(key) {
             Expiry::Keep => {
+                let now_ms = self.now_ms();
                 let fetched = self.observe(key)?;
                 if fetched.is_predicted() && fetched.exists() {
                     return Err(Stop::Missing(key.to_vec()));
                 }
                 fetched.observed.deadline = true;
-                fetched.ttl.map(|(ttl, _)| ttl)
+                let until_date = fetched.date.and_then(|date| Expiry::In(date - now_ms).duration());
+                fetched.ttl.map(|(ttl, _)| ttl.min(until_date.unwrap_or(ttl)))
             }
             expiry => expiry.duration(),
         };
@@ -256,18 +258,26 @@ impl View {
 
     /// The same, but counted from [`View::now_ms`]. A throttled read may arrive seconds after that.
     pub(crate) fn ms_until_deadline(&mut self, key: &[u8]) -> Result<Option<i64>, Stop> {
-        let delay = match (self.changes.expiry(key), self.fetched.get(key).and_then(|fetched| fetched.ttl)) {
-            (Expiry::Keep, Some((_, received))) => received.saturating_duration_since(self.now_taken),
-            _ => Duration::ZERO,
-        };
-        Ok(self.ttl_ms(key)?.map(|ttl_ms| ttl_ms + i64::try_from(delay.as_millis()).unwrap_or(0)))
+        let Some(ttl_ms) = self.ttl_ms(key)? else { return Ok(None) };
+        Ok(Some(match self.fetched.get(key).filter(|_| self.changes.expiry(key) == Expiry::Keep) {
+            Some(Fetched { date: Some(date), .. }) => (date - self.now_ms()).max(1),
+            Some(Fetched { ttl: Some((_, received)), .. }) => {
+                ttl_ms
+                    + i64::try_from(received.saturating_duration_since(self.now_taken).as_millis())
+                        .unwrap_or(0)
+            }
+            _ => ttl_ms,
+        }))
     }
 
     /// Whether the view shows that one of the keys has changed since it had its stamp. The time depends only on the size of
     /// the view, because a connection that watches many keys asks after each command.
     pub(crate) fn shows_change(&self, stamps: &BTreeMap<Vec<u8>, Stamp>) -> bool {
         self.changes.by_key.keys().any(|key| stamps.contains_key(key))
-            || self.fetched.iter().any(|(key, now)| stamps.get(key).is_some_and(|stamp| *stamp != now.stamp))
+            || self
+                .fetched
+                .iter()
+                .any(|(key, now)| stamps.get(key).is_some_and(|stamp| *stamp != now.visible_stamp()))
     }
 
     /// Makes the round depend on the stamp of a fetched key.
@@ -477,7 +487,13 @@ impl View {
     fn put_value(&mut self, key: Vec<u8>, value: Value, expiry: Expiry) -> Result<(), Abort> {
         let change = match expiry {
             Expiry::In(..=0) => Change::Delete,
-            Expiry::Keep => Change::Put(value, self.changes.expiry(&key)),
+            Expiry::Keep => match self.changes.expiry(&key) {
+                // The write creates the key anew.
+                Expiry::Keep if self.fetched.get(&key).is_some_and(Fetched::is_overdue) => {
+                    Change::Put(value, Expiry::Never)
+                }
+                earlier => Change::Put(value, earlier),
+            },
             expiry => Change::Put(value, expiry),
         };
         self.change(key, change)

@@ -56,6 +56,7 @@ impl View {
                     .map(Value::Stored)
                     .map_or(Content::Absent, Content::Present),
                 ttl: None,
+                date: None,
                 stamp: Stamp::default(),
                 source: Source::Predicted(prediction),
                 observed: Observed::default(),
@@ -128,14 +129,14 @@ impl View {
 
     /// Reads fetched keys again, and fails with a conflict if one differs.
     async fn confirm(&mut self, keys: Vec<Vec<u8>>) -> Result<(), Abort> {
-        let mut reader = Reader::new(&self.user, &keys);
+        let mut reader = Reader::new(&self.user, &keys).with_dates();
         reader.wants_values = keys.iter().any(|key| self.fetched[key].is_predicted());
         // A wrong path may lead to a key that the user may not read.
         let to_conflict = |abort| if let Abort::Refused(_) = abort { Abort::Conflict } else { abort };
         while let Some(part) = reader.next().await.map_err(to_conflict)? {
             for (at, (key, state)) in part.keys.iter().zip(&part.states).enumerate() {
                 let fetched = self.fetched.get_mut(key).expect("only fetched keys are confirmed");
-                if !fetched.matches(state.as_ref()) {
+                if !fetched.matches(state.as_ref(), part.is_overdue(at)) {
                     return Err(Abort::Conflict);
                 }
                 fetched.stamp = Stamp::of(state.as_ref());

@@ -1,8 +1,8 @@
 //! `backup restore --prefix` and `--exact`: copies keys from a backup into a running cluster, with ordinary writes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bulk::collections::Collections;
 use bulk::pipeline::{Event, Pipeline, Size};
@@ -56,18 +56,25 @@ pub(super) async fn restore(
 ) -> Result<(), Failure> {
     let exact: BTreeSet<&[u8]> = selection.exact.iter().map(|key| &key.0[..]).collect();
     let is_selected = |key: &[u8]| {
-        // The pages of a Redis collection go with its key.
-        let key = PageKey::of_collection(key).map_or(key, |page| page.head);
+        // The pages and the date of a Redis key go with that key.
+        let key = PageKey::of_collection(key)
+            .map(|page| page.head)
+            .or(redis_layout::date::owner(key))
+            .unwrap_or(key);
         exact.contains(key) || selection.prefix.iter().any(|prefix| key.starts_with(&prefix.0))
     };
     let mut distant_heads = Vec::new();
+    let mut dates = RedisDates::default();
     let mut unmatched = selection.prefix.clone();
     let mut count = 0;
     let mut missing = exact.clone();
     let counted = check(path, |part| {
         for entry in part.entries.iter().filter(|entry| is_selected(&entry.key)) {
+            if dates.take(entry) {
+                continue;
+            }
             count += 1;
-            distant_heads.extend(is_distant_head(entry).then(|| record_of(entry.clone())));
+            distant_heads.extend(is_distant_head(entry).then(|| entry.clone()));
             missing.remove(&entry.key[..]);
             unmatched.retain(|prefix| !entry.key.starts_with(&prefix.0));
         }
@@ -89,11 +96,13 @@ pub(super) async fn restore(
         context.tally.begin(Work::Restoring);
         let mut collections = Collections::default();
         collections.write_to(context.client_options()?);
-        for head in &distant_heads {
-            collections.take(head).await?;
+        distant_heads.retain_mut(|head| dates.apply(head));
+        for head in distant_heads {
+            collections.take(&record_of(head)).await?;
         }
         while let Some((mut part, _)) = source.next_part().await? {
-            part.entries.retain(|entry| is_selected(&entry.key) && !is_distant_head(entry));
+            part.entries
+                .retain_mut(|entry| is_selected(&entry.key) && !is_distant_head(entry) && dates.apply(entry));
             let bytes: usize = part.entries.iter().map(SnapshotEntry::bytes).sum();
             let others = write_collections(&mut collections, part.entries, &context.tally).await?;
             write_all(&mut pipeline, &client, others, &context.tally).await?;
@@ -108,6 +117,35 @@ pub(super) async fn restore(
     let Some(prefix) = unmatched.first() else { return Ok(()) };
     let text = format!("{} has no key with the prefix {}", name(path), quoted(&prefix.0));
     Err(Failure::new(Exit::NotFound, "NOT_FOUND", text))
+}
+
+/// The dates at which Redis keys expire, by their keys. A record counts only if its key has the same time to live.
+#[derive(Default)]
+struct RedisDates(BTreeMap<Vec<u8>, (Option<u64>, i64)>);
+
+impl RedisDates {
+    /// Returns whether the entry is a date record.
+    fn take(&mut self, entry: &SnapshotEntry) -> bool {
+        let Some(owner) = redis_layout::date::owner(&entry.key) else { return false };
+        self.0.extend(
+            redis_layout::date::decode(&entry.value).map(|date| (owner.to_vec(), (entry.ttl_ms, date))),
+        );
+        true
+    }
+
+    /// Makes a key expire at its date. Returns `false` if that has passed, and for a record, which single writes can't
+    /// bind to its key.
+    fn apply(&self, entry: &mut SnapshotEntry) -> bool {
+        if let Some(ttl_ms) = entry.ttl_ms
+            && let Some((of_record, date_ms)) = self.0.get(&entry.key[..])
+            && *of_record == entry.ttl_ms
+        {
+            let date = SystemTime::UNIX_EPOCH + Duration::from_millis(date_ms.unsigned_abs());
+            let Ok(left) = date.duration_since(SystemTime::now()) else { return false };
+            entry.ttl_ms = Some(u64::try_from(left.as_millis()).unwrap_or(ttl_ms).clamp(1, ttl_ms.max(1)));
+        }
+        redis_layout::date::owner(&entry.key).is_none()
+    }
 }
 
 fn record_of(SnapshotEntry { key, value, ttl_ms, .. }: SnapshotEntry) -> Record {
