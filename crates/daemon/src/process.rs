@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use runtime::env::Env;
+use rustix::fs::Mode;
 use security::loaded::Loaded;
 use security::settings::Invalid;
 use tokio::signal::unix::{SignalKind, signal};
@@ -44,6 +45,8 @@ pub fn run<Stop: Future<Output = ()>, E: Error + 'static>(
     launch: Launch,
     start: impl AsyncFnOnce(Config, Triggers) -> Result<Stop, E>,
 ) -> ExitCode {
+    // sled creates its files by the umask, and the process may end before the node has restricted them.
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
     // A SIGHUP must not end a node that is still starting. It reads its files anyway.
     let _best_effort = signal_hook::flag::register(signal_hook::consts::SIGHUP, Arc::default());
     match configuration(launch.file.as_deref(), launch.flags.clone()) {
