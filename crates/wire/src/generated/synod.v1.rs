@@ -3156,7 +3156,7 @@ pub mod kv_client {
     ///                        (Cas), NOT_A_NUMBER (Incr), TOO_LARGE (the resulting value), SESSION_EXPIRED,
     ///                        NO_SENT_AT, FROM_THE_FUTURE (`sent_at`), ALREADY_ACKNOWLEDGED, OLD_RELEASE,
     ///                        ANOTHER_CLUSTER (a mirror has failed over since the `synod-timeline` that the call
-    ///                        repeats from an earlier response).
+    ///                        repeats from an earlier response, or `synod-cluster` names another cluster).
     ///   ABORTED              Conflicts with other transactions lasted until the deadline. CONFLICT.
     ///   DEADLINE_EXCEEDED    No answer in time. TIMEOUT.
     ///   UNKNOWN              The call may have been executed. Any code.
@@ -3789,7 +3789,7 @@ pub mod kv_server {
     ///                        (Cas), NOT_A_NUMBER (Incr), TOO_LARGE (the resulting value), SESSION_EXPIRED,
     ///                        NO_SENT_AT, FROM_THE_FUTURE (`sent_at`), ALREADY_ACKNOWLEDGED, OLD_RELEASE,
     ///                        ANOTHER_CLUSTER (a mirror has failed over since the `synod-timeline` that the call
-    ///                        repeats from an earlier response).
+    ///                        repeats from an earlier response, or `synod-cluster` names another cluster).
     ///   ABORTED              Conflicts with other transactions lasted until the deadline. CONFLICT.
     ///   DEADLINE_EXCEEDED    No answer in time. TIMEOUT.
     ///   UNKNOWN              The call may have been executed. Any code.
