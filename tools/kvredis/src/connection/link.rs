@@ -293,12 +293,12 @@ mod tests {
     async fn a_full_budget_replaces_no_reply_with_removed_data() {
         let gateway = Arc::new(Cli::parse_from(["kvredis"]).gateway());
         let mut others = gateway.budget.reserve();
-        others.resize(gateway.budget.limit - gateway.budget.used()).unwrap();
+        others.resize(gateway.budget.limit).unwrap();
         let peer = Peer::new(0, ([0; 4], 0).into());
         let mut link = Link::new(Box::new(tokio::io::duplex(1).0), gateway, peer, watch::channel(()).1);
-        let element = Reply::bulk(vec![0; 1000]);
+        let element = Reply::bulk(vec![0; 100_000]);
         link.send_removed(&element);
-        assert!(link.output.split().starts_with(b"$1000"));
+        assert!(link.output.split().starts_with(b"$100000"));
         link.send(&element);
         assert!(link.output.starts_with(b"-UNKNOWN"));
     }
