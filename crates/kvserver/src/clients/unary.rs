@@ -285,10 +285,10 @@ impl Unary {
             request.sent_at = LogTime(log_time);
         }
         let reply = self.execute(&request, budget).await?;
-        // A caller may stamp an expired write again if none of its own attempts can have run. It can't know the tries of
+        // A caller may replace a refused timestamp if none of its own attempts can have run. It can't know the tries of
         // this node, so for the caller, this attempt has lost its answer (P9).
         let may_have_run = budget.is_unsure() && !mutants::is_on(Mutant::LostReplyCalledExpired);
-        if reply == Reply::Refused(Refusal::SessionExpired) && may_have_run {
+        if may_have_run && matches!(reply, Reply::Refused(Refusal::SessionExpired | Refusal::FromTheFuture)) {
             return Err(status_of_timeout(v1::Outcome::Unknown));
         }
         Ok(reply)

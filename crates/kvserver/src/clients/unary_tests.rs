@@ -207,11 +207,13 @@ async fn a_refusal_that_no_retry_changes_has_a_final_status() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_that_expires_after_a_lost_reply_isnt_called_expired() {
-    let replies = Mutex::new(vec![replied(Reply::Refused(Refusal::SessionExpired)), refused(1, true)]);
-    let kv = service(move |_| replies.lock().pop().unwrap());
-    let status = kv.put(put(Some(session(&[1; 16])))).await.unwrap_err();
-    assert_eq!((meta(&status, "synod-code").as_str(), outcome(&status)), ("TIMEOUT", "unknown"));
+async fn a_timestamp_that_is_refused_after_a_lost_reply_gives_a_timeout() {
+    for refusal in [Refusal::SessionExpired, Refusal::FromTheFuture] {
+        let replies = Mutex::new(vec![replied(Reply::Refused(refusal)), refused(1, true)]);
+        let kv = service(move |_| replies.lock().pop().unwrap());
+        let status = kv.put(put(Some(session(&[1; 16])))).await.unwrap_err();
+        assert_eq!((meta(&status, "synod-code").as_str(), outcome(&status)), ("TIMEOUT", "unknown"));
+    }
 }
 
 #[tokio::test]

@@ -3135,7 +3135,8 @@ pub mod kv_client {
     ///
     /// An error carries these metadata:
     ///   synod-outcome    "not executed", "unknown" or "executed". If it is missing, the error comes from the
-    ///                    network or from your gRPC library, and the outcome is unknown.
+    ///                    network or from your gRPC library, and the outcome is unknown. With a Session, it
+    ///                    describes this attempt: an earlier attempt with an unknown outcome may still have run.
     ///   synod-code       the exact reason, see below.
     ///   synod-leader     host:port of the leader, if the call should have gone there.
     ///   synod-version    for a Cas that found another value: the version of that value.
@@ -3768,7 +3769,8 @@ pub mod kv_server {
     ///
     /// An error carries these metadata:
     ///   synod-outcome    "not executed", "unknown" or "executed". If it is missing, the error comes from the
-    ///                    network or from your gRPC library, and the outcome is unknown.
+    ///                    network or from your gRPC library, and the outcome is unknown. With a Session, it
+    ///                    describes this attempt: an earlier attempt with an unknown outcome may still have run.
     ///   synod-code       the exact reason, see below.
     ///   synod-leader     host:port of the leader, if the call should have gone there.
     ///   synod-version    for a Cas that found another value: the version of that value.

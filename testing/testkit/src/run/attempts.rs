@@ -27,7 +27,7 @@ impl Attempts {
         let code = detail("synod-code").unwrap_or_default();
         let time = detail("synod-log-time").and_then(|time| time.parse().ok());
         let may_stamp = match code {
-            // No attempt without a timestamp is executed, even if its answer is lost.
+            // All nodes run this release, so none has executed an attempt without a timestamp.
             "NO_SENT_AT" => true,
             "SESSION_EXPIRED" | "FROM_THE_FUTURE" => !self.may_have_run,
             _ => false,
