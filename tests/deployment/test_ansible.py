@@ -98,7 +98,7 @@ def test_the_role_doesnt_cut_off_the_peers_or_clients_of_a_running_node(cluster)
     cluster.play()
     before = cluster.state()
     for modes, advice in [
-        ({"peers": "accept"}, "must name the modes"),
+        ({"peers": "accept"}, "can join the cluster, and read and write all data"),
         ({"peers": "require", "clients": "accept", "http": "accept"}, "First set synod_config.tls.peers"),
         ({"peers": "accept", "http": "accept"}, "First set synod_config.tls.clients"),
     ]:

@@ -36,7 +36,10 @@ def refusal(**values: object) -> str:
     ],
 )
 def test_the_chart_names_the_modes_that_it_needs(config: dict, advice: str) -> None:
-    assert f"--set {advice}." in refusal(config=config)
+    said = refusal(config=config)
+    assert f"--set {advice}." in said
+    assert "can join the cluster, and read and write all data" in said
+    assert "Switching a running cluster" in said
 
 
 def test_an_unquoted_off_is_a_mode() -> None:
@@ -70,5 +73,5 @@ def test_gateways_with_tls_need_a_flag_for_each_open_port() -> None:
     assert metrics in refusal(config=SECURED, gateway=gateway())
     render(config=SECURED, gateway=gateway(metrics))
     assert "--allow-anonymous" in refusal(config={"tls": OFF}, gateway=gateway(metrics))
-    assert "--allow-anonymous" in refusal(config=SECURED, gateway=gateway(metrics, "--share-credentials"))
+    render(config=SECURED, gateway=gateway(metrics, "--share-credentials"))
     render(config={"tls": OFF}, gateway=gateway(metrics, "--allow-anonymous"))

@@ -15,6 +15,9 @@ use security::settings::{Invalid, Mode, Port, is_set};
 
 use super::Config;
 
+/// The manual's steps from a lower mode to `require`.
+const SWITCHING: &str = "\"Switching a running cluster\" in docs/how-to/secure.md";
+
 /// A line that a configuration lacks.
 struct MissingLine {
     port: Port,
@@ -25,21 +28,26 @@ struct MissingLine {
 /// Checks that no port admits strangers, or changes its mode, without the operator's word.
 ///
 /// # Errors
-/// All lines that the configuration lacks.
+/// All lines that the configuration lacks, or a data directory that can't be read.
 pub(crate) fn check(config: &Config) -> Result<(), Invalid> {
-    let missing: Vec<MissingLine> = Port::ALL.iter().filter_map(|port| missing_line(config, *port)).collect();
+    let is_older = uses_new_defaults(config) && began_without_defaults(config)?;
+    let missing: Vec<MissingLine> =
+        Port::ALL.iter().filter_map(|port| missing_line(config, *port, is_older)).collect();
     if missing.is_empty() {
         return Ok(());
     }
     let mut text = String::from(
-        "this node needs your decision about its ports. Protect them with certificates and users \
-         (docs/how-to/secure.md), or add these lines:\n",
+        "this node needs your decision about its ports. Protect them (docs/how-to/secure.md), or accept what these \
+         lines leave open:\n",
     );
     for MissingLine { port, mode, reason } in missing {
-        text.push_str(&format!("  tls.{} = \"{}\"  # {reason}\n", port.name(), mode.name()));
+        let change =
+            if config.tls.written(port).is_some() { "change the written \"require\" to this: " } else { "" };
+        text.push_str(&format!("  tls.{} = \"{}\"  # {change}{reason}\n", port.name(), mode.name()));
     }
     text.push_str(
-        "Put them at the top of the file. If it has a section [tls], put them there, without `tls.`",
+        "If a key is already written, change its value. Put the others at the top of the file. If it has a section \
+         [tls], put them there, without `tls.`",
     );
     Err(("tls".to_owned(), text))
 }
@@ -78,59 +86,63 @@ pub(super) fn is_open(address: &str) -> bool {
     !host.eq_ignore_ascii_case("localhost") && !host.parse().is_ok_and(is_loopback)
 }
 
-fn missing_line(config: &Config, port: Port) -> Option<MissingLine> {
+/// `is_older` is the result of [`began_without_defaults`].
+fn missing_line(config: &Config, port: Port, is_older: bool) -> Option<MissingLine> {
     let tls = &config.tls;
     let line = |mode, reason| Some(MissingLine { port, mode, reason });
     if tls.written(port).is_some_and(|mode| mode != Mode::Require) {
         return None;
-    }
-    if uses_new_default(config, port)
-        && let Some(reason) = default_obstacle(config, port)
-    {
-        return line(Mode::Off, reason);
     }
     let (address, access) = match port {
         Port::Peer => (&config.listen.peer, "join the cluster, and read and write all data"),
         Port::Client => (&config.listen.client, "read and write all data"),
         Port::Http => (&config.listen.http, "use its pages"),
     };
+    let has_users = is_set(&config.auth.file) || is_set(&config.auth.token_file);
+    let risk = if has_users && port != Port::Peer {
+        format!("tokens and data pass through {address} in plain text")
+    } else {
+        format!("whoever reaches {address} can {access}")
+    };
+    if uses_new_default(config, port) {
+        if is_older {
+            let users =
+                if port == Port::Peer { "the other nodes require TLS" } else { "its monitors use TLS" };
+            let reason = format!(
+                "write the mode that this node has used: \"require\" if {users}, \"off\" if it never had this \
+                 line. With \"off\", {risk}; to end that, follow {SWITCHING}"
+            );
+            return line(Mode::Off, reason);
+        }
+        if port == Port::Peer && (!is_set(&tls.ca) || config.cluster_name.is_empty()) {
+            return line(
+                Mode::Off,
+                format!("{risk}; the default, \"require\", needs tls.ca and cluster_name"),
+            );
+        }
+    }
     if !is_open(address) && resolves_to_loopback(address) {
         return None;
     }
-    let has_users = is_set(&config.auth.file) || is_set(&config.auth.token_file);
-    let identifies_callers = port == Port::Peer || has_users || is_set(&tls.client_ca);
-    if tls.mode(port) == Mode::Require {
-        let reason = format!(
-            "TLS alone lets whoever reaches {address} {access}; auth.file or tls.client_ca keeps others out, \
-             and allows \"require\""
-        );
-        return if identifies_callers { None } else { line(Mode::Accept, reason) };
+    if tls.mode(port) != Mode::Require {
+        return line(Mode::Off, risk);
     }
-    if has_users && port != Port::Peer {
-        return line(Mode::Off, format!("tokens and data pass through {address} in plain text"));
+    if port == Port::Peer || has_users || is_set(&tls.client_ca) {
+        return None;
     }
-    line(Mode::Off, format!("whoever reaches {address} can {access}"))
+    let reason = format!(
+        "TLS alone lets whoever reaches {address} {access}; auth.file or tls.client_ca keeps others out, \
+         and allows \"require\""
+    );
+    line(Mode::Accept, reason)
 }
 
-/// Returns the reason why a node with a certificate can't use the default `require` on this port.
-fn default_obstacle(config: &Config, port: Port) -> Option<String> {
+/// Whether the node has run before, but never with the default `require`. The modes that it used aren't recorded.
+fn began_without_defaults(config: &Config) -> Result<bool, Invalid> {
     let has = |name| config.data_dir.join(name).try_exists();
-    match has("identity").and_then(|has_run| Ok(has_run && !has(TLS_MARKER)?)) {
-        Ok(true) => {
-            return Some(
-                "this node has run before, when that was the default; the default with tls.cert is now \"require\""
-                    .to_owned(),
-            );
-        }
-        Err(error) => return Some(format!("the default depends on data_dir, which can't be read: {error}")),
-        Ok(false) => {}
-    }
-    let lacks_authority = !is_set(&config.tls.ca) || config.cluster_name.is_empty();
-    (port == Port::Peer && lacks_authority).then(|| {
-        format!(
-            "whoever reaches {} can join the cluster; the default, \"require\", needs tls.ca and cluster_name",
-            config.listen.peer
-        )
+    has("identity").and_then(|has_run| Ok(has_run && !has(TLS_MARKER)?)).map_err(|error| {
+        let directory = config.data_dir.display();
+        ("data_dir".to_owned(), format!("{directory} can't be read: {error}; run this as the node's user"))
     })
 }
 
@@ -227,6 +239,34 @@ mod tests {
         let lines = format!("{CERTIFICATE}tls.clients = 'require'\ntls.http = 'off'");
         let (_, refusal) = check(&config(directory.path(), "db1", &lines)).unwrap_err();
         assert!(refusal.contains("auth.file or tls.client_ca"), "{refusal}");
+        assert!(refusal.contains("tls.clients = \"accept\"  # change the written"), "{refusal}");
+    }
+
+    #[test]
+    fn an_unreadable_data_directory_is_no_reason_to_open_a_port() {
+        // Not even root can look into a file.
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let (key, refusal) =
+            check(&config(file.path(), "db1", &format!("{CERTIFICATE}{USERS}"))).unwrap_err();
+        assert_eq!(key, "data_dir");
+        assert!(refusal.contains("as the node's user"), "{refusal}");
+        assert!(!refusal.contains("tls."), "{refusal}");
+    }
+
+    #[test]
+    fn a_node_that_has_run_before_is_told_to_keep_its_mode_and_what_off_leaves_open() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("identity"), "").unwrap();
+        let (_, refusal) =
+            check(&config(directory.path(), "db1", &format!("{CERTIFICATE}{USERS}"))).unwrap_err();
+        let line = refusal.lines().find(|line| line.starts_with("  tls.peers")).unwrap();
+        for part in [
+            "\"require\" if the other nodes require TLS",
+            "whoever reaches db1:2 can join the cluster, and read and write all data",
+            "Switching a running cluster",
+        ] {
+            assert!(line.contains(part), "{line}");
+        }
     }
 
     #[test]

@@ -26,7 +26,7 @@ NetworkPolicy: a narrow one would cut off clients, and a wide one would undo the
 {{- end }}
 {{- $problems := list }}
 {{- if $needed }}
-{{- $problems = append $problems (printf "the nodes would admit everybody who reaches them. If your network is trusted, or to upgrade a running cluster as it is, add --set %s. To protect a new cluster, set config.tls.cert, config.auth.file and the mode require for config.tls.peers, clients and http; see docs/how-to/deploy.md" (join "," $needed)) }}
+{{- $problems = append $problems (printf "the nodes would admit everybody who reaches them. If your network is trusted, or if the running nodes have no TLS on these ports, add --set %s. Unless config.tls.peers is require, whoever reaches a peer port can join the cluster, and read and write all data. Write require for a port that already requires TLS and credentials. To protect a running cluster, follow \"Switching a running cluster\" in docs/how-to/secure.md. To protect a new cluster, set config.tls.cert, config.auth.file and the mode require for config.tls.peers, clients and http; see docs/how-to/deploy.md" (join "," $needed)) }}
 {{- end }}
 {{- $policy := .Values.networkPolicy | default dict }}
 {{- if and (dig "enabled" true $policy) (not $policy.from) }}
@@ -68,7 +68,7 @@ NetworkPolicy: a narrow one would cut off clients, and a wide one would undo the
 {{- end }}
 {{- $auth := .config.auth | default dict }}
 {{- $hasUsers := or $auth.file $auth.token_file (hasKey .gateway.env "KVCTL_ENDPOINTS") }}
-{{- if and (or (not $hasUsers) (has "--share-credentials" $flags)) (not (has "--allow-anonymous" $flags)) }}
+{{- if and (not $hasUsers) (not (has "--allow-anonymous" $flags)) }}
 {{- fail "no node would check the passwords of Redis clients; to serve everybody who reaches a gateway, add --allow-anonymous to gateway.flags" }}
 {{- end }}
 {{- end }}

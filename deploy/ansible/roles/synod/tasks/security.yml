@@ -5,7 +5,10 @@
     that: synod_tls.cert | default('') == '' or '' not in [synod_tls.peers | default(''), synod_tls.http | default('')]
     fail_msg: >-
       With a certificate, synod_config.tls must name the modes `peers` and `http`, because their defaults depend on the
-      release. Set each missing one to "require" for a new cluster, and to "off" for a running one.
+      release. Set each missing one to "require" for a new cluster. For a running one, write the mode that it has used:
+      "require" if its nodes require TLS, and "off" if it never had the setting. With `peers` "off", whoever reaches a peer
+      port can join the cluster, and read and write all data; to end that, follow "Switching a running cluster" in
+      docs/how-to/secure.md.
     quiet: true
   when: "'synod_nodes' in group_names"
 
