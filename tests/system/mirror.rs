@@ -1,6 +1,7 @@
 //! Mirrors on real processes (P15): refusals, outages, limits, and the page of the manual.
 
 mod features;
+mod protection;
 mod under_load;
 
 use std::sync::Arc;

@@ -47,6 +47,10 @@ pub enum Protection {
     PeerTls,
     #[error("its tls.clients isn't \"require\", so credentials and data may travel in plain text")]
     ClientTls,
+    #[error(
+        "other machines can use it without credentials or without TLS, and the original serves only loopback"
+    )]
+    Loopback,
 }
 
 /// The failure of a command.

@@ -1,10 +1,13 @@
 //! Finds out whether a copy would be less protected than its original. A cluster counts as its least protected node.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use client::v1::{PortSecurity, SecurityStatus, StatusRequest, TlsMode, UserRole, WhoAmIRequest};
-use client::{Client, ClientOptions};
+use client::v1::{
+    PortSecurity, SecurityStatus, StatusRequest, TlsMode, UserRole, WhoAmIRequest, WhoAmIResponse,
+};
+use client::{Access, Client, ClientOptions};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kvstore::mirror::Side;
@@ -18,6 +21,8 @@ use crate::error::{Error, Protection, Refusal};
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The role that may do everything.
 const ADMIN: &str = "admin";
+/// The beginning of a node's warning that other machines may use its peer port without a certificate.
+const OPEN_PEER_PORT: &str = "listen.peer: whoever reaches";
 
 /// The security settings of one node.
 #[derive(Clone, Debug, Default)]
@@ -28,6 +33,10 @@ pub(crate) struct NodeSecurity {
     pub(crate) controls_access: Option<bool>,
     /// The roles of a caller without credentials.
     strangers: Vec<UserRole>,
+    /// Whether its cluster lists a client address beyond loopback.
+    is_on_network: bool,
+    /// Whether it has answered only as to a stranger. Its `status` then assumes the best of all that wasn't seen.
+    is_probed: bool,
 }
 
 /// Checks that the other cluster protects the data of `primary` as well as `primary` does.
@@ -37,14 +46,14 @@ pub(crate) struct NodeSecurity {
 pub(crate) async fn check(primary: Side, clusters: [(&Client, ClientOptions); 2]) -> Result<(), Error> {
     let read = async |side: Side| {
         let (client, options) = &clusters[side as usize];
-        read_nodes(client, options).await.map_err(|error| Error::Call(side, error))
+        read_cluster(client, options).await.map_err(|error| Error::Call(side, error))
     };
     let mut both: [Vec<NodeSecurity>; 2] = tokio::try_join!(read(Side::Source), read(Side::Target))?.into();
-    // A refused call appears in a node's audit log, so it is made only if the access files differ.
+    // A refused call appears in a node's audit log, so it is made only if the clusters differ.
     let files: BTreeSet<&str> = both.iter().flatten().map(|node| &*node.status.access_fingerprint).collect();
-    if files.len() > 1 {
+    if files.len() > 1 || is_local(&both[0]) != is_local(&both[1]) {
         for side in Side::BOTH {
-            for node in both[side as usize].iter_mut().filter(|node| node.has_users()) {
+            for node in both[side as usize].iter_mut().filter(|node| node.has_users() && !node.is_probed) {
                 let asked = ask_as_stranger(&node.address, &clusters[side as usize].1).await;
                 node.strangers = asked.map_err(|error| Error::Call(side, error))?;
             }
@@ -56,23 +65,79 @@ pub(crate) async fn check(primary: Side, clusters: [(&Client, ClientOptions); 2]
     }
 }
 
-/// Reads the settings of the nodes that answer. Returns at least one.
+/// Reads the settings of all registered nodes that answer. A node without replicas counts too, since it forwards calls.
+async fn read_cluster(client: &Client, options: &ClientOptions) -> Result<Vec<NodeSecurity>, client::Error> {
+    let mut listed = member_addresses(client).await;
+    listed.extend(client.shardmaster().nodes().await?.nodes.into_iter().map(|node| node.client_address));
+    let is_on_network = !listed.iter().all(|address| is_loopback(address));
+    let mut nodes = read_nodes(listed, options).await?;
+    for node in &mut nodes {
+        node.is_on_network = is_on_network;
+    }
+    Ok(nodes)
+}
+
+/// The client addresses of the nodes that have replicas.
+pub(crate) async fn member_addresses(client: &Client) -> BTreeSet<String> {
+    let routing = client.routing().await;
+    routing.groups.iter().flat_map(|group| &group.members).map(|member| member.address.clone()).collect()
+}
+
+/// Reads the settings of the endpoints and of these nodes, as far as they answer. The first has reported its status.
 pub(crate) async fn read_nodes(
-    client: &Client,
+    mut addresses: BTreeSet<String>,
     options: &ClientOptions,
 ) -> Result<Vec<NodeSecurity>, client::Error> {
-    let routing = client.routing().await;
-    let members = routing.groups.iter().flat_map(|group| &group.members).map(|member| &member.address);
-    let addresses: BTreeSet<&String> = options.endpoints.iter().chain(members).collect();
+    addresses.extend(options.endpoints.iter().cloned());
     let reads: FuturesUnordered<_> =
-        addresses.into_iter().map(|address| read_node(address, options)).collect();
+        addresses.iter().map(|address| read_or_probe(address, options)).collect();
     let mut answers = reads.filter_map(std::future::ready);
-    let mut nodes = vec![answers.next().await.ok_or_else(|| no_answer("no node reports its status"))?];
+    let mut nodes: Vec<NodeSecurity> = Vec::new();
+    while nodes.first().is_none_or(|node| node.is_probed) {
+        nodes.insert(0, answers.next().await.ok_or_else(|| no_answer("no node reports its status"))?);
+    }
     let deadline = Instant::now() + STRAGGLER_TIMEOUT;
     while let Ok(Some(node)) = timeout_at(deadline, answers.next()).await {
         nodes.push(node);
     }
     Ok(nodes)
+}
+
+/// A node that refuses the mirror's TLS or credentials isn't down, and may serve strangers.
+async fn read_or_probe(address: &str, options: &ClientOptions) -> Option<NodeSecurity> {
+    if let Some(node) = read_node(address, options).await {
+        return Some(node);
+    }
+    if options.access.tls.is_none() && options.access.token.is_none() {
+        return None;
+    }
+    let address = options.access.address_of(address).ok()?;
+    let ask = async |access: Access| {
+        let mut admin = client::admin(address, options.timeout, &access).await.ok()?;
+        Some(admin.who_am_i(WhoAmIRequest {}).await)
+    };
+    // The default has neither TLS nor credentials.
+    let (clients, strangers) = match ask(Access::default()).await {
+        Some(Ok(user)) => (TlsMode::Off, roles(user.into_inner())),
+        Some(Err(refusal)) if refusal.code() == Code::Unauthenticated => (TlsMode::Off, Vec::new()),
+        // A port that requires TLS closes a plain connection without an answer.
+        Some(Err(_)) | None => {
+            (TlsMode::Require, roles(ask(without_credentials(options)).await?.ok()?.into_inner()))
+        }
+    };
+    let status = SecurityStatus {
+        peers: port(TlsMode::Require),
+        clients: port(clients),
+        access_fingerprint: "unknown".to_owned(),
+        ..SecurityStatus::default()
+    };
+    Some(NodeSecurity {
+        address: address.to_owned(),
+        status,
+        strangers,
+        is_probed: true,
+        ..NodeSecurity::default()
+    })
 }
 
 async fn read_node(address: &str, options: &ClientOptions) -> Option<NodeSecurity> {
@@ -86,19 +151,37 @@ async fn read_node(address: &str, options: &ClientOptions) -> Option<NodeSecurit
     let has_client_ca = status.certificates.iter().any(|file| file.key == "tls.client_ca");
     let needs_certificate = has_client_ca && requires_tls(status.clients);
     let is_open = controls_access == Some(false) && !needs_certificate;
-    let strangers =
-        Vec::from_iter(is_open.then(|| UserRole { name: ADMIN.to_owned(), ..UserRole::default() }));
-    Some(NodeSecurity { address: address.to_owned(), status, controls_access, strangers })
+    let strangers = Vec::from_iter(is_open.then(admin_role));
+    Some(NodeSecurity {
+        address: address.to_owned(),
+        status,
+        controls_access,
+        strangers,
+        ..NodeSecurity::default()
+    })
 }
 
-/// Returns the roles of the user `anonymous`, which an access file may have.
-async fn ask_as_stranger(address: &str, options: &ClientOptions) -> Result<Vec<UserRole>, client::Error> {
+fn admin_role() -> UserRole {
+    UserRole { name: ADMIN.to_owned(), ..UserRole::default() }
+}
+
+fn roles(user: WhoAmIResponse) -> Vec<UserRole> {
+    if user.access_control { user.roles } else { vec![admin_role()] }
+}
+
+fn without_credentials(options: &ClientOptions) -> Access {
     let mut access = options.access.clone();
     access.token = None;
     access.dialer = None;
     if let Some(tls) = &mut access.tls {
         tls.identity = None;
     }
+    access
+}
+
+/// Returns the roles of the user `anonymous`, which an access file may have.
+async fn ask_as_stranger(address: &str, options: &ClientOptions) -> Result<Vec<UserRole>, client::Error> {
+    let access = without_credentials(options);
     match client::admin(address, options.timeout, &access).await?.who_am_i(WhoAmIRequest {}).await {
         Ok(user) => Ok(user.into_inner().roles),
         Err(refusal) if matches!(refusal.code(), Code::Unauthenticated | Code::Unimplemented) => {
@@ -123,7 +206,21 @@ fn missing(original: &[NodeSecurity], copy: &[NodeSecurity]) -> Option<Protectio
     if lacks(|node| requires_tls(node.status.peers)) {
         return Some(Protection::PeerTls);
     }
-    lacks(|node| requires_tls(node.status.clients)).then_some(Protection::ClientTls)
+    if lacks(|node| requires_tls(node.status.clients)) {
+        return Some(Protection::ClientTls);
+    }
+    (is_local(original) && copy.iter().any(NodeSecurity::is_open_to_network)).then_some(Protection::Loopback)
+}
+
+/// Whether a cluster serves only its own machine, as far as its addresses and warnings tell.
+fn is_local(nodes: &[NodeSecurity]) -> bool {
+    !nodes.iter().any(|node| node.is_on_network || node.has_open_peer_port())
+}
+
+/// As for a node, any name but `localhost` is beyond loopback.
+fn is_loopback(address: &str) -> bool {
+    address.parse().is_ok_and(|found: SocketAddr| found.ip().to_canonical().is_loopback())
+        || address.split_once(':').is_some_and(|(host, _)| host.eq_ignore_ascii_case("localhost"))
 }
 
 /// Whether a role allows something with keys that none of the others allows.
@@ -135,6 +232,10 @@ fn exceeds(role: &UserRole, others: &[&UserRole]) -> bool {
         || role.read.iter().any(|prefix| !readable().any(|allowed| prefix.starts_with(allowed)))
 }
 
+fn port(mode: TlsMode) -> Option<PortSecurity> {
+    Some(PortSecurity { mode: mode.into(), plain_connections: 0 })
+}
+
 fn requires_tls(port: Option<PortSecurity>) -> bool {
     port.unwrap_or_default().mode() == TlsMode::Require
 }
@@ -143,15 +244,22 @@ impl NodeSecurity {
     fn has_users(&self) -> bool {
         !self.status.access_fingerprint.is_empty()
     }
+
+    fn has_open_peer_port(&self) -> bool {
+        self.status.warnings.iter().any(|warning| warning.starts_with(OPEN_PEER_PORT))
+    }
+
+    /// Whether other machines get at its data without credentials, or without TLS.
+    fn is_open_to_network(&self) -> bool {
+        let serves_strangers = self.strangers.iter().any(|role| exceeds(role, &[]));
+        self.has_open_peer_port()
+            || self.is_on_network && (serves_strangers || !requires_tls(self.status.clients))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn port(mode: TlsMode) -> Option<PortSecurity> {
-        Some(PortSecurity { mode: mode.into(), plain_connections: 0 })
-    }
 
     /// A node with users and TLS, after an edit.
     fn node(edit: impl FnOnce(&mut NodeSecurity)) -> NodeSecurity {
@@ -169,9 +277,8 @@ mod tests {
 
     #[test]
     fn one_weaker_node_makes_a_copy_less_protected() {
-        let admin = UserRole { name: ADMIN.to_owned(), ..UserRole::default() };
         for (weaker, protection) in [
-            (node(|it| it.strangers = vec![admin]), Protection::Credentials),
+            (node(|it| it.strangers = vec![admin_role()]), Protection::Credentials),
             (with_public("a/"), Protection::Credentials),
             (node(|it| it.status.access_fingerprint.clear()), Protection::Roles),
             (node(|it| it.status.peers = port(TlsMode::Dial)), Protection::PeerTls),
@@ -183,6 +290,24 @@ mod tests {
             assert_eq!(missing(&mixed, &secure), None);
             assert_eq!(missing(&mixed, &mixed), None);
         }
+    }
+
+    #[test]
+    fn a_copy_of_a_cluster_on_loopback_leaves_loopback_only_with_tls_and_credentials() {
+        let plain = |is_on_network| {
+            [NodeSecurity { strangers: vec![admin_role()], is_on_network, ..NodeSecurity::default() }]
+        };
+        let public = [NodeSecurity { is_on_network: true, ..with_public("a/") }];
+        assert_eq!(missing(&plain(false), &plain(true)), Some(Protection::Loopback));
+        assert_eq!(missing(&plain(false), &public), Some(Protection::Loopback));
+        assert_eq!(missing(&plain(false), &[node(|it| it.is_on_network = true)]), None);
+        for (original, copy) in [(false, false), (true, false), (true, true)] {
+            assert_eq!(missing(&plain(original), &plain(copy)), None);
+        }
+        assert!(
+            ["127.9.8.7:1", "[::1]:1", "[::ffff:127.0.0.1]:1", "LocalHost:1"].into_iter().all(is_loopback)
+        );
+        assert!(!["192.0.2.1:1", "db1:1", "localhost.example:1"].into_iter().any(is_loopback));
     }
 
     #[test]

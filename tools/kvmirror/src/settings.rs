@@ -4,7 +4,7 @@ use client::v1::{SecurityStatus, Tenant, TlsMode};
 use client::{Client, ClientOptions};
 use kvstore::mirror::Side;
 
-use crate::protection::{NodeSecurity, read_nodes};
+use crate::protection::{NodeSecurity, member_addresses, read_nodes};
 
 /// The settings of one cluster.
 #[derive(Clone, Debug, Default)]
@@ -43,7 +43,7 @@ impl Settings {
     pub(crate) async fn read(client: &Client, options: &ClientOptions) -> Result<Settings, client::Error> {
         let tenants = client.shardmaster().tenants(false).await?.tenants;
         let NodeSecurity { status: security, controls_access, .. } =
-            read_nodes(client, options).await?.swap_remove(0);
+            read_nodes(member_addresses(client).await, options).await?.swap_remove(0);
         Ok(Settings { tenants, security, controls_access })
     }
 

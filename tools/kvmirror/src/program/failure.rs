@@ -65,8 +65,11 @@ pub(crate) fn hint(error: &Error, file: &str) -> Option<String> {
         Error::Refused(Refusal::NoPrimary) => {
             "repeat an unfinished switchover; if the primary is lost, fail over first".into()
         }
+        Error::Refused(Refusal::Unprotected(side, kvmirror::Protection::Loopback)) => format!(
+            "protect {side} as in docs/how-to/secure.md, or add `allow_less_protection = true` at the top of {file}"
+        ),
         Error::Refused(Refusal::Unprotected(side, _)) => format!(
-            "give {side} the TLS and auth settings of {}, or add `allow_less_protection = true` at the top of {file}",
+            "give all nodes of {side} the TLS and auth settings of {}, or add `allow_less_protection = true` at the top of {file}",
             side.other()
         ),
         Error::TooSlow(_) => "try again with fewer writes, or with a longer --max-pause".into(),
