@@ -72,6 +72,42 @@ def test_a_new_client_takes_the_newest_timeline(
     assert {method for method, _ in relay.calls} == {"Connect"}
 
 
+def pose_without_shards(relay: Relay, cluster: bytes) -> None:
+    def change(frame: pb.ServerFrame) -> None:
+        frame.hello.cluster = cluster
+        frame.hello.node = 99
+
+    relay.change_greeting = change
+
+
+def test_a_node_without_a_role_serves_only_once_it_belongs_to_the_mirror(
+    relay: Relay, other: Relay, connect: Any, key: bytes
+) -> None:
+    pose_without_shards(relay, B)
+    pose(other, A, primary(0))
+    other.faults.extend([Fault(outcome="not executed", code="UNAVAILABLE")] * 2)
+    with connect(relay, other) as client:
+        assert client.incr(key) == 1
+        assert not relay.writes
+        pose(relay, B, primary(0))
+        other.faults.append(Fault(code="NO_LEADER"))
+        assert client.incr(key) == 2
+    assert len(relay.writes) == 1
+
+
+@pytest.mark.parametrize("has_mirror", [False, True])
+def test_a_cluster_without_a_mirror_is_related_to_none(
+    relay: Relay, other: Relay, connect: Any, key: bytes, has_mirror: bool
+) -> None:
+    pose(relay, C)
+    if has_mirror:
+        pose(other, A, primary(0))
+    else:
+        pose_without_shards(other, A)
+    with connect(relay, other) as client, pytest.raises(synod.PreconditionError, match="unrelated"):
+        client.get(key)
+
+
 def test_a_client_that_has_seen_nothing_follows_a_failover(relay: Relay, connect: Any, key: bytes) -> None:
     roles = [pb.MirrorRole(pair=A), primary(1)]
     relay.change_greeting = lambda frame: frame.hello.mirror.CopyFrom(roles.pop(0) if len(roles) > 1 else roles[0])

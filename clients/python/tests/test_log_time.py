@@ -1,6 +1,7 @@
 """The times with which the client stamps its writes. A relay stands for nodes whose log time jumps."""
 
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from dataclasses import replace
 from typing import Any
 
@@ -13,6 +14,7 @@ import synod
 from synod import Batch, Client, Outcome, Txn
 from synod._log_time import LogTime
 from synod.generated import synod_pb2 as pb
+from synod.testing import Cluster
 
 # A time that the groups of a young cluster accept.
 LATER_MS = 200_000
@@ -20,6 +22,7 @@ LATER_MS = 200_000
 EXPIRED = Fault(StatusCode.FAILED_PRECONDITION, "SESSION_EXPIRED", outcome="unknown")
 LOST = Fault(executes=True)
 REFUSED = Fault(code="NO_LEADER")
+FUTURE = Fault(StatusCode.FAILED_PRECONDITION, "FROM_THE_FUTURE")
 
 Write = Callable[[Any, bytes], object]
 
@@ -123,9 +126,35 @@ def test_an_expired_transaction_that_only_reads_gets_a_new_time(relay: Relay, re
 
 def test_a_write_from_the_future_gets_a_lower_time(relay: Relay, relayed: Any, key: bytes) -> None:
     report(relay, 10**9 + 1, 7)
-    relay.faults.append(Fault(StatusCode.FAILED_PRECONDITION, "FROM_THE_FUTURE"))
+    relay.faults.append(FUTURE)
     assert relayed.incr(key) == 1
     assert list_stamps(relay) == [10**9 + 1, 7]
+
+
+@each_write
+@pytest.mark.parametrize("refusals", [1, 2])
+def test_a_lagging_group_gets_one_retry_with_its_own_time_at_the_same_node(
+    relay: Relay, shared: Cluster, key: bytes, increment: Write, refusals: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("synod._calls.ATTEMPT_S", TIMEOUT_S)
+    monkeypatch.setattr("synod._survey.GRACE_S", TIMEOUT_S)
+    with closing(Relay(shared.endpoints[0])) as other:
+        report(relay, LATER_MS)
+        report(other, LATER_MS)
+        relay.faults.extend([with_time(FUTURE, 7)] * refusals)
+        with Client([relay.address, other.address], timeout=TIMEOUT_S) as client:
+            assert increment(client, key) == 1
+            assert list_stamps(relay) == [LATER_MS, 7]
+            assert len(other.writes) == refusals - 1
+
+
+@each_write
+def test_a_write_that_may_have_run_ignores_the_time_of_a_lagging_group(
+    relay: Relay, relayed: Any, key: bytes, increment: Write
+) -> None:
+    relay.faults.extend([LOST, with_time(FUTURE, 7)])
+    assert increment(relayed, key) == 1
+    assert list_stamps(relay) == [1, 1, 1]
 
 
 @each_write
@@ -175,6 +204,16 @@ def test_a_node_without_a_replica_asks_the_group_for_its_time(
     assert increment(relayed, key) == 1
     without_session, stamp = list_stamps(relay)
     assert without_session == 0 and stamp > 1
+
+
+def test_a_denied_write_has_its_own_error_at_a_node_without_a_replica(relay: Relay, relayed: Any, key: bytes) -> None:
+    relay.change_greeting = lambda frame: setattr(frame.hello, "node", 99)
+    relay.broken["Batch"] = Fault(StatusCode.UNIMPLEMENTED)
+    for method, tenant in (("Txn", "of the question"), ("Incr", "of the write")):
+        relay.broken[method] = Fault(StatusCode.PERMISSION_DENIED, "NOT_ALLOWED", metadata=(("synod-tenant", tenant),))
+    with pytest.raises(synod.AccessError) as raised:
+        relayed.incr(key)
+    assert raised.value.tenant == "of the write"
 
 
 @pytest.mark.parametrize(("heard", "stamp"), [(0, 1), (599_999, 599_999), (1_200_000, 1_200_001)])

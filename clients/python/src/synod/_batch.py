@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from operator import attrgetter
 from typing import Any
@@ -13,6 +13,7 @@ from ._calls import Attempts, Caller, Write
 from ._clock import now
 from ._errors import BatchError, ClosedError, Error, LimitError, Outcome
 from ._exchange import OPERATIONS_MAX, Exchange, find_write, set_session
+from ._log_time import find_correction, stamp_exactly
 from ._routes import Route, may_pass_elsewhere
 from ._values import Data, Seconds, encode, to_ms
 from .generated import synod_pb2 as pb
@@ -138,7 +139,7 @@ async def _run(caller: Caller, request: pb.BatchRequest, size: int) -> list[Any]
     route = Route(transport.nodes)
     first_write = next(filter(None, map(find_write, request.operations)), None)
     unsent = [(first_write, request.session)] if first_write else []
-    results = await _attempt(caller, route, lambda: request, unsent, timeout, deadline)
+    results = await _attempt(caller, route, lambda: request, unsent, range(len(request.operations)), timeout, deadline)
     pending = {index: Attempts(caller, timeout, deadline) for index, it in enumerate(results) if isinstance(it, Error)}
     transport.retry_budget.record_success(took_token=False, count=len(results) - len(pending))
     for index, attempts in pending.items():
@@ -155,11 +156,18 @@ async def _run(caller: Caller, request: pb.BatchRequest, size: int) -> list[Any]
             elif attempts.try_begin():
                 due.append(index)
         if due:
-            writes = (find_write(request.operations[index]) for index in due if pending[index].may_stamp())
-            unsent = [(write, write.session) for write in writes if write]
+            unsent = []
+            for index in due:
+                if pending[index].may_stamp() and (write := find_write(request.operations[index])):
+                    if (ms := pending[index].correction) is None:
+                        unsent.append((write, write.session))
+                    else:
+                        stamp_exactly(write.session, ms)
+            correctable = [position for position, index in enumerate(due) if pending[index].may_correct()]
             again = partial(pb.BatchRequest, operations=[request.operations[index] for index in due])
             timeout = max(pending[index].timeout for index in due)
-            for index, result in zip(due, await _attempt(caller, route, again, unsent, timeout, deadline), strict=True):
+            retried = await _attempt(caller, route, again, unsent, correctable, timeout, deadline)
+            for index, result in zip(due, retried, strict=True):
                 if isinstance(result, Error):
                     pending[index].record_failure(result)
                 else:
@@ -173,12 +181,14 @@ async def _attempt(
     route: Route,
     build: Callable[[], pb.BatchRequest],
     unsent: list[tuple[Write, pb.Session]],
+    correctable: Iterable[int],
     timeout: float,
     deadline: float,
 ) -> list[Any]:
     """Returns the response or the error of each operation. The route moves on if that may help one of them.
 
     `unsent` has the writes that certainly haven't run, each with the session that gets the time before `build` runs.
+    The route stays if the node names a lower time for an operation at one of the positions `correctable`.
     """
     log_time = caller.transport.log_time
     try:
@@ -202,6 +212,6 @@ async def _attempt(
     movable = [it for it in results if isinstance(it, Error) and may_pass_elsewhere(it)]
     if len(movable) < len(results):
         route.record_service()
-    if movable:
+    if movable and all(find_correction(results[position]) is None for position in correctable):
         route.record_failure(movable[0])
     return results

@@ -10,7 +10,8 @@ from google.protobuf.message import Message
 
 from . import _acknowledgements, _gather, _releases, _replies, _sessions
 from ._clock import backoff, now
-from ._errors import Error, LimitError, Outcome
+from ._errors import AccessError, Error, LimitError, Outcome
+from ._log_time import find_correction, stamp_exactly
 from ._retries import Retries
 from ._routes import Connection, Lane, Node, Route, may_pass_elsewhere
 from ._threads import Result, Signal
@@ -172,9 +173,8 @@ class Caller:
         try:
             result = await self._stamp_and_attempt(route, method, request, response, timeout, deadline, may_stamp=True)
         except Error as error:
-            route.record_failure(error)
             attempts = Attempts(self, timeout, deadline, only_reads=_only_reads(request))
-            attempts.record_failure(error)
+            _record_failure(route, attempts, error)
         else:
             route.record_service()
             self.transport.retry_budget.record_success(took_token=False)
@@ -205,11 +205,10 @@ class Caller:
                 try:
                     timeout, deadline, may_stamp = attempts.timeout, attempts.deadline, attempts.may_stamp()
                     result = await self._stamp_and_attempt(
-                        route, method, request, response, timeout, deadline, may_stamp=may_stamp
+                        route, method, request, response, timeout, deadline, may_stamp=may_stamp, ms=attempts.correction
                     )
                 except Error as error:
-                    route.record_failure(error)
-                    attempts.record_failure(error)
+                    _record_failure(route, attempts, error)
                 else:
                     route.record_service()
                     attempts.record_success()
@@ -225,11 +224,17 @@ class Caller:
         deadline: float,
         *,
         may_stamp: bool,
+        ms: int | None = None,
     ) -> Response:
+        """`ms` is the time for the stamp, if it isn't the client's."""
         log_time = self.transport.log_time
-        if may_stamp and isinstance(request, Write | pb.TxnRequest):
+        if ms is not None and isinstance(request, Write | pb.TxnRequest):
+            assert may_stamp, "P9: a write that may have run keeps its stamp"
+            stamp_exactly(request.session, ms)
+        elif may_stamp and isinstance(request, Write | pb.TxnRequest):
             failure = await self.learn_time(route, request, timeout, deadline)
-            if failure and may_pass_elsewhere(failure):
+            # A node that denies the question also denies the write, and then names the right that the write lacks.
+            if failure and may_pass_elsewhere(failure) and not isinstance(failure, AccessError):
                 raise failure
             log_time.stamp(request.session)
         result = await self._attempt(route, method, request, response, timeout, deadline)
@@ -282,6 +287,12 @@ class Caller:
             raise
 
 
+def _record_failure(route: Route, attempts: "Attempts", error: Error) -> None:
+    attempts.record_failure(error)
+    if attempts.correction is None:
+        route.record_failure(error)
+
+
 def _only_reads(request: Message) -> bool:
     return not _replies.is_stored(request) if isinstance(request, pb.TxnRequest) else not isinstance(request, Write)
 
@@ -293,6 +304,8 @@ class Attempts:
         self.timeout = timeout
         self.deadline = deadline
         self.next_start = 0.0
+        # The time for the next attempt, which stays at the node that has named it.
+        self.correction: int | None = None
         self._last_start = deadline
         self._caller = caller
         self._retries = Retries(caller.transport.endpoint_count)
@@ -305,6 +318,7 @@ class Attempts:
     def record_failure(self, error: Error) -> None:
         # A refusal says nothing about earlier attempts. Only the result of the execution does.
         self._may_be_executed |= error.outcome is Outcome.UNKNOWN
+        self.correction = find_correction(error) if self.may_correct() else None
         self._is_session_refused = error.code == "BUSY" and error._status is grpc.StatusCode.RESOURCE_EXHAUSTED
         if error.code in ("ALREADY_ACKNOWLEDGED", "SEQUENCE_REUSED"):
             # A copy of this process uses the same session. Later writes need others.
@@ -330,6 +344,10 @@ class Attempts:
     def may_stamp(self) -> bool:
         """Whether the next attempt may have a new time. The shard may have forgotten an attempt that ran (P9)."""
         return self._only_reads or not self._may_be_executed
+
+    def may_correct(self) -> bool:
+        """Whether the time of a refusal may be the next stamp. The call leaves a node that refuses its own time."""
+        return self.may_stamp() and self.correction is None
 
     def may_change_session(self) -> bool:
         """Whether the last attempt found no room for its session, and no attempt ran or will ever run (P9)."""

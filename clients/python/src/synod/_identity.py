@@ -12,6 +12,7 @@ CLUSTER_KEY = "synod-cluster"
 TIMELINE_KEY = "synod-timeline"
 _FAILED_OVER = "the mirror has failed over, and may lack writes that this client has seen: create a new client"
 _FOREIGN = "another cluster answers here, perhaps a restored one: check the endpoints, and create a new client"
+_UNPROVEN = "this node hasn't shown that it belongs to the mirror: check the endpoints, and the health of its cluster"
 _SECONDARY = "this cluster isn't the primary of its mirror: use the endpoints of both clusters"
 
 
@@ -24,6 +25,7 @@ class Identity:
         # It stays set, so that the client never returns to an old primary that is still running.
         self.has_failed_over = False
         self._clusters: set[bytes] = set()
+        self._has_mirror = False
         self._timeline: int | None = None
         self._newest_timeline = 0
 
@@ -37,12 +39,17 @@ class Identity:
         """Takes the cluster and the newest timeline of the endpoints that have answered. Fails unless they agree."""
         # A node that has just started may not know the mirror of its cluster yet.
         mirrors = {hello.cluster: hello.mirror.pair for hello in hellos.values() if hello.mirror.pair}
+        if mirrors:
+            # The others count as silent.
+            decided = {hello.cluster for hello in hellos.values() if knows_role(hello)} | set(mirrors.values())
+            hellos = {address: hello for address, hello in hellos.items() if hello.cluster in decided}
         addresses = {mirrors.get(hello.cluster, hello.cluster): address for address, hello in hellos.items()}
         if len(addresses) > 1:
             listed = " and ".join(sorted(addresses.values()))
             raise PreconditionError("ANOTHER_CLUSTER", f"{listed} belong to unrelated clusters: correct the endpoints")
         self._clusters = {hello.cluster for hello in hellos.values()}
         self._newest_timeline = max(hello.mirror.timeline for hello in hellos.values())
+        self._has_mirror = bool(mirrors)
         (self.id,) = addresses
 
     def admit(self, address: str, hello: pb.Hello) -> None:
@@ -50,7 +57,10 @@ class Identity:
         assert self.id, "all endpoints are asked before one is used"
         role = hello.mirror
         if hello.cluster not in self._clusters and (role.pair or hello.cluster) != self.id:
+            if self._has_mirror and not knows_role(hello):
+                raise UnavailableError("UNAVAILABLE", f"{address}: {_UNPROVEN}")
             raise _foreign_error(address)
+        self._has_mirror |= bool(role.pair)
         self._clusters.add(hello.cluster)
         self.id = role.pair or self.id
         if self._timeline is not None and role.timeline > self._timeline:
@@ -75,6 +85,15 @@ class Identity:
         """Fails after a failover."""
         if self.has_failed_over:
             raise PreconditionError("ANOTHER_CLUSTER", _FAILED_OVER, outcome)
+
+
+def knows_role(hello: pb.Hello) -> bool:
+    """Whether a hello shows if its cluster has a mirror.
+
+    The shards store the role, so its absence proves nothing unless the node is in a group with shards and a leader.
+    """
+    groups = (group for group in hello.routing.groups if group.leader and group.id in hello.routing.owners)
+    return bool(hello.mirror.pair) or any(it.node == hello.node for group in groups for it in group.members)
 
 
 def _foreign_error(address: str) -> Error:

@@ -56,4 +56,14 @@ class LogTime:
         """The caller knows that no attempt with an earlier stamp has written, or ever will."""
         ms = self._ms
         if not session.sent_at or abs(ms - session.sent_at) > _DRIFT_MS_MAX:
-            session.sent_at = ms if ms % _RESERVED_STEP_MS else ms + 1
+            stamp_exactly(session, ms)
+
+
+def stamp_exactly(session: pb.Session, ms: int) -> None:
+    """Like `LogTime.stamp`, with a given time."""
+    session.sent_at = ms if ms % _RESERVED_STEP_MS else ms + 1
+
+
+def find_correction(result: object) -> int | None:
+    """Returns the time of a group that has refused a stamp as too high. Other nodes may keep reporting a higher one."""
+    return result._log_time if isinstance(result, Error) and result.code == "FROM_THE_FUTURE" else None

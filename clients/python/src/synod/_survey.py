@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from ._clock import now
 from ._errors import Error
+from ._identity import knows_role
 from ._routes import Connection, Node
 from ._threads import Flag, try_start
 from .generated import synod_pb2 as pb
@@ -59,7 +60,8 @@ class Survey:
         if len(self.results) == len(self._nodes):
             return -math.inf
         hellos = [greeting.hello for greeting in self.find_greetings().values()]
-        awaits_peer = any(hello.mirror.pair for hello in hellos) and len({hello.cluster for hello in hellos}) == 1
+        may_have_mirror = any(hello.mirror.pair for hello in hellos) or not any(map(knows_role, hellos))
+        awaits_peer = may_have_mirror and len({hello.cluster for hello in hellos}) == 1
         return self._answered_at + min(MIRROR_GRACE_S if awaits_peer else GRACE_S, self._timeout / 2)
 
     def _ask(
