@@ -2,10 +2,12 @@
 //!
 //! Two clusters are *related* if they are the two sides of a mirror. A client can't choose between unrelated ones: one
 //! may be the empty replacement of a lost cluster, and report every key as absent.
+//!
+//! A node that reports no mirror may just not know of it. Beside a cluster of a mirror, it counts as silent.
 
 use std::time::Duration;
 
-use wire::v1::MirrorRole;
+use wire::v1::{Group, Hello};
 
 use crate::engine::decode_id;
 use crate::error::Error;
@@ -27,7 +29,7 @@ pub struct Survey {
 struct Answer {
     endpoint: String,
     cluster: u128,
-    role: Option<MirrorRole>,
+    hello: Hello,
 }
 
 impl Survey {
@@ -38,10 +40,10 @@ impl Survey {
         if are_members { grace / MEMBER_GRACE_DIVISOR } else { grace }
     }
 
-    /// Records the cluster at an endpoint, and its role in a mirror. It replaces an earlier answer of that endpoint.
-    pub fn record(&mut self, endpoint: &str, cluster: u128, role: Option<MirrorRole>) {
+    /// Records the cluster at an endpoint, and what its node says. It replaces an earlier answer of that endpoint.
+    pub fn record(&mut self, endpoint: &str, cluster: u128, hello: Hello) {
         self.answers.retain(|answer| answer.endpoint != endpoint);
-        self.answers.push(Answer { endpoint: endpoint.to_owned(), cluster, role });
+        self.answers.push(Answer { endpoint: endpoint.to_owned(), cluster, hello });
     }
 
     /// Whether an endpoint has named its cluster.
@@ -51,7 +53,7 @@ impl Survey {
 
     /// Whether one of the clusters has been part of a mirror.
     pub(crate) fn has_mirror(&self) -> bool {
-        self.answers.iter().any(|answer| answer.role.is_some())
+        self.answers.iter().any(|answer| answer.hello.mirror.is_some())
     }
 
     /// Checks that all clusters are related.
@@ -59,9 +61,10 @@ impl Survey {
     /// # Errors
     /// One for which [`Error::is_another_cluster`]. It names an endpoint of each cluster.
     pub fn check(&self) -> Result<(), Error> {
-        let Some(first) = self.answers.first() else { return Ok(()) };
+        let mut answers = self.answers.iter().filter(|answer| !self.is_undecided(answer.cluster));
+        let Some(first) = answers.next() else { return Ok(()) };
         let family = self.family_of(first.cluster);
-        match self.answers.iter().find(|other| self.family_of(other.cluster) != family) {
+        match answers.find(|other| self.family_of(other.cluster) != family) {
             Some(other) => Err(Error::unrelated_clusters(&first.endpoint, &other.endpoint)),
             None => Ok(()),
         }
@@ -69,32 +72,90 @@ impl Survey {
 
     /// The cluster that clients should use: the primary of the newest timeline.
     pub fn newest(&self) -> Option<u128> {
+        self.newest_answer().map(|answer| answer.cluster)
+    }
+
+    /// The hello of the cluster that a client must take instead of this one, if this one counts as silent.
+    pub(crate) fn replacement_for(&self, cluster: u128) -> Option<&Hello> {
+        self.newest_answer().filter(|_| self.is_undecided(cluster)).map(|answer| &answer.hello)
+    }
+
+    fn newest_answer(&self) -> Option<&Answer> {
         let rank =
-            |answer: &&Answer| answer.role.as_ref().map(|role| (role.timeline, role.primary, role.term));
-        self.answers.iter().max_by_key(rank).map(|answer| answer.cluster)
+            |answer: &&Answer| answer.hello.mirror.as_ref().map(|it| (it.timeline, it.primary, it.term));
+        self.answers.iter().max_by_key(rank)
+    }
+
+    /// Whether another cluster has a mirror, and no answer shows whether this one belongs to it.
+    fn is_undecided(&self, cluster: u128) -> bool {
+        let decides = |answer: &Answer| {
+            if answer.cluster == cluster {
+                knows_role(&answer.hello)
+            } else {
+                self.family_of(answer.cluster) == cluster
+            }
+        };
+        self.has_mirror() && !self.answers.iter().any(decides)
     }
 
     /// The id of a cluster's mirror, or else its own. A mirror has the id of its first source, so that source belongs to
     /// it even before it knows.
     fn family_of(&self, cluster: u128) -> u128 {
         let mut nodes = self.answers.iter().filter(|answer| answer.cluster == cluster);
-        nodes.find_map(|answer| decode_id(&answer.role.as_ref()?.pair)).unwrap_or(cluster)
+        nodes.find_map(|answer| decode_id(&answer.hello.mirror.as_ref()?.pair)).unwrap_or(cluster)
     }
+}
+
+/// Whether a hello shows if its cluster has a mirror. The shards store the role, so its absence proves nothing unless
+/// the node has a replica of a group with shards and a leader.
+pub(crate) fn knows_role(hello: &Hello) -> bool {
+    let is_own = |group: &Group| group.leader != 0 && group.members.iter().any(|it| it.node == hello.node);
+    hello.mirror.is_some()
+        || hello.routing.as_ref().is_some_and(|routing| {
+            routing.groups.iter().any(|group| is_own(group) && routing.owners.contains(&group.id))
+        })
 }
 
 #[cfg(test)]
 mod tests {
+    use wire::v1::{Member, MirrorRole, Routing};
+
     use super::*;
 
-    fn role(pair: u128, timeline: u64) -> Option<MirrorRole> {
-        Some(MirrorRole { pair: pair.to_be_bytes().to_vec().into(), timeline, term: 1, primary: true })
+    fn role(pair: u128, timeline: u64) -> Hello {
+        let role = MirrorRole { pair: pair.to_be_bytes().to_vec().into(), timeline, term: 1, primary: true };
+        Hello { mirror: Some(role), ..Hello::default() }
+    }
+
+    /// The hello of a member of group 1, if the group `owner` has all shards.
+    fn no_role(owner: u32, leader: u32) -> Hello {
+        let members = vec![Member { node: 1, ..Member::default() }];
+        let groups = vec![Group { id: 1, members, leader, ..Group::default() }];
+        let routing = Routing { groups, owners: vec![owner], ..Routing::default() };
+        Hello { node: 1, routing: Some(routing), ..Hello::default() }
+    }
+
+    #[test]
+    fn a_node_that_may_not_know_its_role_counts_as_silent_only_beside_a_mirror() {
+        for unsure in [no_role(2, 1), no_role(1, 0), Hello { node: 2, ..no_role(1, 1) }] {
+            let mut survey = Survey::default();
+            survey.record("b:1", 2, unsure);
+            assert_eq!((survey.check(), survey.newest(), survey.replacement_for(2)), (Ok(()), Some(2), None));
+            survey.record("a:1", 1, no_role(1, 1));
+            assert!(survey.check().is_err());
+            survey.record("a:1", 1, role(1, 0));
+            assert_eq!((survey.check(), survey.newest()), (Ok(()), Some(1)));
+            assert_eq!(survey.replacement_for(2), Some(&role(1, 0)));
+            survey.record("b:2", 2, no_role(1, 1));
+            assert!(survey.check().is_err());
+        }
     }
 
     #[test]
     fn only_the_clusters_of_one_mirror_are_related() {
         let mut survey = Survey::default();
-        survey.record("a:1", 1, None);
-        survey.record("b:1", 2, None);
+        survey.record("a:1", 1, no_role(1, 1));
+        survey.record("b:1", 2, no_role(1, 1));
         let error = survey.check().unwrap_err();
         assert!(error.is_another_cluster());
         assert!(error.message.contains("a:1") && error.message.contains("b:1"), "{error}");

@@ -31,6 +31,7 @@ pub(super) async fn choose_cluster(shared: &Shared, time_limit: Duration) -> Res
         shared.with(|engine| engine.cluster.want_endpoints());
         sleep(RETRY).await;
     }
+    shared.with(|engine| engine.cluster.follow_survey());
     // No call may bind the client to an old timeline while it switches to the newest one.
     while shared.with(|engine| engine.cluster.pair.has_successor()) {
         changed(shared).await;

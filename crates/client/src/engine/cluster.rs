@@ -50,7 +50,7 @@ use super::{Key, Response, Signal};
 use crate::backoff;
 use crate::error::{Error, ErrorKind};
 use crate::routing::Routing;
-use crate::survey::Survey;
+use crate::survey::{Survey, knows_role};
 use frame::Frame;
 use link::{Item, Link};
 use search::Search;
@@ -311,7 +311,7 @@ impl Cluster {
             Path::Direct | Path::DirectToOld => {
                 link.foreign = is_other && id.is_some();
                 if let Some(id) = id.filter(|_| link.endpoint) {
-                    self.survey.record(&link.address, id, hello.mirror.clone());
+                    self.survey.record(&link.address, id, hello.clone());
                 }
                 link.endpoint || (is_expected && !is_early)
             }
@@ -326,8 +326,10 @@ impl Cluster {
             return;
         }
         let has_new_role = self.pair.on_hello(self.id, hello, &link.address);
-        link.is_of_pair =
-            hello.mirror.as_ref().is_some_and(|role| decode_id(&role.pair) == self.pair.id.or(self.id));
+        link.is_of_pair = match &hello.mirror {
+            Some(role) => decode_id(&role.pair) == self.pair.id.or(self.id),
+            None => self.pair.id.is_some() && !knows_role(hello),
+        };
         if has_new_role {
             // The other cluster may be the primary, or become it in a moment.
             for link in self.links.iter_mut().filter(|link| link.foreign) {
@@ -336,6 +338,16 @@ impl Cluster {
             self.want_endpoints();
         }
         if self.pair.has_successor() {
+            self.added.raise(&mut self.wakers);
+        }
+    }
+
+    /// Leaves the cluster that answered first, if the survey counts it as silent. No call may have begun.
+    pub(crate) fn follow_survey(&mut self) {
+        if self.pair.id.is_none()
+            && let Some(hello) = self.id.and_then(|id| self.survey.replacement_for(id))
+        {
+            self.pair.set_successor(hello.clone());
             self.added.raise(&mut self.wakers);
         }
     }

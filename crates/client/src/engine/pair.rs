@@ -78,6 +78,12 @@ impl Pair {
         self.successor.is_some()
     }
 
+    /// Makes the client switch to the cluster of this first frame, which has a role.
+    pub(super) fn set_successor(&mut self, hello: v1::Hello) {
+        debug_assert!(!self.is_bound, "P15: only a client without calls may change to an unproven cluster");
+        self.successor = Some(hello);
+    }
+
     /// Adopts the role of the new primary, and returns its first frame.
     pub(super) fn take_successor(&mut self, address: &str) -> Option<v1::Hello> {
         let hello = self.successor.take()?;
@@ -88,7 +94,7 @@ impl Pair {
         }
         self.id = decode_id(&role.pair);
         self.era = Era { timeline: role.timeline, term: role.term };
-        self.is_passive = false;
+        self.is_passive = !role.primary;
         Some(hello)
     }
 

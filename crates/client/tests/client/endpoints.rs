@@ -7,27 +7,30 @@ use client::{Channel, Client, ClientOptions, Dial, Dialer, ErrorKind, Timeouts};
 use fakecluster::Fake;
 use tokio::time::{Instant, sleep};
 use tonic::codegen::{BoxFuture, StdError};
+use wire::v1::MirrorRole;
 
 use crate::watch_nodes::WatchNodes;
 
 /// The endpoint of a second cluster.
 const STRANGER: &str = "stranger:1";
 
-/// Connects to the first cluster, but after a delay to the second one at [`STRANGER`].
+/// Connects to the first cluster after `own_delay`, and to the second one at [`STRANGER`] after `delay`.
 struct TwoClusters {
     dialers: [Dialer; 2],
+    own_delay: Duration,
     delay: Duration,
 }
 
 impl Dial for TwoClusters {
     fn dial(&self, address: &str, timeouts: Timeouts) -> BoxFuture<Channel, StdError> {
-        if address != STRANGER {
-            return self.dialers[0].0.dial(address, timeouts);
-        }
-        let (dialer, delay) = (self.dialers[1].clone(), self.delay);
+        let (dialer, delay, address) = match address {
+            STRANGER => (self.dialers[1].clone(), self.delay, "node-1:1".to_owned()),
+            _ if self.own_delay.is_zero() => return self.dialers[0].0.dial(address, timeouts),
+            _ => (self.dialers[0].clone(), self.own_delay, address.to_owned()),
+        };
         Box::pin(async move {
             sleep(delay).await;
-            dialer.0.dial("node-1:1", timeouts).await
+            dialer.0.dial(&address, timeouts).await
         })
     }
 }
@@ -37,7 +40,7 @@ fn with_stranger(own: &Fake, delay: Duration) -> (ClientOptions, WatchNodes) {
     stranger.edit_hello(|hello| hello.cluster = vec![8; 16].into());
     let mut options = own.options();
     let dialers = [options.access.dialer.unwrap(), stranger.options().access.dialer.unwrap()];
-    options.access.dialer = Some(Dialer(Arc::new(TwoClusters { dialers, delay })));
+    options.access.dialer = Some(Dialer(Arc::new(TwoClusters { dialers, own_delay: Duration::ZERO, delay })));
     options.endpoints.push(STRANGER.to_owned());
     (options, stranger)
 }
@@ -51,6 +54,31 @@ async fn endpoints_of_unrelated_clusters_are_refused_in_any_order() {
         let error = Client::connect(options).await.err().unwrap();
         assert!(error.is_another_cluster(), "{error}");
         assert!(error.message.contains(STRANGER) && error.message.contains("node-"), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_without_a_role_does_not_keep_a_client_from_the_primary() {
+    for is_primary_late in [false, true] {
+        let [primary, unsure] = [(); 2].map(|()| WatchNodes::answering([]));
+        primary.edit_hello(|hello| {
+            hello.mirror =
+                Some(MirrorRole { pair: hello.cluster.clone(), timeline: 0, term: 1, primary: true });
+        });
+        unsure.edit_hello(|hello| {
+            hello.cluster = vec![8; 16].into();
+            hello.routing.iter_mut().flat_map(|it| &mut it.groups).for_each(|group| group.leader = 0);
+        });
+        let mut options = primary.options();
+        let dialers = [options.access.dialer.unwrap(), unsure.options().access.dialer.unwrap()];
+        let [delay, own_delay] = if is_primary_late { [0, 10] } else { [10, 0] }.map(Duration::from_millis);
+        options.access.dialer = Some(Dialer(Arc::new(TwoClusters { dialers, own_delay, delay })));
+        options.endpoints.push(STRANGER.to_owned());
+        let client = Client::connect(options).await.unwrap();
+        client.put(b"k", b"v").await.unwrap();
+        (1..=3).for_each(|node| primary.fake.kill(node));
+        assert!(!client.put(b"k", b"v").await.unwrap_err().is_another_cluster());
+        assert!(unsure.fake.writes().is_empty());
     }
 }
 

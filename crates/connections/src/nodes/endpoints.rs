@@ -6,7 +6,7 @@ use cmdline::failure::{Exit, Failure};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use wire::v1::admin_client::AdminClient;
-use wire::v1::{Routing, RoutingRequest};
+use wire::v1::{Hello, Routing, RoutingRequest};
 
 use super::{CallOptions, Node, call, statuses};
 use crate::route::Relay;
@@ -100,7 +100,14 @@ async fn newest_cluster(tables: &[Table], reach: &CallOptions) -> Result<Option<
             tables.iter().zip(&answers).any(|(it, answer)| it.cluster() == Some(cluster) && answer.is_ok())
         };
         match answer {
-            Ok(status) => survey.record(&table.address, cluster, status.mirror.clone()),
+            Ok(status) => {
+                let (routing, mirror) = (Some(table.routing.clone()), status.mirror.clone());
+                survey.record(
+                    &table.address,
+                    cluster,
+                    Hello { node: status.node, routing, mirror, ..Hello::default() },
+                );
+            }
             Err(_) if is_described() => {}
             Err(failure) => return Err(failure.clone()),
         }

@@ -49,7 +49,7 @@ pub(super) struct Link {
     pub(super) busy: Option<String>,
     /// Whether the last node that answered belonged to another cluster.
     pub(super) foreign: bool,
-    /// Whether it belonged to one of the two clusters of the client's mirror.
+    /// Whether it may have belonged to one of the two clusters of the client's mirror.
     pub(super) is_of_pair: bool,
     /// The node has been silent for too long.
     pub(super) suspect: bool,
