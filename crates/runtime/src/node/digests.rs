@@ -134,10 +134,19 @@ impl Digests {
         self.peers.entry(peer).or_default().relation = Relation::Different { since, found_at: now };
     }
 
-    pub(crate) fn on_report(&mut self, from: NodeId, state: ReportedState, now: MonotonicTime) {
+    pub(crate) fn on_report(
+        &mut self,
+        from: NodeId,
+        state: ReportedState,
+        members: &Membership,
+        now: MonotonicTime,
+    ) {
+        let is_opponent = members.voters().contains(from) && self.undecided().any(|(node, ..)| node == from);
         let peer = self.peers.entry(from).or_default();
         peer.reported_at = Some(now);
         match state {
+            // The lost state may have been the right one. With a copy of this one, the voter would outvote the others.
+            ReportedState::Missing if is_opponent => peer.hashes.clear(),
             ReportedState::Missing => peer.reset(Relation::Stateless),
             ReportedState::Stopped => peer.reset(Relation::Stopped),
             ReportedState::Present(digests) => self.on_digests(from, &digests),
@@ -441,6 +450,22 @@ mod tests {
     }
 
     #[test]
+    fn a_dispute_outlasts_the_state_of_the_other_voter_until_a_majority_decides() {
+        let mut digests = Digests::default();
+        reach(&mut digests, 32, RIGHT);
+        receive(&mut digests, &[2], 32, WRONG);
+        assert!(digests.compare(ME, None, &members(), NOW).is_none());
+        digests.on_report(NodeId(2), ReportedState::Missing, &members(), NOW);
+        assert!(digests.is_disputed());
+
+        receive(&mut digests, &[3], 32, RIGHT);
+        assert!(digests.compare(ME, None, &members(), NOW).is_none());
+        digests.on_report(NodeId(2), ReportedState::Missing, &members(), NOW);
+        assert!(!digests.is_disputed());
+        assert!(!digests.differs_from(NodeId(2)));
+    }
+
+    #[test]
     fn older_releases_dont_know_of_a_dispute() {
         let mut digests = Digests::default();
         reach(&mut digests, 32, WRONG);
@@ -488,7 +513,7 @@ mod tests {
     fn a_standby_whose_hashes_were_lost_gets_no_vote() {
         let mut digests = Digests::default();
         let standby = NodeId(4);
-        digests.on_report(standby, ReportedState::Missing, NOW);
+        digests.on_report(standby, ReportedState::Missing, &members(), NOW);
         digests.on_standby_ready(standby, NOW);
         assert!(digests.doubts(standby, ME, &members(), NOW.plus(FIRST_COMPARISON_US)));
     }

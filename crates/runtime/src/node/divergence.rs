@@ -97,8 +97,8 @@ impl<S: StateMachine> Node<S> {
     pub(super) fn on_hash_report(&mut self, from: NodeId, report: HashReport) {
         let Some(index) = self.index_of_running(report.instance) else { return };
         let now = self.env().now();
-        let digests = &mut self.hosted[index].digests;
-        digests.on_report(from, report.state, now);
+        let GroupReplica { digests, replica, .. } = &mut self.hosted[index];
+        digests.on_report(from, report.state, replica.membership(), now);
         if report.wants_reply {
             digests.on_reply_wanted();
         }
