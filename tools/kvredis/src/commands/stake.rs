@@ -19,19 +19,24 @@ impl Stake {
     pub(crate) fn of<'a>(commands: impl Iterator<Item = &'a Command>) -> Stake {
         let mut stake = Stake::Nothing;
         let mut has_read = false;
+        let mut has_overwritten = false;
+        let mut has_accumulated = false;
         for command in commands {
             let name = command.spec.name;
             // As in `LRANGE` and then `LTRIM`, an earlier reply may have the data that this command destroys.
             let destroys_read_data = has_read && command.spec.may_write() && !keeps_data(name);
             stake = match (stake, Stake::of_command(command)) {
-                _ if destroys_read_data => return Stake::Removal,
+                _ if destroys_read_data && removes(name) => return Stake::Removal,
                 (_, Stake::Removal) => return Stake::Removal,
                 (Stake::Repetition, _) | (_, Stake::Nothing) => stake,
                 (_, other) => other,
             };
+            has_overwritten |= destroys_read_data;
+            has_accumulated |= accumulates(name);
             has_read |= matches!(command.spec.run, Run::Read(_) | Run::ScanMembers(_) | Run::Eval { .. });
         }
-        stake
+        // A write after a read is seldom a pop. It isn't worth the risk that a resend to another gateway counts twice.
+        if has_overwritten && !has_accumulated { Stake::Removal } else { stake }
     }
 
     fn of_command(command: &Command) -> Stake {
@@ -62,6 +67,10 @@ fn accumulates(name: &str) -> bool {
         || ["incr", "decr", "push"].iter().any(|verb| name.contains(verb))
 }
 
+fn removes(name: &str) -> bool {
+    ["del", "unlink", "rem", "trim"].iter().any(|verb| name.contains(verb))
+}
+
 fn keeps_data(name: &str) -> bool {
     accumulates(name) || name.contains("expire")
 }
@@ -79,9 +88,9 @@ mod tests {
     #[test]
     fn the_gravest_risk_of_the_commands_counts() {
         let removals = "LPOP a|RPOPLPUSH a b|LMOVE a b LEFT LEFT|SPOP a|ZMPOP 1 a MIN|GETDEL a|SET a 1 GET|EVAL x 0|\
-            XAUTOCLAIM a g c 0 0|INCR n; RPOP a|LRANGE a 0 9; LTRIM a 10 -1|GET a; SET a 0|SMEMBERS a; DEL a";
-        let repetitions =
-            "INCR a|HINCRBY a f 1|RPUSH a 1|ZADD a INCR 1 m|LTRIM a 1 -1|TTL a; INCR a; EXPIRE a 9";
+            XAUTOCLAIM a g c 0 0|INCR n; RPOP a|LRANGE a 0 9; LTRIM a 10 -1|GET a; SET a 0|SMEMBERS a; DEL a|\
+            LRANGE a 0 9; LTRIM a 10 -1; INCR n";
+        let repetitions = "INCR a|HINCRBY a f 1|RPUSH a 1|ZADD a INCR 1 m|LTRIM a 1 -1|TTL a; INCR a; EXPIRE a 9|GET a; SET a 1; INCR n";
         for (expected, cases) in [
             (Stake::Removal, removals),
             (Stake::Repetition, repetitions),

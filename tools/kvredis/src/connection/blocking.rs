@@ -14,7 +14,7 @@ use super::pipeline::{Pipeline, RETRY_PAUSE};
 use crate::abort::Abort;
 use crate::commands::Command;
 use crate::commands::waiting::Wait;
-use crate::engine::{Engine, Job, Unit, Verdict};
+use crate::engine::{Adoption, Engine, Job, Unit, Verdict};
 use crate::gateway::Gateway;
 use crate::receipts::Receipt;
 use crate::resp::Reply;
@@ -128,7 +128,11 @@ impl Blocked<'_> {
 
     /// Watches the socket meanwhile, or a worker that has left would take a job.
     async fn run_job(&mut self, job: Arc<Job>, deadline: Option<Instant>) -> Result<Verdict, Interruption> {
-        if let Some(verdict) = self.pipeline.adopt(self.engine, &job, self.link).await {
+        // Workers send equal commands all the time, and an error would stop them. So a denied one runs.
+        if !job.attempt.has_waited
+            && let Some(adoption @ Adoption::Granted(..)) = self.pipeline.find_orphan(self.engine, &job)
+            && let Some(verdict) = Box::pin(outcome::adopt(adoption, self.link)).await
+        {
             return Ok(verdict);
         }
         let mut running = pin!(self.engine.clone().run(job.clone()));

@@ -14,11 +14,12 @@ mod subscriptions;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::sync::watch;
 use tokio::task::unconstrained;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::budget::Reservation;
 use crate::limits::{GUEST_BYTES_MAX, REPLY_BYTES_MAX};
@@ -28,6 +29,9 @@ use crate::resp::{ParseError, Parser, Reply};
 use link::Link;
 pub(crate) use link::Socket;
 use session::Session;
+
+/// Maximum time between two parts of a resent pipeline.
+const RESEND_GAP_MAX: Duration = Duration::from_secs(1);
 
 /// Ends when the client leaves, or `shutdown` changes.
 pub(crate) async fn serve(
@@ -62,7 +66,7 @@ impl Reader {
                 return Ok(());
             }
             // A job takes all commands that have arrived. After it, those that arrived meanwhile may have to fail.
-            if self.has_more_input()? {
+            if self.has_more_input()? || (self.session.expects_more() && self.receive_rest().await?) {
                 tokio::task::yield_now().await;
                 continue;
             }
@@ -94,6 +98,11 @@ impl Reader {
 
     fn has_more_input(&mut self) -> io::Result<bool> {
         unconstrained(self.session.link.read()).now_or_never().unwrap_or(Ok(false))
+    }
+
+    /// Returns whether more of a resent pipeline has arrived in time.
+    async fn receive_rest(&mut self) -> io::Result<bool> {
+        Box::pin(timeout(RESEND_GAP_MAX, self.session.link.receive())).await.unwrap_or(Ok(false))
     }
 
     async fn handle_input(&mut self) -> io::Result<()> {

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::link::Link;
 use crate::abort::Abort;
 use crate::commands::stake::Stake;
-use crate::engine::{Engine, Job, Verdict};
+use crate::engine::{Adoption, Engine, Job, Verdict};
 use crate::user::User;
 
 /// Time between two checks whether another cluster has taken over.
@@ -42,15 +42,17 @@ pub(super) async fn wait(
     // The client may have closed only its sending side, so it gets the verdict unless another connection does.
     let offer = engine.orphans.offer(job);
     let verdict = offer.hand_over(link.send_during(verdict).await?);
-    Some(verdict.unwrap_or_else(|| unknown("a new connection has repeated it, and gets the reply")))
+    Some(verdict.unwrap_or_else(|| unknown("another connection has repeated it, and gets the reply")))
 }
 
-/// Waits for the orphan that the first job of a connection repeats. Returns `None` if the job must run itself.
-pub(super) async fn adopt(engine: &Engine, job: &Job, link: &mut Link) -> Option<Verdict> {
-    let verdict = engine.orphans.adopt(job)?;
+/// Waits for the orphan that a job repeats. Returns `None` if the job must run itself.
+pub(super) async fn adopt(adoption: Adoption, link: &mut Link) -> Option<Verdict> {
+    let Adoption::Granted(stake, verdict) = adoption else {
+        return Some(unknown("it may repeat a write of a closed connection, which is still in flight"));
+    };
     match link.while_present(verdict).await {
         // Such a job has only waited so that the orphan can't overtake the client's later writes.
-        Some(Ok(Verdict::Done(..))) if job.stake() == Stake::Nothing => None,
+        Some(Ok(Verdict::Done(..))) if stake == Stake::Nothing => None,
         Some(Ok(verdict @ (Verdict::Done(..) | Verdict::Failed(Abort::Unknown(_))))) => Some(verdict),
         Some(Ok(Verdict::Split | Verdict::Failed(_))) => None,
         Some(Err(_)) | None => Some(unconfirmed()),

@@ -20,7 +20,7 @@ use super::outcome;
 use crate::abort::Abort;
 use crate::commands::Command;
 use crate::commands::stake::Stake;
-use crate::engine::{Engine, Job, Unit, Verdict, Watched};
+use crate::engine::{Adoption, Engine, Job, Unit, Verdict, Watched};
 use crate::limits::{BATCH_BYTES_MAX, JOB_COMMANDS_MAX, REPLY_BYTES_MAX};
 use crate::user::User;
 use crate::view::Attempt;
@@ -48,7 +48,8 @@ pub(super) struct Pipeline {
     /// Set from a failure until the client has sent nothing more.
     pub(super) is_failing: bool,
     last_commit: LastCommit,
-    has_run_job: bool,
+    /// When the last command ended that may have read or changed data.
+    active_at: Option<Instant>,
 }
 
 /// The times of one attempt at a job.
@@ -97,6 +98,9 @@ impl Pipeline {
             let units = self.units.drain(..if runs_alone { 1 } else { self.units.len() }).collect();
             let job = Arc::new(self.job(units, engine, link, runs_alone));
             let verdict = self.run(engine, &job, link, began).await;
+            if !matches!(verdict, Verdict::Split | Verdict::Failed(Abort::TryAgain(_))) {
+                self.mark_active();
+            }
             runs_alone |= matches!(verdict, Verdict::Split);
             let answered = self.answer(&job, verdict, link);
             // The client will send the later commands again, too.
@@ -139,7 +143,10 @@ impl Pipeline {
         if let LastCommit::Pending(task) = &mut self.last_commit {
             match timeout_at(deadline, task).await {
                 Ok(Ok(Verdict::Failed(Abort::Unknown(_))) | Err(_)) => self.last_commit = LastCommit::Lost,
-                Ok(Ok(_)) => self.last_commit = LastCommit::Settled,
+                Ok(Ok(_)) => {
+                    self.last_commit = LastCommit::Settled;
+                    self.mark_active();
+                }
                 Err(_) => {}
             }
         }
@@ -179,12 +186,26 @@ impl Pipeline {
         link.while_present(sleep(RETRY_PAUSE)).await.is_some()
     }
 
-    /// A client resends on a new connection, so only the first job can repeat an orphan.
-    pub(super) async fn adopt(&mut self, engine: &Engine, job: &Job, link: &mut Link) -> Option<Verdict> {
-        if std::mem::replace(&mut self.has_run_job, true) || self.is_failing {
+    /// Records the end of a command that may have read or changed data.
+    pub(super) fn mark_active(&mut self) {
+        self.active_at = Some(Instant::now());
+    }
+
+    /// Whether the units may be the first part of a resend.
+    pub(super) fn expects_more(&self, engine: &Engine, link: &Link) -> bool {
+        self.commands > 0
+            && !self.is_failing
+            && !engine.orphans.is_empty()
+            && engine.orphans.has_longer(&self.job(self.units.clone().into(), engine, link, false))
+    }
+
+    /// Returns `None` unless the job repeats an orphan.
+    pub(super) fn find_orphan(&self, engine: &Engine, job: &Job) -> Option<Adoption> {
+        if self.is_failing {
             return None;
         }
-        Box::pin(outcome::adopt(engine, job, link)).await
+        let is_settled = matches!(self.last_commit, LastCommit::Settled);
+        engine.orphans.adopt(job, if is_settled { self.active_at } else { Some(Instant::now()) })
     }
 
     async fn run(
@@ -195,7 +216,9 @@ impl Pipeline {
         began: Instant,
     ) -> Verdict {
         let reply_timeout = link.gateway.reply_timeout;
-        if let Some(verdict) = self.adopt(engine, job, link).await {
+        if let Some(adoption) = self.find_orphan(engine, job)
+            && let Some(verdict) = Box::pin(outcome::adopt(adoption, link)).await
+        {
             return verdict;
         }
         let deadline = (Instant::now() + reply_timeout).min(began + link.gateway.patience);

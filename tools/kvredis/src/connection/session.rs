@@ -112,6 +112,11 @@ impl Session {
         Ok(())
     }
 
+    /// Whether the commands that wait for a flush may be the first part of a resend.
+    pub(super) fn expects_more(&self) -> bool {
+        self.login.as_ref().is_some_and(|login| self.pipeline.expects_more(&login.engine, &self.link))
+    }
+
     pub(super) fn answer(&mut self, reply: Reply) {
         self.pipeline.push(Unit::Answered(reply), &mut self.link);
     }
@@ -208,7 +213,9 @@ impl Session {
         let engine = &self.login_engine();
         let blocked =
             Blocked { engine, link: &mut self.link, pipeline: &mut self.pipeline, began: Instant::now() };
-        match blocked.run(command.clone(), wait).await {
+        let result = blocked.run(command.clone(), wait).await;
+        self.pipeline.mark_active();
+        match result {
             Ok((reply, receipt)) => {
                 let send = if command.spec.may_write() { Link::send_removed } else { Link::send };
                 self.link.count_write(&[command], &reply);
@@ -262,6 +269,9 @@ impl Session {
             self.pipeline.on_abort(&abort);
             abort.reply()
         });
+        if matches!(command.spec.run, Run::Scan(_) | Run::Control(Control::Watch)) {
+            self.pipeline.mark_active();
+        }
         self.link.count_write(slice::from_ref(command), &reply);
         self.answer(reply);
         self.link.break_after_drop().await

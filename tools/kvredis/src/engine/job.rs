@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::abort::Abort;
@@ -67,7 +68,8 @@ pub(crate) struct Job {
 /// Decides between `TRYAGAIN` and `UNKNOWN` when a job takes too long.
 #[derive(Default)]
 pub(crate) struct Progress {
-    is_committing: bool,
+    /// When the commit in flight began.
+    committing_since: Option<Instant>,
     is_abandoned: bool,
     /// Whether a round has found that it can't hold the pages of the job.
     pub(super) has_many_pages: bool,
@@ -126,20 +128,20 @@ impl Job {
         }
     }
 
-    /// Whether a client on the same machine has sent the same commands. After `WATCH`, clients start over instead.
-    pub(super) fn repeats(&self, earlier: &Job) -> bool {
+    /// Whether a client on the same machine has sent the first commands. After `WATCH`, clients start over instead.
+    pub(super) fn begins_with(&self, other: &Job) -> bool {
         let is_same = |(a, b): (&Unit, &Unit)| match (a, b) {
             (Unit::Answered(a), Unit::Answered(b)) => a == b,
             (Unit::Single(a), Unit::Single(b)) => a == b,
             (Unit::Exec(a), Unit::Exec(b)) => a == b,
             (Unit::Answered(_) | Unit::Single(_) | Unit::Exec(_), _) => false,
         };
-        self.peer.address.ip() == earlier.peer.address.ip()
-            && self.database == earlier.database
+        self.peer.address.ip() == other.peer.address.ip()
+            && self.database == other.database
             && self.watched.is_none()
-            && earlier.watched.is_none()
-            && self.units.len() == earlier.units.len()
-            && self.units.iter().zip(&earlier.units).all(is_same)
+            && other.watched.is_none()
+            && self.units.len() >= other.units.len()
+            && self.units.iter().zip(&other.units).all(is_same)
     }
 
     pub(crate) fn stake(&self) -> Stake {
@@ -248,7 +250,12 @@ impl Job {
     pub(crate) fn abandon(&self) -> bool {
         let mut progress = self.progress.lock();
         progress.is_abandoned = true;
-        progress.is_committing
+        progress.committing_since.is_some()
+    }
+
+    /// Whether its commit may have taken effect before this time.
+    pub(super) fn may_precede(&self, time: Instant) -> bool {
+        self.progress.lock().committing_since.is_some_and(|since| since < time)
     }
 
     pub(super) fn is_abandoned(&self) -> bool {
@@ -258,12 +265,12 @@ impl Job {
     /// Returns whether the job may still be committed.
     pub(super) fn begin_commit(&self) -> bool {
         let mut progress = self.progress.lock();
-        progress.is_committing = !progress.is_abandoned && self.may_write();
+        progress.committing_since = (!progress.is_abandoned && self.may_write()).then(Instant::now);
         !progress.is_abandoned
     }
 
     /// Records that the commit had no effect.
     pub(super) fn undo_commit(&self) {
-        self.progress.lock().is_committing = false;
+        self.progress.lock().committing_since = None;
     }
 }

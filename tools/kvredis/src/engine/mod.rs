@@ -27,6 +27,7 @@ use crate::user::User;
 use crate::view::Shortcuts;
 use direct::Plan;
 pub(crate) use job::{Job, Unit, Verdict, Watched};
+pub(crate) use orphans::Adoption;
 use orphans::Orphans;
 use queue::{Batch, Queue};
 use round::Round;

@@ -99,6 +99,88 @@ async fn a_resent_removal_gets_the_element_of_its_first_attempt() {
     }
 }
 
+/// Leaves the commit of `commands` in flight for 7 s, and closes their connection after 3 s. Then runs `resend`.
+async fn orphan<T>(
+    cluster: &TestCluster,
+    gateway: &mut TestGateway,
+    commands: &str,
+    resend: impl Future<Output = T>,
+) -> T {
+    let mut first = gateway.connect();
+    send_until_commit(gateway, &mut first, commands).await;
+    let client = async {
+        sleep(3000 * MS).await;
+        drop(first);
+        sleep(10 * MS).await;
+        resend.await
+    };
+    tokio::join!(client, interrupt(cluster, 7000 * MS)).0
+}
+
+#[tokio::test]
+async fn a_resent_pipeline_runs_once_wherever_it_is_cut() {
+    let (cluster, mut gateway) = start().await;
+    let commands = ["LPOP q", "INCR n", "LPOP q"];
+    for (first_cut, second_cut) in [(1, 2), (2, 1), (3, 1), (3, 2)] {
+        gateway.connect().call("DEL q n; RPUSH q 1 2 3 4 5").await;
+        let mut second = gateway.connect();
+        let resend = async {
+            second.send(&commands[..second_cut].join(";")).await;
+            sleep(100 * MS).await;
+            second.send(&commands[second_cut..].join(";")).await;
+            [second.read().await, second.read().await, second.read().await].map(Option::unwrap)
+        };
+        let replies = orphan(&cluster, &mut gateway, &commands[..first_cut].join(";"), resend).await;
+        assert_eq!(
+            replies,
+            [Reply::bulk("1"), Reply::Integer(1), Reply::bulk("2")],
+            "{first_cut} {second_cut}"
+        );
+        let state = second.call("MULTI; GET n; LRANGE q 0 -1; EXEC").await.unwrap();
+        assert_eq!(numbers(&state), [1, 3, 4, 5], "{first_cut} {second_cut}");
+    }
+}
+
+#[tokio::test]
+async fn a_command_that_only_begins_like_an_orphan_runs_itself() {
+    let (cluster, mut gateway) = start().await;
+    let mut other = gateway.connect();
+    other.call("RPUSH q 1 2 3").await;
+    let reply = orphan(&cluster, &mut gateway, "LPOP q; INCR n", other.call("LPOP q")).await;
+    assert_eq!(reply, Some(Reply::bulk("2")));
+}
+
+#[tokio::test]
+async fn a_resend_on_an_idle_connection_of_a_pool_runs_once() {
+    let (cluster, mut gateway) = start().await;
+    let mut pooled = gateway.connect();
+    for commands in REMOVALS {
+        pooled.call("DEL q; RPUSH q 1 2 3").await;
+        let reply = orphan(&cluster, &mut gateway, commands, pooled.call(commands)).await;
+        assert_eq!(numbers(&reply.unwrap()), [1], "{commands}");
+        assert_eq!(numbers(&pooled.call("LRANGE q 0 -1").await.unwrap()), [2, 3], "{commands}");
+    }
+}
+
+#[tokio::test]
+async fn a_connection_that_was_active_after_the_commit_began_neither_adopts_nor_repeats_it() {
+    let (cluster, mut gateway) = start().await;
+    let (mut first, mut busy) = (gateway.connect(), gateway.connect());
+    busy.call("RPUSH q 1 2 3").await;
+    send_until_commit(&gateway, &mut first, "LPOP q").await;
+    let client = async {
+        // This write is still unsettled, so the pop could take effect before it.
+        assert!(is_error(&busy.call("INCR n").await, "UNKNOWN"));
+        sleep(1000 * MS).await;
+        drop(first);
+        sleep(10 * MS).await;
+        busy.call("LPOP q").await
+    };
+    let (reply, ()) = tokio::join!(client, interrupt(&cluster, 7000 * MS));
+    assert!(is_error(&reply, "UNKNOWN"), "{reply:?}");
+    gateway.connect().until("LLEN q", Reply::Integer(2)).await;
+}
+
 #[tokio::test]
 async fn a_counter_in_flight_gets_an_error_before_its_client_resends() {
     let (cluster, mut gateway) = start().await;
