@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{KeyExpiry, Txn, TxnOp, TxnResult};
+use client::{Compare, Condition, KeyExpiry, Txn, TxnOp, TxnResult};
 
 use super::job::{Job, Unit, Verdict};
 use crate::abort::Abort;
@@ -30,6 +30,8 @@ pub(super) struct Plan {
     ops: Vec<TxnOp>,
     /// They apply after all operations.
     ttls: BTreeMap<Vec<u8>, Duration>,
+    /// That the keys of `EXPIRE` exist. An absent one would get a date record.
+    compares: Vec<Compare<Condition>>,
     /// For each command, the number of its operations and their decoder.
     decoders: Vec<(usize, Decoder)>,
     /// The time since 1970 from which the times to live count.
@@ -50,7 +52,22 @@ impl Plan {
             let decoder = plan.add(command, &|name| user.key(job.database, name), now_ms)?;
             plan.decoders.push((plan.ops.len() - before, decoder));
         }
+        plan.compares = plan.presence_compares()?;
         (!plan.ops.is_empty()).then_some(plan)
+    }
+
+    /// Requires each key that gets a time to live without a write. Returns `None` if the plan has deleted such a key.
+    fn presence_compares(&self) -> Option<Vec<Compare<Condition>>> {
+        let mut unwritten = BTreeSet::from_iter(self.ttls.keys());
+        for op in self.ops.iter().rev() {
+            match op {
+                TxnOp::Put { key, .. } | TxnOp::Incr { key, .. } => _ = unwritten.remove(key),
+                TxnOp::Delete { key } if unwritten.contains(key) => return None,
+                _ => {}
+            }
+        }
+        let compare = |key: &Vec<u8>| Compare { key: key.clone(), condition: Condition::Present(true) };
+        Some(unwritten.into_iter().map(compare).collect())
     }
 
     pub(super) fn is_one_operation(&self) -> bool {
@@ -74,7 +91,7 @@ impl Plan {
         }
     }
 
-    /// Fails with a conflict if a key may be overdue.
+    /// Fails with a conflict if a key may be overdue, or a compare fails.
     async fn execute(&self, user: &User, job: &Job) -> Result<Vec<TxnResult>, Abort> {
         if let ([TxnOp::Get { key }], true) = (&self.ops[..], self.ttls.is_empty()) {
             return Ok(vec![get(user, key).await?]);
@@ -186,7 +203,7 @@ impl Plan {
         results.map_err(|error| user.on_error(error))?.ok_or(Abort::Conflict)
     }
 
-    /// Returns `None` if a guard has failed. The operations on date records come last, so no decoder gets their results.
+    /// Returns `None` if a guard or compare has failed. The operations on date records come last, so no decoder gets their results.
     async fn transact(
         &self,
         user: &User,
@@ -209,8 +226,8 @@ impl Plan {
             expiries.extend([KeyExpiry::new(key, Some(*ttl)), expiry]);
         }
         let guards = guarded.iter().map(|key| dates.guard(key)).collect();
-        let reply =
-            user.transact(guards, expiries, Txn { then: ops, ..Txn::default() }, may_be_large).await?;
+        let txn = Txn { compares: self.compares.clone(), then: ops, ..Txn::default() };
+        let reply = user.transact(guards, expiries, txn, may_be_large).await?;
         Ok(reply.held.then_some(reply.results))
     }
 

@@ -169,3 +169,14 @@ async fn the_sweeper_deletes_exactly_the_cancelled_records() {
     sleep(30_000 * MS).await;
     assert_eq!(setup.stored_keys().await, 0);
 }
+
+#[tokio::test]
+async fn an_absent_key_gets_no_record() {
+    let mut setup = Setup::start().await;
+    for commands in ["EXPIRE k 9000", "SET k 1; DEL k; PEXPIRE k 9000000", "GET k; EXPIRE k 9000"] {
+        assert_eq!(setup.call(commands).await, Reply::Integer(0), "{commands}");
+        assert_eq!(setup.stored_keys().await, 0, "{commands}");
+    }
+    assert_eq!(setup.call("SET k 1; EXPIRE absent 9000; EXPIRE k 9000").await, Reply::Integer(1));
+    assert_eq!(setup.stored_keys().await, 2);
+}
