@@ -85,7 +85,9 @@ async fn reads_end_and_see_whole_transfers_while_other_groups_keep_locking_their
     }
     let number = |value: Vec<u8>| String::from_utf8(value).unwrap().parse::<i64>().unwrap();
     let mut divided = 0;
-    for _ in 0..20 {
+    for round in 0..100 {
+        // Without a changing pause, each read could meet the transfers in the same step.
+        sleep(Duration::from_millis(round % 7)).await;
         let read = client.read_keys(&keys, Linearizable).await.unwrap();
         let sum: i64 = read.states.into_iter().flatten().map(|state| number(state.value)).sum();
         assert!(sum == 0 || !read.is_atomic, "P17");

@@ -16,7 +16,6 @@ pub fn resolve_throttled_writes<F: Future>(work: F) -> impl Future<Output = F::O
 }
 
 /// The same, and any write that may have been executed is retried for `extra` beyond its timeout.
-#[doc(hidden)]
 pub fn resolve_writes<F: Future>(extra: Duration, work: F) -> impl Future<Output = F::Output> {
     ALLOWED.scope(extra, work)
 }

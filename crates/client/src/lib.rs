@@ -164,7 +164,9 @@ pub use client::{Claim, ClaimOptions, Client};
 pub use contention::Contention;
 pub use error::{Error, ErrorKind, Outcome};
 pub use expiry::{Deadline, KeyExpiry, Ttl};
-pub use extra_time::{resolve_throttled_writes, resolve_writes};
+pub use extra_time::resolve_throttled_writes;
+#[doc(hidden)]
+pub use extra_time::resolve_writes;
 pub use kvstore::backup::{Header as BackupHeader, Part as BackupPart, Position as BackupPosition};
 pub use kvstore::cluster_snapshot::{ClusterSnapshotId, Entry as SnapshotEntry};
 pub use kvstore::command::ShardId;
