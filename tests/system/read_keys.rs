@@ -80,14 +80,20 @@ async fn reads_end_and_see_whole_transfers_while_other_groups_keep_locking_their
             Transaction::new().incr(key_of_group(&routing, group, 0), 1).incr(&pair[0], -1).incr(&pair[1], 1);
         client.transact(txn.clone()).await.unwrap();
         for (client, txn) in vec![(client.clone(), txn); 3] {
-            transfers.spawn(async move { while client.transact(txn.clone()).await.is_ok() {} });
+            transfers.spawn(async move {
+                loop {
+                    for _ in 0..8 {
+                        client.transact(txn.clone()).await.unwrap();
+                    }
+                    // Two groups that stay in step would always free all keys at the same moment.
+                    sleep(Duration::from_millis(group.into())).await;
+                }
+            });
         }
     }
     let number = |value: Vec<u8>| String::from_utf8(value).unwrap().parse::<i64>().unwrap();
     let mut divided = 0;
-    for round in 0..100 {
-        // Without a changing pause, each read could meet the transfers in the same step.
-        sleep(Duration::from_millis(round % 7)).await;
+    for _ in 0..100 {
         let read = client.read_keys(&keys, Linearizable).await.unwrap();
         let sum: i64 = read.states.into_iter().flatten().map(|state| number(state.value)).sum();
         assert!(sum == 0 || !read.is_atomic, "P17");
