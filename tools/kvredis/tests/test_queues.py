@@ -103,12 +103,14 @@ def test_the_losses_of_valkey_are_reported(library, stack, tmp_path):
 
 
 class Synod:
-    """Two gateways with the default timeouts in front of a cluster. A fault calls `load.begin_batch` just before its kill."""
+    """A cluster, and two gateways with the default timeouts. A fault calls `load.begin_batch` just before its kill."""
 
     def __init__(self, stack, cluster, *flags, **options):
         self.cluster = cluster
         self.start = lambda port: stack.enter_context(
-            start_gateway(cluster.endpoints, *flags, listen=f"{HOST}:{port}", reply_timeout=None, timeout="5s", **options)
+            start_gateway(
+                cluster.endpoints, *flags, listen=f"{HOST}:{port}", reply_timeout=None, timeout="5s", **options
+            )
         )
         self.gateways = [self.start(0), self.start(0)]
         self.ports = [gateway.port for gateway in self.gateways]
