@@ -51,8 +51,13 @@ impl Survey {
         self.answers.iter().any(|answer| answer.endpoint == endpoint)
     }
 
+    /// Whether a later answer may still show that the clusters are a mirror, as just after they were paired.
+    pub(crate) fn may_have_mirror(&self) -> bool {
+        self.has_mirror() || !self.answers.iter().any(|answer| knows_role(&answer.hello))
+    }
+
     /// Whether one of the clusters has been part of a mirror.
-    pub(crate) fn has_mirror(&self) -> bool {
+    fn has_mirror(&self) -> bool {
         self.answers.iter().any(|answer| answer.hello.mirror.is_some())
     }
 
@@ -149,6 +154,17 @@ mod tests {
             survey.record("b:2", 2, no_role(1, 1));
             assert!(survey.check().is_err());
         }
+    }
+
+    #[test]
+    fn nodes_without_shards_may_not_know_of_a_new_mirror() {
+        let mut survey = Survey::default();
+        survey.record("a:1", 1, no_role(2, 1));
+        survey.record("b:1", 2, no_role(2, 1));
+        assert!(survey.check().is_err());
+        assert!(survey.may_have_mirror());
+        survey.record("a:2", 1, no_role(1, 1));
+        assert!(!survey.may_have_mirror());
     }
 
     #[test]

@@ -12,8 +12,8 @@ use crate::survey::Survey;
 
 /// Maximum pause before the client connects again to the endpoints that have failed.
 const RETRY: Duration = Duration::from_millis(150);
-/// Maximum time for a node that has just started to learn that its cluster is part of a mirror.
-const ROLE_WAIT: Duration = Duration::from_secs(1);
+/// Maximum time for a node to learn that its cluster is part of a mirror. One without shards asks once a second.
+const ROLE_WAIT: Duration = Duration::from_secs(2);
 
 /// Returns when the client has the routing table of the right cluster.
 pub(super) async fn choose_cluster(shared: &Shared, time_limit: Duration) -> Result<(), Error> {
@@ -22,9 +22,9 @@ pub(super) async fn choose_cluster(shared: &Shared, time_limit: Duration) -> Res
     await_other_endpoints(shared, began.elapsed()).await;
     let end = Instant::now() + ROLE_WAIT.min(time_limit.saturating_sub(began.elapsed()));
     loop {
-        let (checked, has_mirror) =
-            shared.with(|engine| (engine.cluster.survey.check(), engine.cluster.survey.has_mirror()));
-        if checked.is_ok() || !has_mirror || Instant::now() >= end {
+        let (checked, may_change) =
+            shared.with(|engine| (engine.cluster.survey.check(), engine.cluster.survey.may_have_mirror()));
+        if checked.is_ok() || !may_change || Instant::now() >= end {
             checked?;
             break;
         }
