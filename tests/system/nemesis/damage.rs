@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use client::Consistency;
+use client::{Client, ClientOptions, Consistency};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
-use tests::work::env_or;
+use tests::work::{connect, env_or};
 use wire::v1::ReplicaStatus;
 
 const SECTOR: usize = 512;
@@ -181,10 +181,10 @@ fn at_rest(settings: &[&str]) -> (Nodes, PathBuf) {
 }
 
 /// Checks that all acknowledged values exist.
-fn assert_kept(nodes: &Nodes) {
+fn assert_kept(endpoints: Vec<String>) {
     let runtime = super::runtime();
     runtime.block_on(async {
-        let client = super::connect(nodes).await;
+        let client = connect(endpoints).await;
         for n in 0..48 {
             let found = client.get(format!("kept-{n}").as_bytes(), Consistency::Linearizable).await.unwrap();
             assert!(found.is_some_and(|found| found.value == vec![n; 40_000]), "P6: kept-{n} is lost");
@@ -296,7 +296,7 @@ fn flipped_bits_in_any_file_of_a_minority_are_noticed() {
     nodes.start_all();
     nodes.await_serving(TIMEOUT);
     until("the damaged node ends", TIMEOUT, || nodes.ended(hurt));
-    assert_kept(&nodes);
+    assert_kept(nodes.endpoints());
 }
 
 #[test]
@@ -334,7 +334,7 @@ fn stale_swapped_and_foreign_directories_are_refused_by_name() {
     let condition = nodes.await_condition(3, "heard").condition;
     println!("stale: {condition}");
     nodes.await_serving(TIMEOUT);
-    assert_kept(&nodes);
+    assert_kept(nodes.endpoints());
     // The directory of the same node in another cluster.
     nodes.kill(&[3]);
     let (other, theirs) = at_rest(&[]);
@@ -346,8 +346,20 @@ fn stale_swapped_and_foreign_directories_are_refused_by_name() {
         log.lines().find(|line| line.contains("of another cluster answers there")).map(str::to_string)
     });
     println!("foreign: {refused}");
-    nodes.await_serving(TIMEOUT);
-    assert_kept(&nodes);
+    // A new client can't know which of the two clusters is meant. The other nodes serve reads and writes.
+    let runtime = super::runtime();
+    until("a client refuses the endpoints", TIMEOUT, || {
+        let options = ClientOptions { endpoints: nodes.endpoints(), ..ClientOptions::default() };
+        runtime.block_on(Client::connect(options)).err().filter(client::Error::is_another_cluster)
+    });
+    let own = vec![nodes.endpoint(1), nodes.endpoint(2)];
+    runtime.block_on(async {
+        let client = connect(own.clone()).await;
+        for n in 0..48 {
+            client.put(format!("later-{n}").as_bytes(), b"").await.unwrap();
+        }
+    });
+    assert_kept(own);
     // The node has groups of its own cluster, but no quorum, because no other node here votes for it.
     let role = nodes.replica(3, 1).map(|replica| replica.role);
     assert_ne!(role.as_deref(), Some("leader"), "a stranger leads");
