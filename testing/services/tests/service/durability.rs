@@ -221,8 +221,14 @@ fn a_service_whose_replicas_differ_refuses_calls_until_the_wrong_one_is_removed(
     // Node 1 gets the checkpoint of another history, in which the list has one element instead of two.
     nodes.restart(1..=2);
     expect(nodes.cli(r#"execute {"Push":1}"#), 0, "null");
-    assert_eq!(nodes.post(1, "execute", "", &format!(r#"{{"Pad":"{}"}}"#, "x".repeat(2 << 20))).0, 200);
-    until(|| (nodes.metric(1, "synod_checkpoints_total") > 0.0).then_some(()));
+    // The next checkpoint may have begun before that command, as a start makes one.
+    let pad = format!(r#"{{"Pad":"{}"}}"#, "x".repeat(2 << 20));
+    let checkpoints = || nodes.metric(1, "synod_checkpoints_total");
+    for _ in 0..2 {
+        let before = checkpoints();
+        assert_eq!(nodes.post(1, "execute", "", &pad).0, 200);
+        until(|| (checkpoints() > before).then_some(()));
+    }
     let wrong_end = applied_end(&nodes);
     shell(&mut nodes, "mv n1 n2 wrong; mv common/* .");
     nodes.restart(1..=2);
