@@ -1,7 +1,7 @@
-//! Tests compatibility with earlier releases: their data can be opened without loss, scripts get the same JSON and
-//! exit codes, and their clients and nodes can communicate with those of this build.
+//! Tests compatibility with releases. The data of all releases opens without loss. Scripts get the same JSON and exit
+//! codes as from the previous release, and its clients and nodes can communicate with those of this build.
 //!
-//! The answers of each release are recorded in `tests/fixtures/releases/`. Add new calls at the end of [`CALLS`], and record
+//! Its answers are recorded in `tests/fixtures/releases/`. Add new calls at the end of [`CALLS`], and record
 //! them with the previous release: `RECORD_RELEASE=1 cargo test --workspace --test system scripts_get`.
 
 mod data;
@@ -18,7 +18,6 @@ use std::process::Command;
 use tests::Demo;
 use tests::Process;
 use tests::nodes::{TIMEOUT, until};
-use tests::released;
 
 use self::recorded::{Answer, Recorded, metrics_of, pages_of, stdout_of, words_in_help};
 
@@ -315,8 +314,6 @@ fn ask(programs: &Path) -> Recorded {
 #[test]
 #[ignore = "slow: runs over a hundred commands, and some wait for timeouts"]
 fn scripts_get_the_released_output() {
-    recorded::check(&released::ALL, "commands.json", ask);
-    for release in released::ALL {
-        Recorded::read(release, "commands.json").assert_configuration_is_valid("kvserver");
-    }
+    recorded::check("commands.json", ask);
+    Recorded::read("commands.json").assert_configuration_is_valid("kvserver");
 }

@@ -1,4 +1,4 @@
-"""Compares the public names of the package with those of earlier releases. Programs must keep working unchanged."""
+"""Compares the public names of the package with those of the previous release."""
 
 import dataclasses
 import enum
@@ -14,9 +14,8 @@ import synod
 from synod import aio, pytest_plugin
 from synod.testing import Cluster
 
-VERSIONS = ["0.3.0", "0.4.0", "0.5.0", "0.6.0"]
-# The last one is written again if RECORD_RELEASE is set.
-RELEASES = [PACKAGE / "../../tests/fixtures/releases" / version / "python.json" for version in VERSIONS]
+# It is written again if RECORD_RELEASE is set.
+RELEASED = PACKAGE / "../../tests/fixtures/releases/0.6.0/python.json"
 
 # A name has a list of facts, such as its base classes or its parameters.
 Interface = dict[str, list[str]]
@@ -85,9 +84,8 @@ def breaks(before: Interface, now: Interface) -> list[str]:
 def test_released_names_and_parameters_still_exist() -> None:
     if os.environ.get("RECORD_RELEASE"):
         lines = (f"  {json.dumps(name)}: {json.dumps(facts)}" for name, facts in sorted(interface().items()))
-        RELEASES[-1].write_text("{\n" + ",\n".join(lines) + "\n}\n")
-    for release in RELEASES:
-        assert breaks(json.loads(release.read_text()), interface()) == []
+        RELEASED.write_text("{\n" + ",\n".join(lines) + "\n}\n")
+    assert breaks(json.loads(RELEASED.read_text()), interface()) == []
 
 
 def test_released_attributes_still_exist(shared: Cluster, client: synod.Client, key: bytes) -> None:

@@ -185,18 +185,6 @@ pub fn check(history: &History) -> Verdict {
     check_within(history, STEPS)
 }
 
-/// The former name of [`check`].
-#[deprecated(since = "0.3.0", note = "use `check`")]
-pub fn judge(history: &History) -> Verdict {
-    check(history)
-}
-
-/// The former name of [`check_within`].
-#[deprecated(since = "0.3.0", note = "use `check_within`")]
-pub fn judge_within(history: &History, steps: u64) -> Verdict {
-    check_within(history, steps)
-}
-
 /// Checks a history with a limit of `steps` steps over all parts. Guesses may add 30 % to that.
 pub fn check_within(history: &History, steps: u64) -> Verdict {
     let parts = part::split(history);

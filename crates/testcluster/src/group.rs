@@ -200,12 +200,6 @@ impl<S: StateMachine> TestGroup<S> {
         self.replay.rng(name)
     }
 
-    /// The former name of [`Self::rng`].
-    #[deprecated(since = "0.3.0", note = "use `rng`")]
-    pub fn luck(&self, name: &str) -> Prng {
-        self.rng(name)
-    }
-
     /// The ids of all nodes.
     pub fn nodes(&self) -> Vec<u32> {
         self.nodes.iter().map(|node| node.id.0).collect()

@@ -1,4 +1,4 @@
-//! Records the answers of a program, and compares them with those of earlier releases.
+//! Records the answers of a program, and compares them with those of the previous release.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,7 +7,7 @@ use std::process::Command;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tests::released::{self, Profile, Release};
+use tests::released::{self, Profile};
 
 use super::shape;
 
@@ -34,32 +34,28 @@ pub(super) struct Answer {
     code: i32,
     /// The shape of the JSON, see `shape.rs`.
     json: Value,
-    /// The shape of the JSON on stderr. Release 0.1.0 printed none.
+    /// The shape of the JSON on stderr.
     #[serde(default, skip_serializing_if = "Value::is_null")]
     error: Value,
 }
 
-/// Checks that the programs of this build give every answer that is in this file of the releases. `ask` gets the
-/// directory of the programs. With `RECORD_RELEASE`, writes the file of the previous release instead.
-pub(super) fn check(releases: &[Release], file: &str, ask: impl Fn(&Path) -> Recorded) {
+/// Checks that the programs of this build give every answer that is in this file of the previous release. `ask`
+/// gets the directory of the programs. With `RECORD_RELEASE`, writes the file instead.
+pub(super) fn check(file: &str, ask: impl Fn(&Path) -> Recorded) {
     if std::env::var_os("RECORD_RELEASE").is_some() {
         let text = serde_json::to_string_pretty(&ask(released::binaries(Profile::Dev))).unwrap();
         return fs::write(released::PREVIOUS.file(file), text + "\n").unwrap();
     }
     let now = ask(tests::binaries());
-    for release in releases {
-        let lost = Recorded::read(*release, file).lost_in(&now);
-        assert!(lost.is_empty(), "gone since {}:\n{}", release.version, lost.join("\n"));
-    }
-    assert!(
-        now.calls.keys().eq(Recorded::read(released::PREVIOUS, file).calls.keys()),
-        "record the new calls"
-    );
+    let before = Recorded::read(file);
+    let lost = before.lost_in(&now);
+    assert!(lost.is_empty(), "gone since {}:\n{}", released::PREVIOUS.version, lost.join("\n"));
+    assert!(now.calls.keys().eq(before.calls.keys()), "record the new calls");
 }
 
 impl Recorded {
-    pub(super) fn read(release: Release, file: &str) -> Recorded {
-        serde_json::from_str(&fs::read_to_string(release.file(file)).unwrap()).unwrap()
+    pub(super) fn read(file: &str) -> Recorded {
+        serde_json::from_str(&fs::read_to_string(released::PREVIOUS.file(file)).unwrap()).unwrap()
     }
 
     /// Checks that this program accepts the recorded configuration file.

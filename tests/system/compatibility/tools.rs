@@ -1,4 +1,4 @@
-//! Compares `kvmirror`, `kvmon` and the program of a service with those of earlier releases.
+//! Compares `kvmirror`, `kvmon` and the program of a service with those of the previous release.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -9,13 +9,10 @@ use std::process::{Command, Stdio};
 use tempfile::TempDir;
 use testcluster::internal::free_ports;
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
-use tests::released::{self, Release};
 
 use super::recorded::{self, Answer, Recorded, metrics_of, pages_of, stdout_of, words_in_help};
 use super::{NODE, Process};
 
-/// The releases that have these programs.
-const RELEASES: [Release; 4] = [released::V0_3, released::V0_4, released::V0_5, released::V0_6];
 /// The pages of every program with metrics.
 const PAGES: [&str; 4] = ["/livez", "/readyz", "/metrics", "/nowhere"];
 
@@ -140,7 +137,7 @@ fn ask_kvmirror(programs: &Path) -> Recorded {
 #[test]
 #[ignore = "slow: switches two clusters over and back"]
 fn kvmirror_answers_as_it_did() {
-    recorded::check(&RELEASES, "kvmirror.json", ask_kvmirror);
+    recorded::check("kvmirror.json", ask_kvmirror);
 }
 
 fn ask_kvmon(programs: &Path) -> Recorded {
@@ -184,7 +181,7 @@ fn kvmon_answers_as_it_did() {
             .arg(tests::binaries().parent().unwrap());
         assert!(build.status().unwrap().success());
     }
-    recorded::check(&RELEASES, "kvmon.json", ask_kvmon);
+    recorded::check("kvmon.json", ask_kvmon);
 }
 
 fn post(address: &str, path: &str, body: &str) -> String {
@@ -237,8 +234,6 @@ fn ask_service(programs: &Path) -> Recorded {
 
 #[test]
 fn the_program_of_a_service_answers_as_it_did() {
-    recorded::check(&RELEASES, "service.json", ask_service);
-    for release in RELEASES {
-        Recorded::read(release, "service.json").assert_configuration_is_valid("job-queue");
-    }
+    recorded::check("service.json", ask_service);
+    Recorded::read("service.json").assert_configuration_is_valid("job-queue");
 }

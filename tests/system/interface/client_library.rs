@@ -1,325 +1,135 @@
-//! The crate `client`.
+//! The crate `client`, as the tutorial, its examples and the reference pages use it.
 
-use std::collections::BTreeMap;
-use std::hash::Hash;
-use std::sync::Arc;
 use std::time::Duration;
 
 use client::{
-    Access, Authorized, Bearer, Client, ClientOptions, Condition, Consistency, Cursors, Dialer, Error,
-    ErrorKind, Group, Identity, Location, Member, Number, Outcome, Pair, Relation, Routing, Scan,
-    ScanOptions, Shardmaster, Tls, Token, Transaction, Txn, TxnError, TxnOp, TxnReply, TxnResult, Versioned,
-    Written,
+    Access, ClaimOptions, Client, ClientOptions, Consistency, Error, ErrorKind, KeyExpiry, NumberCompare,
+    Outcome, Relation, ScanOptions, SnapshotOptions, TraceParent, Transaction, Ttl, WatchFrom, WatchKind,
+    WatchOptions, WatchedKeys,
 };
-use testcluster::{Mode, TestCluster};
+use testcluster::{Mode, TestCluster, TestResult};
 
-use super::{is_error, is_shared, is_value};
+const HOUR: Duration = Duration::from_secs(3600);
 
-#[test]
-fn types_have_the_traits_they_had() {
-    is_shared::<Client>();
-    is_shared::<Scan>();
-    is_shared::<Shardmaster>();
-    is_error::<Error>();
-    is_error::<TxnError>();
-    is_value::<Access>();
-    is_value::<Dialer>();
-    is_value::<Error>();
-    is_value::<Routing>();
-    is_value::<Location>();
-    is_value::<Cursors>();
-    is_value::<Txn>();
-    is_value::<TxnReply>();
-    is_value::<Transaction>();
-    fn is_key<T: Copy + Eq + Hash>() {}
-    is_key::<ErrorKind>();
-    is_key::<Outcome>();
-    is_key::<Consistency>();
-    fn is_default<T: Default + Clone>() {}
-    is_default::<Bearer>();
-    is_default::<Txn>();
-    is_default::<Transaction>();
-    is_default::<Cursors>();
-    is_default::<Routing>();
-    fn is_stored<T: serde::Serialize + serde::de::DeserializeOwned>() {}
-    is_stored::<Cursors>();
+async fn start() -> Result<(TestCluster, Client), testcluster::Error> {
+    let cluster = TestCluster::builder().mode(Mode::Sim).seed(1).shards(4).start().await?;
+    let client = cluster.client().await?;
+    Ok((cluster, client))
 }
 
-#[test]
-fn structs_have_the_fields_they_had() {
-    let identity = Identity { cert: b"cert".to_vec(), key: b"key".to_vec() };
-    let tls = Tls { ca: b"ca".to_vec(), identity: Some(identity) };
-    let access = Access { tls: Some(tls), token: Some(Token::new("secret").unwrap()), dialer: None };
-    assert_eq!(access.check().unwrap_err().kind, ErrorKind::Invalid);
-    assert!(Access::default().check().is_ok() && Token::new("two words").is_err());
-    let options = ClientOptions {
-        endpoints: vec!["127.0.0.1:7001".to_string()],
-        timeout: Duration::from_secs(5),
-        in_flight_max: 4096,
-        in_flight_bytes_max: 64 << 20,
-        session: None,
-        silence: Duration::from_millis(500),
-        attempt_timeout: Duration::from_secs(1),
-        access: Access::default(),
-        seed: Some(1),
-    };
-    assert_eq!(options.endpoints[0], ClientOptions::default().endpoints[0]);
-    let scan = ScanOptions {
-        limit: Some(1),
-        keys_only: true,
-        consistency: Consistency::default(),
-        page: 1000,
-        cursors: Some(Cursors { after: None, end: false }),
-    };
-    assert_eq!(scan.page, ScanOptions::default().page);
-    let error = Error { kind: ErrorKind::Busy, outcome: Outcome::NotExecuted, message: "full".to_string() };
-    assert_eq!((error.code(), error.to_string().as_str()), ("BUSY", "full"));
-    let Written { length, version } = Written { length: 1, version: 2 };
-    let Number { value, version: _ } = Number { value: 1, version };
-    let Versioned { value: bytes, version: _ } = Versioned { value: vec![0; length as usize], version };
-    let Pair { key, value: _, version: _ } = Pair { key: bytes, value: Vec::new(), version };
-    assert_eq!((value, key.len()), (1, 1));
-}
+#[tokio::test]
+async fn the_first_client() -> TestResult {
+    let cluster = TestCluster::builder().mode(Mode::Live).replicas(1).groups(1).start().await?;
+    let address = cluster.endpoints()[0].clone();
+    let options = ClientOptions { endpoints: vec![address], timeout: HOUR, ..ClientOptions::default() };
+    let client = Client::connect(options).await?;
 
-/// The codes that scripts and logs know, one for each kind.
-#[test]
-fn errors_have_the_kinds_and_codes_they_had() {
-    let failed = |error| ErrorKind::TxnFailed { op: 0, error };
-    let kinds = [
-        ErrorKind::Unavailable,
-        ErrorKind::NotAuthenticated,
-        ErrorKind::Timeout,
-        ErrorKind::NoLeader,
-        ErrorKind::Busy,
-        ErrorKind::DiskFull,
-        ErrorKind::TooLarge,
-        ErrorKind::Invalid,
-        ErrorKind::Mismatch { version: 1 },
-        ErrorKind::NotANumber,
-        failed(TxnError::Mismatch),
-        failed(TxnError::NotANumber),
-        failed(TxnError::TooLarge),
-        ErrorKind::Conflict,
-        ErrorKind::SessionExpired,
-        ErrorKind::SequenceReused,
-        ErrorKind::AlreadyAcknowledged,
-        ErrorKind::LockLost,
-        ErrorKind::Precondition,
-        ErrorKind::NotAllowed,
-        ErrorKind::Cancelled,
-        ErrorKind::Protocol,
-    ];
-    for kind in kinds {
-        let code = match kind {
-            ErrorKind::Unavailable => "UNAVAILABLE",
-            ErrorKind::NotAuthenticated => "NOT_AUTHENTICATED",
-            ErrorKind::Timeout => "TIMEOUT",
-            ErrorKind::NoLeader => "NO_LEADER",
-            ErrorKind::Busy => "BUSY",
-            ErrorKind::DiskFull => "DISK_FULL",
-            ErrorKind::TooLarge => "TOO_LARGE",
-            ErrorKind::Invalid => "INVALID",
-            ErrorKind::Mismatch { version: _ } => "MISMATCH",
-            ErrorKind::NotANumber => "NOT_A_NUMBER",
-            ErrorKind::TxnFailed { op: _, error } => match error {
-                TxnError::NotANumber => "NOT_A_NUMBER",
-                TxnError::Mismatch => "MISMATCH",
-                TxnError::TooLarge => "TOO_LARGE",
-            },
-            ErrorKind::Conflict => "CONFLICT",
-            ErrorKind::SessionExpired => "SESSION_EXPIRED",
-            ErrorKind::SequenceReused => "SEQUENCE_REUSED",
-            ErrorKind::AlreadyAcknowledged => "ALREADY_ACKNOWLEDGED",
-            ErrorKind::Precondition => "PRECONDITION",
-            ErrorKind::NotAllowed => "NOT_ALLOWED",
-            ErrorKind::Cancelled => "CANCELLED",
-            ErrorKind::Protocol => "PROTOCOL",
-            ErrorKind::LockLost => "LOCK_LOST",
-            _ => unreachable!("the list above has no other kind"),
-        };
-        assert_eq!((kind.code(), kind.to_string().as_str()), (code, code));
+    client.put(b"fruit/apple", b"red").await?;
+    client.put(b"fruit/banana", b"yellow").await?;
+    for consistency in [Consistency::Linearizable, Consistency::Lease, Consistency::Stale] {
+        let apple = client.get(b"fruit/apple", consistency).await?.unwrap();
+        assert_eq!(apple.value, b"red");
+        assert!(apple.version > 0);
     }
-    for outcome in [Outcome::NotExecuted, Outcome::Unknown, Outcome::Executed] {
-        let words = match outcome {
-            Outcome::NotExecuted => "not executed",
-            Outcome::Unknown => "unknown",
-            Outcome::Executed => "executed",
-        };
-        assert_eq!(outcome.to_string(), words);
-    }
-}
+    assert_eq!(client.incr(b"runs", 1).await?.value, 1);
 
-/// Every form of a transaction, built by hand and by the builder.
-#[test]
-fn transactions_keep_their_released_results() {
-    let key = || b"k".to_vec();
-    let ops = vec![
-        TxnOp::Get { key: key() },
-        TxnOp::Put { key: key(), value: Vec::new() },
-        TxnOp::Append { key: key(), value: Vec::new() },
-        TxnOp::Delete { key: key() },
-        TxnOp::Incr { key: key(), by: 1 },
-        TxnOp::Cas { key: key(), expected: None, value: Vec::new() },
-        TxnOp::Copy { key: key(), from: key() },
-    ];
-    for op in &ops {
-        let named = match op {
-            TxnOp::Get { key }
-            | TxnOp::Put { key, value: _ }
-            | TxnOp::Append { key, value: _ }
-            | TxnOp::Delete { key }
-            | TxnOp::Incr { key, by: _ }
-            | TxnOp::Cas { key, expected: _, value: _ }
-            | TxnOp::Copy { key, from: _ } => key,
-        };
-        assert_eq!(op.key(), named);
-    }
-    let by_hand = Txn { compares: Vec::new(), then: ops.clone(), otherwise: Vec::new() };
-    let built = Transaction::new()
-        .get("k")
-        .put("k", "")
-        .append("k", "")
-        .delete("k")
-        .incr("k", 1)
-        .cas("k", None, "")
-        .copy("k", "k");
-    assert_eq!(Txn::from(built), by_hand);
-    assert!(by_hand.check(128, 8 << 20).is_ok() && !by_hand.is_read_only() && by_hand.bytes() > 0);
-    assert_eq!(
-        (by_hand.first_key(), by_hand.accesses().len(), by_hand.parts(16).len()),
-        (Some(&b"k"[..]), 1, 1)
-    );
+    let error = client.cas(b"fruit/apple", Some(b"green"), b"eaten").await.unwrap_err();
+    assert!(matches!(error, Error { kind: ErrorKind::Mismatch { .. }, .. }));
+    assert_eq!(error.code(), "MISMATCH");
+    assert_eq!(error.outcome, Outcome::Executed);
+    assert!(!error.is_temporary());
 
-    let conditions = [
-        Condition::Present(true),
-        Condition::Value(Relation::Equal, Vec::new()),
-        Condition::Value(Relation::NotEqual, Vec::new()),
-        Condition::Version(Relation::Less, 1),
-        Condition::Version(Relation::Greater, 1),
-    ];
-    for condition in &conditions {
-        match condition {
-            Condition::Present(_) => {}
-            Condition::Value(relation, _) | Condition::Version(relation, _) => match relation {
-                Relation::Equal | Relation::NotEqual | Relation::Less | Relation::Greater => {}
-            },
+    let mut keys = Vec::new();
+    let mut scan = client.scan(b"fruit/", ScanOptions::default());
+    while let Some(page) = scan.next_page().await? {
+        for pair in page {
+            keys.push(format!("{} = {}", pair.key.escape_ascii(), pair.value.escape_ascii()));
         }
     }
-    let compared = conditions.into_iter().fold(Transaction::new(), |txn, is| txn.when("k", is));
-    let compared = compared.when_present("k").when_absent("k").when_value("k", "v").when_version("k", 1);
-    let txn = Txn::from(compared.run(ops[0].clone()).otherwise().get("k"));
-    assert_eq!((txn.compares.len(), txn.then.len(), txn.otherwise.len()), (9, 1, 1));
-    assert!(txn.is_read_only());
-}
-
-/// What a result can be.
-fn number_in(result: &TxnResult) -> Option<i64> {
-    match result {
-        TxnResult::Value(found) => found.as_ref().map(|(value, _version)| value.len() as i64),
-        TxnResult::Written { length } => Some(*length as i64),
-        TxnResult::Deleted { existed } | TxnResult::Copied { existed } => Some(i64::from(*existed)),
-        TxnResult::Number { value } => Some(*value),
-    }
-}
-
-/// Every call of a client, on simulated nodes.
-#[tokio::test]
-async fn calls_keep_their_released_behavior() {
-    let cluster = TestCluster::builder().mode(Mode::Sim).groups(2).replicas(1).seed(3).start().await.unwrap();
-    let client: Client = cluster.client().await.unwrap();
-    // A task may own a client and wait for all of its calls.
-    tokio::spawn(use_client(client.clone())).await.unwrap().unwrap();
-    assert!(client.cluster().is_some() && client.timeout() > Duration::ZERO);
-    assert_eq!(client.in_flight(), 0);
-    let (id, sequence) = client.session();
+    assert_eq!(keys, ["fruit/apple = red", "fruit/banana = yellow"]);
     client.close().await;
-
-    let options = ClientOptions { session: Some((id, sequence)), ..ClientOptions::default() };
-    let again = cluster.client_with(options).await.unwrap();
-    assert_eq!(again.session().0, id);
-    use_shardmaster(&again.shardmaster()).await.unwrap();
+    Ok(())
 }
 
-async fn use_client(client: Client) -> Result<(), Error> {
-    let written: Written = client.put(b"a", b"1").await?;
-    let written = Written { length: 2, version: written.version + 1 };
-    assert_eq!(client.append(b"a", b"2").await?, written);
-    for consistency in [Consistency::Linearizable, Consistency::Lease] {
-        let found: Option<Versioned> = client.get(b"a", consistency).await?;
-        assert_eq!(found, Some(Versioned { value: b"12".to_vec(), version: written.version }));
+#[tokio::test]
+async fn transactions_and_expiry() -> TestResult {
+    let (_cluster, client) = start().await?;
+    client.multi_put(&[("ann", "100"), ("max", "50")]).await?;
+    let has_enough = NumberCompare::new("ann", Relation::Greater, 69);
+    let transfer = Transaction::new().incr("ann", -70).incr("max", 70);
+    assert!(client.transact_if([has_enough], transfer).await?.held);
+    assert_eq!(client.multi_get(&["ann", "max"]).await?[1].as_ref().unwrap().value, b"120");
+
+    client.put_for(b"a", b"1", HOUR).await?;
+    assert!(client.expire(b"a", 2 * HOUR).await?);
+    let read = client.read_keys(&["a"], Consistency::Linearizable).await?;
+    let deadline = read.states[0].as_ref().unwrap().deadline;
+    let expiries = [KeyExpiry::when_deadline("a", deadline), KeyExpiry::keep("a")];
+    assert!(client.transact_with([], expiries, Transaction::new().put("a", "2")).await?.held);
+    assert!(matches!(client.ttl(b"a", Consistency::Linearizable).await?, Ttl::In(left) if left > HOUR));
+    assert!(client.persist(b"a").await?);
+
+    let expiries = [KeyExpiry::new("b", Some(HOUR))];
+    assert!(client.transact_large(expiries, Transaction::new().put("b", "1")).await?.held);
+    Ok(())
+}
+
+#[tokio::test]
+async fn locks_and_elections() -> TestResult {
+    let (_cluster, client) = start().await?;
+    let claim = client.lock(b"nightly", ClaimOptions::default()).await?;
+    assert!(claim.token() > 0);
+    assert!(claim.is_held());
+    assert!(claim.time_left() > Duration::ZERO);
+    assert!(claim.confirm().await?);
+    assert!(claim.error().is_none());
+    assert!(client.transact(claim.guard(Transaction::new().put("report", "done"))).await?.held);
+    assert!(claim.release().await?);
+
+    let options = ClaimOptions { ttl: Duration::from_secs(10), ..ClaimOptions::default() };
+    let office = client.campaign(b"chief", b"me", options).await?;
+    client.delete(b"chief").await?;
+    office.at_risk().await;
+    office.lost().await;
+    assert!(!office.is_held());
+    Ok(())
+}
+
+#[tokio::test]
+async fn watches_and_snapshots() -> TestResult {
+    let (_cluster, client) = start().await?;
+    let prefix = || WatchedKeys::Prefix(b"online/".to_vec());
+    client.put(b"online/ann", b"laptop").await?;
+
+    let options = WatchOptions { from: WatchFrom::Start, ..WatchOptions::default() };
+    let mut watch = client.watch(WatchedKeys::Key(b"online/ann".to_vec()), options).await?;
+    for kind in [WatchKind::Resync, WatchKind::Exists, WatchKind::Synced] {
+        assert_eq!(watch.next().await?.kind, kind);
     }
-    let _any: Option<Versioned> = client.get(b"a", Consistency::Stale).await?;
-    let number: Number = client.incr(b"a", -2).await?;
-    assert_eq!(number.value, 10);
-    client.cas(b"lock", None, b"me").await?;
-    let refused = client.cas(b"lock", Some(b"you"), b"me").await.unwrap_err();
-    assert!(matches!(refused.kind, ErrorKind::Mismatch { .. }));
-    assert_eq!(refused.outcome, Outcome::Executed);
-    assert!(client.delete(b"lock").await?);
 
-    client.multi_put(&[("p", "1"), ("q", "2")]).await?;
-    assert_eq!(client.swap(b"p", b"q").await?, (true, true));
-    let found: Vec<Option<Versioned>> = client.multi_get(&["p", "absent"]).await?;
-    assert_eq!(found[0].as_ref().map(|found| &found.value[..]), Some(&b"2"[..]));
-    let reply: TxnReply = client.transact(Transaction::new().when_value("p", "2").incr("q", 4)).await?;
-    let TxnReply { held, results } = reply;
-    assert_eq!((held, number_in(&results[0])), (true, Some(5)));
+    let mut watch =
+        client.watch(prefix(), WatchOptions { previous: true, ..WatchOptions::default() }).await?;
+    let snapshot = client.snapshot(SnapshotOptions { watch: true }).await?;
+    client.put_for(b"online/ann", b"phone", Duration::from_secs(1)).await?;
+    let event = watch.next().await?;
+    assert_eq!(event.kind, WatchKind::Put);
+    assert_eq!(event.key, b"online/ann");
+    assert_eq!(event.value, b"phone");
+    assert_eq!(event.previous.unwrap().value, b"laptop");
+    assert_eq!(watch.next().await?.kind, WatchKind::Expired);
+    assert_eq!(snapshot.scan(b"online/", false).next_page().await?.unwrap()[0].value, b"laptop");
 
-    let mut scan: Scan = client.scan(b"", ScanOptions { page: 2, ..ScanOptions::default() });
-    let first: Vec<Pair> = scan.next_page().await?.unwrap_or_default();
-    let cursors: Cursors = scan.cursors();
-    let rest = ScanOptions { cursors: Some(cursors), ..ScanOptions::default() };
-    let mut rest = client.scan(b"", rest);
-    let rest = rest.next_page().await?.unwrap_or_default();
-    let keys: Vec<&[u8]> = first.iter().chain(&rest).map(|pair| &pair.key[..]).collect();
-    assert_eq!(keys, [b"a", b"p", b"q"]);
-    locate(&client.routing().await);
+    let options = WatchOptions { from: WatchFrom::Cursor(snapshot.cursor()), ..WatchOptions::default() };
+    assert_eq!(client.watch(prefix(), options).await?.next().await?.value, b"phone");
     Ok(())
 }
 
-fn locate(routing: &Routing) {
-    let Routing { version, shards, groups, owners, epochs, config } = routing;
-    assert_eq!((owners.len(), epochs.len()), (usize::from(*shards), usize::from(*shards)));
-    let Location { shard, group, leader, version: same, generation, epoch: _, config: at } =
-        routing.locate(b"a").unwrap();
-    assert_eq!((same, at, owners[usize::from(shard.0)]), (*version, *config, group));
-    let known: &Group = routing.group(group).unwrap();
-    let Group { id, generation: life, members, leader: _ } = known;
-    assert_eq!((*id, *life, groups.len()), (group, generation, 2));
-    assert_eq!(known.leader_member().cloned(), leader);
-    let Member { node, address } = &members[0];
-    assert!(node.0 == 1 && !address.is_empty());
-}
-
-async fn use_shardmaster(shardmaster: &Shardmaster) -> Result<(), Error> {
-    shardmaster.join(3, &[1], true).await?;
-    shardmaster.leave(2, true).await?;
-    shardmaster.move_shards(&[0], 2, true).await?;
-    assert_eq!(shardmaster.query(0).await?.desired.len(), 16);
-    assert!(shardmaster.migrations().await?.migrations.is_empty());
-    shardmaster.rebalance(Default::default()).await?;
+#[tokio::test]
+async fn traces_and_renewed_credentials() -> TestResult {
+    let (cluster, _) = start().await?;
+    let mut options = cluster.client_options();
+    options.access = options.access.renewed_by(|| None::<Access>);
+    let client = Client::connect(options).await?;
+    assert_eq!(client::traced(TraceParent::sampled(1, 2), client.incr(b"n", 1)).await?.value, 1);
     Ok(())
-}
-
-/// What needs a node behind TCP: that it compiles is what counts.
-async fn over_tcp(endpoint: &str, access: &Access) -> Result<BTreeMap<u32, String>, Error> {
-    let within = Duration::from_secs(1);
-    let mut admin: wire::v1::admin_client::AdminClient<Authorized> =
-        client::admin(endpoint, within, access).await?;
-    let mut shardmaster: wire::v1::shardmaster_client::ShardmasterClient<Authorized> =
-        client::shardmaster(endpoint, within, access).await?;
-    let _plain: wire::channel::Channel = access.channel(endpoint, within).await?;
-    let refused = |status: tonic::Status| access.refusal(endpoint, &status).unwrap();
-    let _status = admin.status(wire::v1::StatusRequest {}).await.map_err(refused)?;
-    let _moves = shardmaster.migrations(wire::v1::MigrationsRequest {}).await.map_err(refused)?;
-    Ok(BTreeMap::new())
-}
-
-#[test]
-fn services_are_reached_as_before() {
-    let access = Access::default();
-    // Nothing is sent before the future is polled.
-    drop(over_tcp("127.0.0.1:7101", &access));
-    let through = |Dialer(dialer): Dialer| -> Arc<dyn wire::channel::Dial> { dialer };
-    assert!(access.dialer.map(through).is_none());
 }

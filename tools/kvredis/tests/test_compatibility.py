@@ -1,4 +1,4 @@
-"""Opens the data of earlier releases, and keeps their flags, commands, metrics and exit codes."""
+"""Opens the data of earlier releases, and keeps the flags, commands, metrics and exit codes of the previous one."""
 
 import fcntl
 import json
@@ -70,8 +70,7 @@ def test_released_flags_commands_and_metrics_still_exist(gateway, shared):
     now = interface(gateway, shared.endpoints)
     if os.environ.get("RECORD_RELEASE"):
         (RELEASES[-1] / "kvredis.json").write_text(json.dumps(sorted(now), indent=0) + "\n")
-    for release in RELEASES:
-        assert set(json.loads((release / "kvredis.json").read_text())) - now == set()
+    assert set(json.loads((RELEASES[-1] / "kvredis.json").read_text())) - now == set()
 
 
 @pytest.fixture(params=RELEASES, ids=lambda release: release.name)

@@ -146,12 +146,6 @@ impl TestCluster {
         self.replay.rng(name)
     }
 
-    /// The former name of [`Self::rng`].
-    #[deprecated(since = "0.3.0", note = "use `rng`")]
-    pub fn luck(&self, name: &str) -> Prng {
-        self.rng(name)
-    }
-
     /// The dialer that reaches the nodes, for calls without a [`Client`].
     #[doc(hidden)]
     pub fn access(&self) -> &Access {
