@@ -2,8 +2,10 @@
 //!
 //! Network file systems lack some calls. A missing call is no failure, but a call that fails is. A failed sync
 //! is never retried: the system may have dropped the data, and would report success the second time.
+//!
+//! `tempfile` creates and renames the files. The syncs are our own, because `atomic-write-file` fails on such file
+//! systems. Both libraries would replace a symbolic link or a device, and not write to it.
 
-use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::fd::AsFd as _;
@@ -11,6 +13,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
+use tempfile::NamedTempFile;
 
 /// Maximum number of symbolic links in a chain.
 const LINKS_MAX: usize = 40;
@@ -31,29 +34,23 @@ fn replace_with_mode(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
         return File::options().write(true).open(path)?.write_all(bytes);
     }
     let path = follow_links(path)?;
-    // Each process has a name of its own, so that none renames a file that another one is still writing.
-    let mut name = OsString::from(".");
-    name.push(path.file_name().unwrap_or_default());
-    name.push(format!(".kvctl-{}", std::process::id()));
-    let temporary = path.with_file_name(name);
-    let _absent = fs::remove_file(&temporary);
-    let mut file = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
-    let written = file.write_all(bytes).and_then(|()| sync(&file));
-    if let Err(error) = written.and_then(|()| fs::rename(&temporary, &path)) {
-        // The first error matters more.
-        let _removed = fs::remove_file(&temporary);
-        return Err(error);
-    }
+    write_beside(&path, bytes, mode)?.persist(&path)?;
     sync_name(&path)
 }
 
 /// Creates a whole file that only its owner can read. Fails if the path exists.
 pub fn create_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
-    file.write_all(bytes)?;
-    sync(file.as_file())?;
-    file.persist_noclobber(path)?;
+    write_beside(path, bytes, 0o600)?.persist_noclobber(path)?;
     sync_name(path)
+}
+
+/// Writes a durable temporary file in the directory of `path`.
+fn write_beside(path: &Path, bytes: &[u8], mode: u32) -> io::Result<NamedTempFile> {
+    let create = |name: &Path| File::options().write(true).create_new(true).mode(mode).open(name);
+    let file = tempfile::Builder::new().prefix(".kvctl-").make_in(directory_of(path), create)?;
+    file.as_file().write_all(bytes)?;
+    sync(file.as_file())?;
+    Ok(file)
 }
 
 /// Creates a directory and its missing parents, which only their owner can enter.
@@ -166,18 +163,23 @@ mod tests {
     #[test]
     fn a_replaced_file_is_private_and_links_to_it_stay() {
         let directory = tempfile::tempdir().unwrap();
-        let [file, link, other] = ["file", "link", "other"].map(|name| directory.path().join(name));
+        let [file, link] = ["file", "link"].map(|name| directory.path().join(name));
         symlink("file", &link).unwrap();
         replace(&link, b"1").unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
-        // A link in the place of the temporary file must not be followed.
-        fs::write(&other, "other").unwrap();
-        symlink("other", directory.path().join(format!(".file.kvctl-{}", std::process::id()))).unwrap();
         replace(&link, b"2").unwrap();
         assert!(link.is_symlink());
-        assert_eq!((fs::read(&file).unwrap(), fs::read(&other).unwrap()), (b"2".into(), b"other".into()));
+        assert_eq!(fs::read(&file).unwrap(), b"2");
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 3);
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 2);
+    }
+
+    #[test]
+    fn a_file_with_the_longest_name_is_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("n".repeat(255));
+        replace(&file, b"1").unwrap();
+        assert_eq!(fs::read(&file).unwrap(), b"1");
     }
 
     #[test]

@@ -2,143 +2,115 @@
 //! doesn't delay the node. Lines that don't fit the queue are dropped, and their number is logged.
 
 use std::io::{self, Write};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::{Arc, OnceLock, mpsc};
+use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
+use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
 
-/// Maximum size of the queued lines, in bytes.
-const QUEUE_BYTES: usize = 1 << 20;
+/// Maximum number of queued lines. Usual lines then take 1 to 2 MiB.
+const QUEUE_LINES_MAX: usize = 8192;
 
-/// Queues lines without waiting. Clones share the queue.
+/// The queue of lines, and its thread. Clones share them.
 #[derive(Clone)]
 pub(crate) struct LogOutput {
-    shared: Arc<Shared>,
-}
-
-#[derive(Default)]
-struct Shared {
-    queue: Mutex<Queue>,
-    changed: Condvar,
-}
-
-#[derive(Default)]
-struct Queue {
-    lines: Vec<u8>,
-    dropped: u64,
-    is_writing: bool,
+    /// Queues a whole line without waiting, or drops it.
+    pub(crate) lines: NonBlocking,
+    worker: Arc<Mutex<Option<WorkerGuard>>>,
 }
 
 impl LogOutput {
     /// Starts the thread that writes to `output`.
-    ///
-    /// # Errors
-    /// If the system refuses another thread.
-    pub(crate) fn start(output: impl Write + Send + 'static) -> io::Result<LogOutput> {
-        let shared = Arc::new(Shared::default());
-        let queue = shared.clone();
-        std::thread::Builder::new().name("log output".to_string()).spawn(move || queue.write_to(output))?;
-        Ok(LogOutput { shared })
+    pub(crate) fn start(output: impl Write + Send + 'static) -> LogOutput {
+        let dropped = Arc::new(OnceLock::new());
+        let builder =
+            NonBlockingBuilder::default().buffered_lines_limit(QUEUE_LINES_MAX).thread_name("log output");
+        let reporter = LossReporter { output, dropped: dropped.clone(), reported: 0, unchecked_lines: 0 };
+        let (lines, worker) = builder.finish(reporter);
+        dropped.get_or_init(|| lines.error_counter());
+        LogOutput { lines, worker: Arc::new(Mutex::new(Some(worker))) }
     }
 
-    /// Waits until all lines are written, or until the timeout.
-    pub(crate) fn flush_within(&self, timeout: Duration) {
-        let end = Instant::now() + timeout;
-        let mut queue = self.shared.queue.lock();
-        while queue.is_writing || !queue.lines.is_empty() {
-            if self.shared.changed.wait_until(&mut queue, end).timed_out() {
-                return;
-            }
-        }
+    /// Ends the log. Waits until the queued lines are written, or until the timeout.
+    pub(crate) fn close_within(&self, timeout: Duration) {
+        // A second caller waits for the lock, so that it doesn't end the process before the lines are written.
+        let mut worker = self.worker.lock();
+        let (closing, closed) = mpsc::channel::<()>();
+        let guard = worker.take();
+        // If the queue stays full, the guard prints to stdout. That may be the same blocked pipe.
+        let _thread = std::thread::Builder::new().spawn(move || drop((guard, closing)));
+        let _timed_out = closed.recv_timeout(timeout);
     }
 }
 
-impl Write for LogOutput {
-    /// Queues a whole line, or drops it.
+/// Writes the lines, and the number of those that the queue has dropped.
+struct LossReporter<W> {
+    output: W,
+    dropped: Arc<OnceLock<ErrorCounter>>,
+    reported: usize,
+    /// Number of lines written since the last check for losses.
+    unchecked_lines: usize,
+}
+
+impl<W: Write> Write for LossReporter<W> {
+    /// Writes a whole line. The node continues without its log, so errors are ignored.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let mut queue = self.shared.queue.lock();
-        if queue.lines.len() + line.len() > QUEUE_BYTES {
-            queue.dropped += 1;
-        } else {
-            queue.lines.extend_from_slice(line);
-            self.shared.changed.notify_all();
+        let _lost = self.output.write_all(line);
+        self.unchecked_lines += 1;
+        // The queue of a reader that is always too slow never gets empty.
+        if self.unchecked_lines > QUEUE_LINES_MAX {
+            self.flush()?;
         }
         Ok(line.len())
     }
 
+    /// Reports new losses. The thread calls this whenever it has emptied the queue.
     fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl Shared {
-    fn write_to(&self, mut output: impl Write) {
-        let mut queue = self.queue.lock();
-        loop {
-            while queue.lines.is_empty() {
-                queue.is_writing = false;
-                self.changed.notify_all();
-                self.changed.wait(&mut queue);
-            }
-            queue.is_writing = true;
-            let mut lines = std::mem::take(&mut queue.lines);
-            let dropped = std::mem::take(&mut queue.dropped);
-            parking_lot::MutexGuard::unlocked(&mut queue, || {
-                if dropped > 0 {
-                    let note =
-                        format!("{dropped} lines of this log are missing here: stderr was read too slowly\n");
-                    lines.extend_from_slice(note.as_bytes());
-                }
-                // The node continues without its log.
-                let _lost = output.write_all(&lines).and_then(|()| output.flush());
-            });
+        let missing = self.dropped.get().map_or(0, ErrorCounter::dropped_lines) - self.reported;
+        self.reported += missing;
+        self.unchecked_lines = 0;
+        if missing > 0 {
+            let note = format!("{missing} lines of this log are missing: stderr was read too slowly\n");
+            let _lost = self.output.write_all(note.as_bytes());
         }
+        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc;
+    use std::io::{BufRead as _, BufReader};
 
     use super::*;
 
-    /// A writer that waits for a message before each write.
-    struct Gate(mpsc::Receiver<()>, Arc<Mutex<Vec<u8>>>);
-
-    impl Write for Gate {
-        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.recv().map_err(io::Error::other)?;
-            self.1.lock().extend_from_slice(bytes);
-            Ok(bytes.len())
+    #[test]
+    fn a_stalled_reader_blocks_no_writer_and_lost_lines_are_counted() {
+        let (reader, writer) = io::pipe().unwrap();
+        let mut log = LogOutput::start(writer);
+        let line = "x".repeat(1023);
+        let sent = 2 * QUEUE_LINES_MAX;
+        for _ in 0..sent {
+            log.lines.write_all(format!("{line}\n").as_bytes()).unwrap();
         }
-
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
+        let mut lines = BufReader::new(reader).lines().map(Result::unwrap);
+        let mut received = 0;
+        let mut missing = 0;
+        while received + missing < sent {
+            match lines.next().unwrap().split_once(" lines of this log are missing") {
+                Some((count, _)) => missing += count.parse::<usize>().unwrap(),
+                None => received += 1,
+            }
         }
+        assert!(missing > 0);
+        assert_eq!(received + missing, sent);
     }
 
     #[test]
-    fn a_stalled_reader_blocks_no_writer_and_lost_lines_are_counted() {
-        let (open, gate) = mpsc::channel();
-        let written = Arc::new(Mutex::new(Vec::new()));
-        let mut log = LogOutput::start(Gate(gate, written.clone())).unwrap();
-        log.write_all(b"first\n").unwrap();
-        // Wait until the thread has taken the line and is blocked in the write.
-        while !log.shared.queue.lock().lines.is_empty() {
-            std::thread::yield_now();
-        }
-        let line = [b'x'; 1024];
-        for _ in 0..QUEUE_BYTES / line.len() + 5 {
-            log.write_all(&line).unwrap();
-        }
-        log.flush_within(Duration::from_millis(1));
-        assert_eq!(written.lock().len(), 0);
-        for _ in 0..2 {
-            open.send(()).unwrap();
-        }
-        log.flush_within(Duration::from_secs(60));
-        let written = String::from_utf8(written.lock().clone()).unwrap();
-        assert!(written.starts_with("first\nxxx"));
-        assert!(written.contains("x5 lines of this log are missing"));
+    fn a_stalled_reader_doesnt_block_the_exit() {
+        let (_reader, writer) = io::pipe().unwrap();
+        let mut log = LogOutput::start(writer);
+        log.lines.write_all(&vec![b'x'; 2 << 20]).unwrap();
+        log.close_within(Duration::from_millis(1));
+        assert!(log.worker.lock().is_none());
     }
 }

@@ -66,7 +66,7 @@ fn abort_on_panic(log: LogOutput) {
             std::thread::sleep(2 * LAST_LINES);
             std::process::abort();
         });
-        log.flush_within(LAST_LINES);
+        log.close_within(LAST_LINES);
         report(panic);
         std::process::abort();
     }));
@@ -236,20 +236,18 @@ fn with_log(program: Program, serve: impl AsyncFnOnce(&LogOutput) -> Result<(), 
     let filter = log_filter(&wanted);
     let is_valid = filter.is_some();
     let colours = io::stderr().is_terminal() && set_variable("NO_COLOR").is_none();
-    let started = LogOutput::start(io::stderr())
-        .and_then(|log| Ok((log, tokio::runtime::Builder::new_current_thread().enable_all().build()?)));
-    let (mut log, runtime) = match started {
-        Ok(started) => started,
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
         Err(error) => {
             eprintln!("error: {error}");
             return Exit::Failed.into();
         }
     };
+    let mut log = LogOutput::start(io::stderr());
     abort_on_panic(log.clone());
-    let writer = log.clone();
     // Only the filter sets a maximum level. So a disabled event costs a single comparison.
     tracing_subscriber::registry()
-        .with(tracing_subscriber::fmt::layer().with_writer(move || writer.clone()).with_ansi(colours))
+        .with(tracing_subscriber::fmt::layer().with_writer(log.lines.clone()).with_ansi(colours))
         .with(filter.unwrap_or_else(|| Targets::new().with_default(LevelFilter::INFO)))
         .init();
     if !is_valid {
@@ -268,11 +266,11 @@ fn with_log(program: Program, serve: impl AsyncFnOnce(&LogOutput) -> Result<(), 
             let causes = std::iter::successors(Some(&*error), |&error| error.source());
             let error = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
             // This never fails: the line is queued, or counted as dropped.
-            let _taken = log.write_all(format!("error: {error}\n").as_bytes());
+            let _taken = log.lines.write_all(format!("error: {error}\n").as_bytes());
             Exit::Failed.into()
         }
     };
-    log.flush_within(LAST_LINES);
+    log.close_within(LAST_LINES);
     code
 }
 
@@ -294,7 +292,7 @@ fn end_on_signal_during_start(log: LogOutput) -> io::Result<oneshot::Sender<()>>
         });
         if let Ok(true) = told {
             tracing::info!(target: "server::process", "told to stop before the node served");
-            log.flush_within(LAST_LINES);
+            log.close_within(LAST_LINES);
             std::process::exit(0);
         }
     })?;

@@ -86,7 +86,7 @@ impl Certificates {
 
     /// The DNS names and IP addresses of the first certificate, in its order.
     pub fn hosts(&self) -> Vec<String> {
-        self.0.first().and_then(|first| Fields::of(first)).map(|fields| fields.hosts()).unwrap_or_default()
+        self.0.first().and_then(|first| Fields::of(first)).map(|fields| fields.hosts).unwrap_or_default()
     }
 
     /// Each certificate by itself.

@@ -1,74 +1,68 @@
 //! Reads the fields of a certificate for which the TLS library has no getter (RFC 5280, section 4.1). They serve only
 //! messages and `kvctl certs`, and never decide whom a node trusts.
+//!
+//! `rcgen` builds `yasna` anyway, while `x509-parser` would add 13 packages to the build.
 
 use std::net::IpAddr;
 
-const SEQUENCE: u8 = 0x30;
-const EXTENSIONS: u8 = 0xa3;
-const DNS_NAME: u8 = 0x82;
-const IP_ADDRESS: u8 = 0x87;
-/// The object identifier 2.5.29.17.
-const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 0x11];
+use yasna::Tag;
+use yasna::models::TaggedDerValue;
+
+const SUBJECT_ALT_NAME: [u64; 4] = [2, 5, 29, 17];
 
 /// Some fields of a certificate. Algorithms are the contents of an `AlgorithmIdentifier`.
-pub(crate) struct Fields<'a> {
-    pub(crate) signature_algorithm: &'a [u8],
-    pub(crate) key_algorithm: &'a [u8],
+pub(crate) struct Fields {
+    pub(crate) signature_algorithm: Vec<u8>,
+    pub(crate) key_algorithm: Vec<u8>,
     /// Whether its issuer is its subject.
     pub(crate) is_self_issued: bool,
-    extensions: &'a [u8],
+    /// The DNS names and IP addresses in `subjectAltName`.
+    pub(crate) hosts: Vec<String>,
 }
 
-impl Fields<'_> {
-    pub(crate) fn of(certificate: &[u8]) -> Option<Fields<'_>> {
-        let signed = first(first(certificate)?)?;
-        let sequences = elements(signed).filter(|(tag, _)| *tag == SEQUENCE).map(|(_, contents)| contents);
-        let [signature_algorithm, issuer, _validity, subject, key] = sequences.collect::<Vec<_>>()[..] else {
+impl Fields {
+    pub(crate) fn of(certificate: &[u8]) -> Option<Fields> {
+        let signed = elements(elements(certificate).first()?);
+        // The version is optional, and the serial number follows it.
+        let start = 1 + usize::from(parse(signed.first()?)?.tag() == Tag::context(0));
+        let [signature, issuer, _validity, subject, key, optional @ ..] = signed.get(start..)? else {
             return None;
         };
-        let extensions = elements(signed).find(|(tag, _)| *tag == EXTENSIONS).and_then(|(_, it)| first(it));
+        let extensions = optional.last().and_then(|it| parse(it)).filter(|it| it.tag() == Tag::context(3));
         Some(Fields {
-            signature_algorithm,
-            key_algorithm: first(key)?,
+            signature_algorithm: parse(signature)?.value().to_vec(),
+            key_algorithm: parse(elements(key).first()?)?.value().to_vec(),
             is_self_issued: issuer == subject,
-            extensions: extensions.unwrap_or_default(),
+            hosts: extensions.and_then(|it| find_hosts(it.value())).unwrap_or_default(),
         })
     }
+}
 
-    /// The DNS names and IP addresses in `subjectAltName`.
-    pub(crate) fn hosts(&self) -> Vec<String> {
-        let extension = elements(self.extensions).find(|(_, it)| first(it) == Some(SUBJECT_ALT_NAME));
-        let names = extension.and_then(|(_, it)| first(elements(it).last()?.1)).unwrap_or_default();
-        let host = |(tag, name): (u8, &[u8])| match tag {
-            DNS_NAME => Some(name.escape_ascii().to_string()),
-            IP_ADDRESS => {
-                let v4 = <[u8; 4]>::try_from(name).map(IpAddr::from);
-                Some(v4.or_else(|_| <[u8; 16]>::try_from(name).map(IpAddr::from)).ok()?.to_string())
-            }
-            _ => None,
-        };
-        elements(names).filter_map(host).collect()
+fn find_hosts(extensions: &[u8]) -> Option<Vec<String>> {
+    let has_names = |id: &Vec<u8>| {
+        yasna::parse_der(id, |it| it.read_oid()).is_ok_and(|id| *id.components() == SUBJECT_ALT_NAME)
+    };
+    let extensions = elements(extensions);
+    let extension = extensions.iter().map(|it| elements(it)).find(|it| it.first().is_some_and(has_names))?;
+    let names = elements(parse(extension.last()?)?.value());
+    Some(names.iter().filter_map(|name| to_host(&parse(name)?)).collect())
+}
+
+fn to_host(name: &TaggedDerValue) -> Option<String> {
+    let bytes = name.value();
+    if name.tag() == Tag::context(2) {
+        return Some(bytes.escape_ascii().to_string());
     }
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    let address = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?;
+    (name.tag() == Tag::context(7)).then(|| address.to_string())
 }
 
-fn first(bytes: &[u8]) -> Option<&[u8]> {
-    Some(elements(bytes).next()?.1)
+fn parse(der: &[u8]) -> Option<TaggedDerValue> {
+    yasna::parse_der(der, |it| it.read_tagged_der()).ok()
 }
 
-/// The tag and the contents of each element, up to the first damaged one.
-fn elements(mut bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
-    std::iter::from_fn(move || {
-        let (&[tag, length], rest) = bytes.split_first_chunk()?;
-        let (length, rest) = match length {
-            0..=0x7f => (usize::from(length), rest),
-            0x81..=0x83 => {
-                let (digits, rest) = rest.split_at_checked(usize::from(length - 0x80))?;
-                (digits.iter().fold(0, |sum, digit| sum << 8 | usize::from(*digit)), rest)
-            }
-            _ => return None,
-        };
-        let (contents, rest) = rest.split_at_checked(length)?;
-        bytes = rest;
-        Some((tag, contents))
-    })
+/// The encoded elements of a `SEQUENCE`. A damaged one has none.
+fn elements(der: &[u8]) -> Vec<Vec<u8>> {
+    yasna::parse_der(der, |it| it.collect_sequence_of(|it| it.read_der())).unwrap_or_default()
 }

@@ -89,14 +89,13 @@ pub(crate) fn by_clients(
     let issuers = rest.iter().take_while(|der| !is_trusted(*der)).filter_map(|der| Fields::of(der));
     let mut verified = Fields::of(own).into_iter().chain(issuers.filter(|it| !it.is_self_issued));
     let is_supported =
-        |it: Fields<'_>| algorithms().any(|known| *known.signature_alg_id() == *it.signature_algorithm);
+        |it: Fields| algorithms().any(|known| *known.signature_alg_id() == *it.signature_algorithm);
     (!verified.all(is_supported)).then(|| BAD_SIGNATURE_ALGORITHM.to_owned())
 }
 
 /// Whether the library can verify signatures with the keys of all these authorities.
 pub(crate) fn supports_keys(authorities: &Certificates) -> bool {
-    let is_supported =
-        |it: Fields<'_>| algorithms().any(|known| *known.public_key_alg_id() == *it.key_algorithm);
+    let is_supported = |it: Fields| algorithms().any(|known| *known.public_key_alg_id() == *it.key_algorithm);
     authorities.0.iter().all(|der| Fields::of(der).is_some_and(is_supported))
 }
 

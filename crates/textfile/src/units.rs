@@ -6,6 +6,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use bytesize::ByteSize;
+
 const SECOND_NS: u128 = 1_000_000_000;
 
 /// Units of durations, in nanoseconds. Months and years have no fixed length, and `5M` is probably a typo.
@@ -19,20 +21,10 @@ const DURATION_UNITS: [(&[&str], u128); 7] = [
     (&["w", "week", "weeks"], 604_800 * SECOND_NS),
 ];
 
-/// Units of sizes, in bytes.
-const SIZE_UNITS: [(&[&str], u128); 9] = [
-    (&["B"], 1),
-    (&["KiB"], 1 << 10),
-    (&["MiB"], 1 << 20),
-    (&["GiB"], 1 << 30),
-    (&["TiB"], 1 << 40),
-    (&["kB", "KB"], 1_000),
-    (&["MB"], 1_000_000),
-    (&["GB"], 1_000_000_000),
-    (&["TB"], 1_000_000_000_000),
-];
+/// Units of sizes. The library would also read `5M` and `5Mb` as megabytes, which the user may not mean.
+const SIZE_UNITS: [&str; 10] = ["B", "KiB", "MiB", "GiB", "TiB", "kB", "KB", "MB", "GB", "TB"];
 
-/// Maximum number of decimal places that count. Further ones are less than a nanosecond or a byte.
+/// Maximum number of decimal places that count. Further ones are less than a nanosecond.
 const DECIMALS_MAX: usize = 20;
 
 /// The reason why a text is no duration or size.
@@ -65,13 +57,16 @@ impl std::error::Error for UnitError {}
 
 /// Parses a duration, such as `500ms`, `1.5s` or `1h30m`. Its microseconds fit into a `u64`.
 ///
+/// The manual allows a fraction with every unit, and the libraries don't: `jiff` refuses `1.5d`, and `humantime` refuses
+/// `0.333h`. So this parser is our own.
+///
 /// # Errors
 /// If a number or a unit is missing or wrong, or the duration is too long.
 pub fn duration(text: &str) -> Result<Duration, UnitError> {
     let mut rest = text.trim();
     let mut total_ns: u128 = 0;
     loop {
-        let (number, unit_ns, after) = split_term(rest, &DURATION_UNITS).ok_or(UnitError::NotADuration)?;
+        let (number, unit_ns, after) = split_term(rest).ok_or(UnitError::NotADuration)?;
         let term_ns = multiply(number, unit_ns).ok_or(UnitError::TooLarge)?;
         total_ns = total_ns.saturating_add(term_ns);
         rest = after.trim_start();
@@ -90,17 +85,23 @@ pub fn duration(text: &str) -> Result<Duration, UnitError> {
 /// # Errors
 /// If the number or the unit is missing or wrong, or the size is too large.
 pub fn size(text: &str) -> Result<u64, UnitError> {
-    let Some((number, unit_bytes, "")) = split_term(text.trim(), &SIZE_UNITS) else {
+    let text = text.trim();
+    if !SIZE_UNITS.contains(&text.trim_start_matches(|c: char| !c.is_alphabetic())) {
         return Err(UnitError::NotASize);
-    };
-    multiply(number, unit_bytes).and_then(|bytes| u64::try_from(bytes).ok()).ok_or(UnitError::TooLarge)
+    }
+    match text.parse() {
+        // The library saturates.
+        Ok(ByteSize(u64::MAX)) => Err(UnitError::TooLarge),
+        Ok(ByteSize(bytes)) => Ok(bytes),
+        Err(_) => Err(UnitError::NotASize),
+    }
 }
 
 /// Splits off a decimal number with its unit. Returns the number, the value of the unit, and the remaining text.
-fn split_term<'a>(text: &'a str, units: &[(&[&str], u128)]) -> Option<(&'a str, u128, &'a str)> {
+fn split_term(text: &str) -> Option<(&str, u128, &str)> {
     let (number, rest) = split_while(text, |c| c.is_ascii_digit() || c == '.');
     let (unit, rest) = split_while(rest.trim_start(), char::is_alphabetic);
-    let (_, value) = units.iter().find(|(names, _)| names.contains(&unit))?;
+    let (_, value) = DURATION_UNITS.iter().find(|(names, _)| names.contains(&unit))?;
     let points = number.matches('.').count();
     (points <= 1 && number.len() > points).then_some((number, *value, rest))
 }
@@ -143,6 +144,9 @@ mod tests {
             ("1h30m", 5_400_000_000),
             ("1h 02m", 3_720_000_000),
             ("1d", 86_400_000_000),
+            ("1.5d", 129_600_000_000),
+            ("0.333h", 1_198_800_000),
+            ("0.5w1h", 306_000_000_000),
             ("2 weeks", 1_209_600_000_000),
             ("1.00000000000000000000000000000000000000000001w", 604_800_000_000),
             ("18446744073709551615us", u64::MAX),
@@ -160,7 +164,11 @@ mod tests {
             ("1.5 KiB", 1536),
             ("1.1KiB", 1126),
             ("2TiB", 2 << 40),
-            ("18446744073709551615B", u64::MAX),
+            ("1.5GiB", 3 << 29),
+            ("3kB", 3_000),
+            ("4.1GB", 4_100_000_000),
+            ("3TB", 3_000_000_000_000),
+            ("18446744073709551614B", u64::MAX - 1),
         ] {
             assert_eq!(size(text), Ok(bytes), "{text}");
         }
@@ -170,7 +178,7 @@ mod tests {
     fn malformed_and_ambiguous_amounts_are_refused() {
         for text in [
             "", "5", "s", "B", ".s", "1.2.3s", "-1s", "+1B", "1e3s", "1,5s", "1h30", "5M", "1y", "5mb",
-            "1MiB1B",
+            "1MiB1B", "5Mb", "5K", "1,000B", "1 000B", "-1B", "1h ago",
         ] {
             assert_eq!(duration(text), Err(UnitError::NotADuration), "{text}");
             assert_eq!(size(text), Err(UnitError::NotASize), "{text}");
