@@ -84,12 +84,9 @@ def describe(error: synod.Error) -> tuple[object, ...]:
     return type(error), error.code, error.outcome, error.operation
 
 
-@pytest.mark.parametrize("release", ["current", "without batches"])
 def test_an_error_is_the_same_alone_gathered_and_in_a_batch(
-    relay: Relay, relayed: Client, key: bytes, release: str, monkeypatch: pytest.MonkeyPatch
+    relayed: Client, key: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    if release == "without batches":
-        relay.broken["Batch"] = Fault(grpc.StatusCode.UNIMPLEMENTED)
     relayed.batch(Batch().put(key, "text").put(key + b"max", str(2**63 - 1)))
     calls: list[Callable[[Any], Any]] = [
         lambda it: it.incr(key),
@@ -143,16 +140,6 @@ def test_only_operations_without_a_result_are_repeated_and_run_once(relay: Relay
     assert [len(pb.BatchRequest.FromString(write).operations) for write in relay.writes] == [3, 2]
     relay.faults.append(Fault(executes=True))
     assert relayed.incr(key) == 4
-
-
-@pytest.mark.parametrize("status", [grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.PERMISSION_DENIED])
-def test_an_older_node_gets_single_calls(relay: Relay, relayed: Client, key: bytes, status: grpc.StatusCode) -> None:
-    relay.broken["Batch"] = Fault(status)
-    assert relayed.incr(key) == 1
-    assert sorted(relayed.batch(Batch().incr(key).incr(key))) == [2, 3]
-    assert len(relay.writes) == 1 + 3
-    relay.faults.append(Fault(executes=True))
-    assert relayed.batch(Batch().get(key + b"absent").incr(key)) == [None, 4]
 
 
 def test_threads_with_mixed_sizes_get_their_own_results(client: Client, key: bytes) -> None:

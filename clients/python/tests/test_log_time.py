@@ -208,8 +208,7 @@ def test_a_node_without_a_replica_asks_the_group_for_its_time(
 
 def test_a_denied_write_has_its_own_error_at_a_node_without_a_replica(relay: Relay, relayed: Any, key: bytes) -> None:
     relay.change_greeting = lambda frame: setattr(frame.hello, "node", 99)
-    relay.broken["Batch"] = Fault(StatusCode.UNIMPLEMENTED)
-    for method, tenant in (("Txn", "of the question"), ("Incr", "of the write")):
+    for method, tenant in (("Txn", "of the question"), ("Incr", "of the write"), ("Batch", "of the write")):
         relay.broken[method] = Fault(StatusCode.PERMISSION_DENIED, "NOT_ALLOWED", metadata=(("synod-tenant", tenant),))
     with pytest.raises(synod.AccessError) as raised:
         relayed.incr(key)

@@ -2,9 +2,8 @@
 
 import math
 from collections.abc import Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
-from typing import Any
 
 import pytest
 from grpc import StatusCode
@@ -162,29 +161,11 @@ def test_stuck_calls_make_no_other_wait_for_a_batch(relay: Relay, key: bytes, mo
     assert relay.count("Put") == 1
 
 
-def test_read_keys_finds_an_upgraded_node(relays: list[Relay], client: Client, key: bytes) -> None:
+def test_a_call_skips_endpoints_that_dont_know_it(relays: list[Relay], client: Client, key: bytes) -> None:
     for relay in relays[:2]:
         relay.broken["ReadKeys"] = Fault(StatusCode.UNIMPLEMENTED)
     assert client.read_keys(key).states == [None]
     relays[2].broken["ReadKeys"] = Fault(StatusCode.UNIMPLEMENTED)
-    with pytest.raises(synod.Error, match=r"UNIMPLEMENTED.*upgrade the node") as raised:
+    with pytest.raises(synod.Error, match=r"UNIMPLEMENTED.*client port") as raised:
         client.read_keys(key)
     assert raised.value.outcome is Outcome.NOT_EXECUTED
-
-
-@pytest.mark.parametrize("release", ["current", "older"])
-def test_a_refusal_names_the_release_only_at_an_older_node(relay: Relay, key: bytes, release: str) -> None:
-    if release == "older":
-        relay.broken["Batch"] = Fault(StatusCode.PERMISSION_DENIED, "NOT_ALLOWED")
-    relay.broken["ReadKeys"] = Fault(StatusCode.PERMISSION_DENIED, "NOT_ALLOWED")
-    relay.broken["Txn"] = Fault(StatusCode.INVALID_ARGUMENT, "INVALID")
-    with Client(relay.address, timeout=TIMEOUT_S) as client, ThreadPoolExecutor(1) as pool:
-        new: list[Future[Any]] = [
-            pool.submit(client.read_keys, key),
-            pool.submit(client.mget, map(str, range(129))),
-            pool.submit(client.txn, Txn().when_deadline(key, None)),
-            pool.submit(client.txn, Txn().keep_deadline(key)),
-        ]
-        old = pool.submit(client.mget, map(str, range(128)))
-    assert {"older than 0.4.0" in str(call.exception()) for call in new} == {release == "older"}
-    assert "0.4.0" not in str(old.exception())

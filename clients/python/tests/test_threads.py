@@ -123,10 +123,7 @@ def test_ctrl_c_in_poll_loses_no_event(shared: Cluster, key: bytes) -> None:
     run_interrupted(shared.endpoints, key, code)
 
 
-@pytest.mark.parametrize("release", ["current", "without batches"])
-def test_calls_need_no_thread(relay: Relay, key: bytes, release: str) -> None:
-    if release == "without batches":
-        relay.broken["Batch"] = Fault(grpc.StatusCode.UNIMPLEMENTED)
+def test_calls_need_no_thread(relay: Relay, key: bytes) -> None:
     code = f"""
         import threading
         def refuse(_):

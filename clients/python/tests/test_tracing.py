@@ -7,9 +7,8 @@ from typing import Any
 
 import grpc
 import pytest
-from support import TIMEOUT_S, Fault, Relay, next_event
+from support import TIMEOUT_S, Relay, next_event
 
-import synod
 from synod import Batch, Client, aio
 from synod.testing import Cluster
 
@@ -45,15 +44,6 @@ def test_asyncio_works(shared: Cluster, key: bytes) -> None:
             assert (await anext(watch)).value == b"1"
 
     asyncio.run(use())
-
-
-def test_a_batch_works_at_a_node_without_batches(relay: Relay, key: bytes) -> None:
-    relay.broken["Batch"] = Fault(grpc.StatusCode.UNIMPLEMENTED)
-    with Client(relay.address, timeout=TIMEOUT_S) as client:
-        assert client.batch(Batch().incr(key)) == [1]
-        client.put(key, "text")
-        with pytest.raises(synod.BatchError, match="NOT_A_NUMBER"):
-            client.batch(Batch().incr(key))
 
 
 def test_a_second_wrapper_does_no_harm(client: Client, key: bytes, monkeypatch: pytest.MonkeyPatch) -> None:

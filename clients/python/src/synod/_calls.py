@@ -8,7 +8,7 @@ from typing import Any, TypeVar, cast
 import grpc
 from google.protobuf.message import Message
 
-from . import _acknowledgements, _gather, _releases, _replies, _sessions
+from . import _acknowledgements, _gather, _replies, _sessions
 from ._clock import backoff, now
 from ._errors import AccessError, Error, LimitError, Outcome
 from ._log_time import find_correction, stamp_exactly
@@ -251,7 +251,7 @@ class Caller:
         result: Response | None = None
         try:
             self._running.append(began)
-            if self._is_concurrent(began) and self._may_gather(route.node, method, len(encoded)):
+            if self._is_concurrent(began) and self._may_gather(method, len(encoded)):
                 result = self._find_gatherer(route.node).attempt(method, request, len(encoded), timeout, deadline)
             if result is None:
                 result = response.FromString(self._send(route, method, encoded, timeout, deadline))
@@ -264,9 +264,9 @@ class Caller:
         newest = self._running[-_GATHERED_CALLS_MIN:]
         return len(newest) == _GATHERED_CALLS_MIN and newest[0] > began - _CONCURRENT_S
 
-    def _may_gather(self, node: Node, method: str, size: int) -> bool:
+    def _may_gather(self, method: str, size: int) -> bool:
         fits = size <= _gather.REQUEST_BYTES_MAX and method not in ("Scan", "ReadKeys")
-        return fits and not self.lock_token and node.knows_batches()
+        return fits and not self.lock_token
 
     def _find_gatherer(self, node: Node) -> _gather.Gatherer:
         return self._gatherers.get(node) or self._gatherers.setdefault(node, _gather.Gatherer(self.transport, node))
@@ -280,11 +280,7 @@ class Caller:
             self.transport.read_headers(connection, finished)
             return response
 
-        try:
-            return self.transport.attempt(route.node, route.choose_lane(len(request)), timeout, deadline - now(), send)
-        except Error as error:
-            _releases.explain(error, method, request, self.transport, route.node, min(timeout, deadline - now()))
-            raise
+        return self.transport.attempt(route.node, route.choose_lane(len(request)), timeout, deadline - now(), send)
 
 
 def _record_failure(route: Route, attempts: "Attempts", error: Error) -> None:

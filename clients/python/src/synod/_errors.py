@@ -107,7 +107,7 @@ def translate(status: grpc.StatusCode, message: str | None, details: Iterable[An
     kind = _BY_CODE.get(code) or _BY_STATUS.get(status, UnavailableError)
     if status is grpc.StatusCode.UNIMPLEMENTED:
         outcome = Outcome.NOT_EXECUTED
-        message = "the server doesn't know this call: check the endpoint, or upgrade the node to a newer release"
+        message = "the server doesn't know this call: check that the endpoint is the client port of a node"
     error = kind(code, f"{address}: {message}", outcome)
     error._status = status
     error._is_foreign = code == "ANOTHER_CLUSTER" and "synod-cluster" in metadata

@@ -107,9 +107,7 @@ class Gatherer:
             for call in calls:
                 add(**{call.name: call.request})
             exchange = Exchange(self._transport, self._node, request, lambda at, it: calls[at].finish(it))
-            if not exchange.run_together(Lane.FIRST, timeout, calls[-1].deadline - now()):
-                for call in calls:
-                    call.finish(None)
+            exchange.run(Lane.FIRST, timeout, calls[-1].deadline - now())
         except Exception as failure:
             # Each caller retries with a unary call, which raises the error if it persists.
             for call in calls:

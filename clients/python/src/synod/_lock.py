@@ -131,7 +131,7 @@ class BaseLock:
         try:
             return run(_read(caller, self.name)).version == self.token
         except UnavailableError as error:
-            # Release 0.3.0 throttles checks, and every release throttles large values. None throttles a renewal.
+            # A node throttles the check of a lock with a large value, but never a renewal.
             if error.code != "THROTTLED":
                 raise
         return self._renew(caller)

@@ -66,11 +66,6 @@ class Node:
     failed_at: float = -math.inf
     silent_at: float = -math.inf
     is_avoided: bool = False
-    unbatched_until: float = -math.inf
-
-    def knows_batches(self) -> bool:
-        """Whether the node may know `Kv.Batch`."""
-        return now() >= self.unbatched_until
 
     def find_connection(self, lane: Lane) -> Connection | None:
         """Returns `None` also if stuck calls may fill the lane's connection. Watches don't count at the node."""

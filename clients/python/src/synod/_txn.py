@@ -94,10 +94,7 @@ class Txn:
 
     def copy(self, key: Data, *, source: Data) -> Txn:
         """Gives `key` the state that `source` had before the transaction. The result says whether that existed."""
-        copy = pb.TxnCopy(key=encode(key))
-        # Nodes of every release know this field, unlike its alias `source`.
-        setattr(copy, "from", encode(source))
-        return self._add(pb.TxnOp(copy=copy))
+        return self._add(pb.TxnOp(copy=pb.TxnCopy(key=encode(key), source=encode(source))))
 
     def expire(self, key: Data, ttl: Seconds | None) -> Txn:
         """Like `Client.expire`. It runs after all operations of its branch, and has no result."""

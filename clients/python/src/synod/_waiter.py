@@ -21,7 +21,7 @@ from ._threads import Flag, has_eventlet, shield, try_start
 # Timeout of the first response, and maximum time between two others. Nodes send one every two seconds.
 JOIN_S = 1.0
 SILENCE_S = 5.0
-# Time after which a node that is too old or full is asked again.
+# Time after which a node that has refused a place is asked again.
 _REFUSED_S = 5.0
 # Maximum time until a waiter notices a signal that another thread has received.
 _TICK_S = 0.5

@@ -247,8 +247,6 @@ class _Reader:
                 self._route.record_service()
                 self._retries = Retries(self._transport.endpoint_count)
             self._request.cursor = response.cursor
-            # It counts only without a cursor, which release 0.2.0 leaves out during a resync.
-            self._request.with_state = True
             self._silent_since = math.inf
             self._deliver(_Page(deque(response.events), response.cursor))
             self._silent_since = now()

@@ -24,7 +24,7 @@ Argument = str | float | os.PathLike[str]
 _WAIT_S = 120
 
 # Stops the demo when stdin has a line or ends. So no node outlives the tests, even if they are killed.
-# Unlike --exit-with-stdin, this works with every release of kvctl, and if a forked child keeps the pipe open.
+# Unlike --exit-with-stdin, this also works if a forked child keeps the pipe open.
 _SUPERVISOR = '"$@" & exec >&-; read -r _; kill $! 2>/dev/null; wait'
 
 

@@ -161,7 +161,7 @@ class AsyncCaller(Caller):
     ) -> Response:
         self.transport.check_open()
         size = request.ByteSize()
-        if self._may_gather(route.node, method, size):
+        if self._may_gather(method, size):
             state = self._find_state()
             call = Call(method.lower(), request, size, timeout, deadline, state.loop.create_future())
             state.gatherer.submit(self.transport, route.node, route.choose_lane(size), call)

@@ -111,9 +111,7 @@ class Gatherer:
                 request.operations.add(**{call.name: call.request})
             exchange = Exchange(group.transport, group.node, request, lambda at, it: self._post(calls[at], it))
             time_left = min(call.deadline for call in calls) - now()
-            if not exchange.run_together(group.lane, min(call.timeout for call in calls), time_left):
-                for call in calls:
-                    self._post(call, None)
+            exchange.run(group.lane, min(call.timeout for call in calls), time_left)
         except Exception as failure:
             for call in calls:
                 self._post(call, UnavailableError("UNAVAILABLE", f"the batch failed: {failure!r}", Outcome.UNKNOWN))
