@@ -26,4 +26,4 @@
   become: true
   any_errors_fatal: true
   gather_facts: false
-  roles: [{ role: synod, synod_step: monitor, when: not synod_is_legacy }]
+  roles: [{ role: synod, synod_step: monitor }]

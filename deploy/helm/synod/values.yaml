@@ -44,7 +44,7 @@ minReadySeconds: 30
 updater:
   # Without the updater, a pod gets a new image or configuration only when you delete it.
   enabled: true
-  # Default: the nodes' image. Set it if they run release 0.3.0, whose kvmon can't update pods.
+  # Default: the nodes' image.
   image: ""
 # No two nodes share a value of this label. If it is empty, they may share a machine. Gateways spread over
 # its values where they can.

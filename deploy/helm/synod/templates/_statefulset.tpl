@@ -1,4 +1,4 @@
-{{/* The nodes. The argument has Values, Release, Chart and the update strategy. */}}
+{{/* The nodes. The argument has Values, Release and Chart. */}}
 {{- define "synod.statefulSet" -}}
 {{- $name := include "synod.name" . }}
 {{- $labels := printf "{ %s, app.kubernetes.io/component: node }" (include "synod.labels" .) }}
@@ -11,7 +11,8 @@ spec:
   ordinals: { start: 1 }
   # With OrderedReady, Kubernetes would wait for the first pod, which waits for a majority.
   podManagementPolicy: Parallel
-  updateStrategy: {{ toJson .strategy }}
+  # A rolling update would stop a pod while another is down. The updater replaces the pods instead.
+  updateStrategy: { type: OnDelete }
   minReadySeconds: {{ int .Values.minReadySeconds }}
   selector: { matchLabels: {{ $labels }} }
   template:

@@ -5,22 +5,7 @@
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- include "synod.checkShrinking" (merge (dict "live" $live) $context) }}
 
-{{- /*
-The chart 0.3.0 left the strategy to Kubernetes. Server-side apply can't remove the default rollingUpdate, which OnDelete
-forbids, until Helm owns it. So this one upgrade first applies a rollingUpdate that replaces no pod.
-*/}}
-{{- $isApplied := false }}
-{{- range dig "metadata" "managedFields" list $live }}
-{{- $isApplied = or $isApplied (eq .operation "Apply") }}
-{{- end }}
-{{- if and $isApplied $live.spec.updateStrategy.rollingUpdate }}
-{{- $paused := dict "type" "RollingUpdate" "rollingUpdate" (dict "partition" 1000000) }}
-{{- include "synod.statefulSet" (merge (dict "strategy" $paused) $context) }}
----
-{{- end }}
-
-{{- /* A rolling update would stop a pod while another is down. The updater replaces the pods instead. */}}
-{{- include "synod.statefulSet" (merge (dict "strategy" (dict "type" "OnDelete" "rollingUpdate" nil)) $context) }}
+{{- include "synod.statefulSet" $context }}
 ---
 apiVersion: v1
 kind: Service

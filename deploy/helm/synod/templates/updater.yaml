@@ -1,4 +1,4 @@
-{{- /* Replaces outdated pods one at a time. After --reuse-values from the chart 0.3.0, its values are missing. */}}
+{{- /* Replaces outdated pods one at a time. After --reuse-values from an older chart, its values may be missing. */}}
 {{- $updater := .Values.updater | default dict }}
 {{- if dig "enabled" true $updater }}
 {{- $nodes := include "synod.name" . }}

@@ -3,10 +3,6 @@
   ansible.builtin.import_tasks: files.yml
   vars: { synod_directory: /etc/synod }
 
-- name: Find out whether the release has kvmirror
-  ansible.builtin.stat: { path: "{{ synod_release }}/bin/kvmirror", get_checksum: false }
-  register: synod_kvmirror
-
 - name: Link the programs
   ansible.builtin.file:
     src: "{{ synod_release }}/bin/{{ item }}"
@@ -14,9 +10,7 @@
     state: link
     force: true
     follow: false
-  loop: >-
-    {{ ['kvserver', 'kvctl'] + ([] if synod_is_legacy else ['kvmon'])
-       + (['kvmirror'] if synod_kvmirror.stat.exists else []) }}
+  loop: [kvserver, kvctl, kvmon, kvmirror]
 
 - name: Install the unit
   ansible.builtin.copy: { src: "systemd/{{ synod_unit }}", dest: /etc/systemd/system/, mode: "0644" }

@@ -46,9 +46,7 @@
         name: kvserver
         enabled: true
         daemon_reload: "{{ synod_needs_restart }}"
-        state: >-
-          {{ 'restarted' if synod_needs_restart
-             else 'reloaded' if synod_has_changed and not synod_is_legacy else 'started' }}
+        state: "{{ 'restarted' if synod_needs_restart else 'reloaded' if synod_has_changed else 'started' }}"
 
     - name: Log the change
       ansible.builtin.shell: >-
@@ -75,8 +73,7 @@
       when: synod_needs_restart
 
     - name: Check the cluster
-      ansible.builtin.command: >-
-        {{ synod_release | quote }}/bin/{{ 'kvctl health' if synod_is_legacy else 'kvmon check' }}
+      ansible.builtin.command: "{{ synod_release | quote }}/bin/kvmon check"
       register: synod_checked
       until: synod_checked is success
       retries: 10
@@ -90,7 +87,7 @@
         synod_own: "{{ (synod_status.stdout | from_json).nodes | selectattr('id', 'eq', synod_node_id | int) | first }}"
       until: synod_status is success and synod_own.up and not synod_own.security.reload_error
       changed_when: false
-      when: not synod_needs_restart and not synod_is_legacy
+      when: not synod_needs_restart
 
     - name: Mark the restart as complete
       ansible.builtin.copy: { content: "{{ synod_fingerprint }}", dest: /opt/synod/fingerprint, mode: "0644" }

@@ -3,6 +3,7 @@
   ansible.builtin.assert:
     that:
       - synod_version is defined
+      - synod_version is version('0.6.0', '>=')
       - synod_node_id is defined or 'synod_nodes' not in group_names
       - synod_zone is defined or 'synod_monitors' not in group_names
     quiet: true

@@ -2,8 +2,6 @@
 synod_release: /opt/synod/{{ synod_version }}-{{ synod_archive_file.stat.checksum[:12] }}
 synod_staged: /opt/synod/staged
 synod_was_running: "{{ synod_service.rc == 0 }}"
-# These releases have no kvmon, and SIGHUP ends their nodes.
-synod_is_legacy: "{{ synod_version is version('0.3.0', '<') }}"
 
 synod_hosts: "{{ (groups.synod_nodes + groups.synod_monitors | default([])) | unique }}"
 synod_addresses: "{{ lookup('template', 'addresses.yml.j2') | from_yaml }}"
@@ -24,7 +22,6 @@ synod_start_inputs:
   - "{{ [synod_release, synod_node_id | int, synod_zone | default(''), synod_data_dir, synod_hold_upgrade | bool] }}"
   - "{{ synod_addresses[inventory_hostname] }}"
   - "{{ lookup('file', 'systemd/kvserver.service') }}"
-  - "{{ synod_node_config | dictsort | rejectattr(0, 'in', [] if synod_is_legacy else ['tls', 'auth']) }}"
-  - "{{ query('file', *synod_files.values()) if synod_is_legacy else [] }}"
+  - "{{ synod_node_config | dictsort | rejectattr(0, 'in', ['tls', 'auth']) }}"
 synod_fingerprint: "{{ synod_start_inputs | to_json(sort_keys=true) | hash('sha256') }}"
 synod_needs_restart: "{{ not synod_was_running or synod_started_with.stdout != synod_fingerprint }}"
