@@ -279,7 +279,7 @@ impl View {
             return Err(Refusal::NoCopy);
         }
         let mut era = self.states(to).map(|state| state.era).max().unwrap_or_default();
-        // Releases up to 0.5.0 could depose a shard in its own cluster's era. Only a newer era can promote it.
+        // Old data may have a shard that is deposed in its own cluster's era. Only a newer era can promote it.
         let is_stuck = self.states(to).any(|state| state.era == era && state.role == Role::Deposed);
         if !self.serves(to, era) || is_stuck {
             // The source has the even timelines, so opposite failovers can't choose the same one.

@@ -29,7 +29,7 @@ const OPEN_PEER_PORT: &str = "listen.peer: whoever reaches";
 pub(crate) struct NodeSecurity {
     address: String,
     pub(crate) status: SecurityStatus,
-    /// Whether the node has an access file or a token file. Nodes before 0.4.0 don't say.
+    /// Whether the node has an access file or a token file. A probe doesn't reveal it.
     pub(crate) controls_access: Option<bool>,
     /// The roles of a caller without credentials.
     strangers: Vec<UserRole>,
@@ -143,11 +143,7 @@ async fn read_or_probe(address: &str, options: &ClientOptions) -> Option<NodeSec
 async fn read_node(address: &str, options: &ClientOptions) -> Option<NodeSecurity> {
     let mut admin = client::admin(address, options.timeout, &options.access).await.ok()?;
     let status = admin.status(StatusRequest {}).await.ok()?.into_inner().security.unwrap_or_default();
-    let controls_access = match admin.who_am_i(WhoAmIRequest {}).await {
-        Ok(user) => Some(user.get_ref().access_control),
-        Err(refusal) if refusal.code() == Code::Unimplemented => None,
-        Err(_) => return None,
-    };
+    let controls_access = Some(admin.who_am_i(WhoAmIRequest {}).await.ok()?.get_ref().access_control);
     let has_client_ca = status.certificates.iter().any(|file| file.key == "tls.client_ca");
     let needs_certificate = has_client_ca && requires_tls(status.clients);
     let is_open = controls_access == Some(false) && !needs_certificate;
@@ -184,9 +180,7 @@ async fn ask_as_stranger(address: &str, options: &ClientOptions) -> Result<Vec<U
     let access = without_credentials(options);
     match client::admin(address, options.timeout, &access).await?.who_am_i(WhoAmIRequest {}).await {
         Ok(user) => Ok(user.into_inner().roles),
-        Err(refusal) if matches!(refusal.code(), Code::Unauthenticated | Code::Unimplemented) => {
-            Ok(Vec::new())
-        }
+        Err(refusal) if refusal.code() == Code::Unauthenticated => Ok(Vec::new()),
         Err(_) => Err(no_answer("a node doesn't report the rights of strangers")),
     }
 }

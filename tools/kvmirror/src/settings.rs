@@ -12,7 +12,7 @@ pub(crate) struct Settings {
     tenants: Vec<Tenant>,
     /// The settings of the first node that answers. `kvctl status` compares the nodes of a cluster.
     security: SecurityStatus,
-    /// Whether that node has an access file or a token file. Nodes before 0.4.0 don't say.
+    /// Whether that node has an access file or a token file.
     controls_access: Option<bool>,
 }
 

@@ -10,7 +10,6 @@ use cmdline::failure::Failure;
 use cmdline::settings::Flags;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
-use tonic::{Code, Status};
 
 use crate::cluster::{Cluster, within};
 use crate::otlp::collector::{CallSpans, Collector};
@@ -68,12 +67,11 @@ async fn read_node(
     loop {
         let access = cluster.borrow().access.clone();
         let opened = within(TIMEOUT, async {
-            match client::admin(&address, TIMEOUT, &access).await?.spans(v1::SpansRequest {}).await {
-                Err(status) if status.code() == Code::Unimplemented => {
-                    Err(Status::unimplemented("its release records no spans").into())
-                }
-                response => Ok(response?.into_inner()),
-            }
+            Ok(client::admin(&address, TIMEOUT, &access)
+                .await?
+                .spans(v1::SpansRequest {})
+                .await?
+                .into_inner())
         });
         match opened.await {
             Err(failure) => log.note(&work, Some(failure.message())),

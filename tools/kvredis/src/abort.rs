@@ -4,23 +4,49 @@ use client::{ErrorKind, Outcome};
 
 use crate::resp::Reply;
 
-const BUFFERS_FULL: &str = "OOM the gateway's buffers are full; see --memory";
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Abort {
     /// Nothing was executed, and a later attempt may succeed.
     TryAgain(String),
     /// The writes may have been executed, or may still be. Clients repeat `TRYAGAIN`, so this needs a code of its own.
     Unknown(String),
-    /// Nothing was executed, because of a right, a quota, a size or an old node. The text begins with its code.
-    Refused(String),
+    /// Nothing was executed, because of a right, a quota, a size or an upgrade.
+    Refused(Refusal),
     /// Nothing was executed, because another client has changed a key. The round begins again.
     Conflict,
 }
 
+/// The reason why a command was refused.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Refusal {
+    cause: Cause,
+    /// The reply, which begins with its code.
+    pub(crate) text: String,
+}
+
+/// The causes that the gateway reacts to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cause {
+    StoreFull,
+    UpgradeUnfinished,
+    RoundTooLarge,
+    CommitTooLarge,
+    Other,
+}
+
+impl Cause {
+    fn refuse(self, text: &str) -> Abort {
+        Abort::Refused(Refusal { cause: self, text: text.to_owned() })
+    }
+}
+
 impl Abort {
     pub(crate) fn refused(text: &str) -> Abort {
-        Abort::Refused(text.to_owned())
+        Cause::Other.refuse(text)
+    }
+
+    fn has_cause(&self, cause: Cause) -> bool {
+        matches!(self, Abort::Refused(refusal) if refusal.cause == cause)
     }
 
     pub(crate) fn timeout() -> Abort {
@@ -30,17 +56,17 @@ impl Abort {
     }
 
     pub(crate) fn buffers_full() -> Abort {
-        Abort::refused(BUFFERS_FULL)
+        Cause::RoundTooLarge.refuse("OOM the gateway's buffers are full; see --memory")
     }
 
     /// Whether the cluster or the tenant had no room.
     pub(crate) fn is_store_full(&self) -> bool {
-        matches!(self, Abort::Refused(text) if text.starts_with("OOM") && text != BUFFERS_FULL)
+        self.has_cause(Cause::StoreFull)
     }
 
     /// Whether the nodes or an upgrade hold allow no such request yet.
     pub(crate) fn needs_upgrade(&self) -> bool {
-        matches!(self, Abort::Refused(text) if text.starts_with("TRYAGAIN"))
+        self.has_cause(Cause::UpgradeUnfinished)
     }
 
     /// Adds a hint for a removal that has found no room for its stage.
@@ -48,7 +74,7 @@ impl Abort {
         if !self.is_store_full() {
             return self;
         }
-        Abort::Refused(format!(
+        Cause::StoreFull.refuse(&format!(
             "{}; a command of this size needs room, so change fewer elements at a time",
             self.text()
         ))
@@ -56,7 +82,12 @@ impl Abort {
 
     /// Whether a round couldn't hold all its pages in memory.
     pub(crate) fn exceeds_round(&self) -> bool {
-        [Abort::too_many_pages(), Abort::too_many_page_bytes(), Abort::buffers_full()].contains(self)
+        self.has_cause(Cause::RoundTooLarge)
+    }
+
+    /// Whether the changes don't fit into one transaction.
+    pub(crate) fn exceeds_commit(&self) -> bool {
+        self.has_cause(Cause::CommitTooLarge)
     }
 
     pub(crate) fn reply_too_large() -> Abort {
@@ -68,7 +99,7 @@ impl Abort {
     }
 
     pub(crate) fn too_many_pages() -> Abort {
-        Abort::refused(
+        Cause::RoundTooLarge.refuse(
             "ERR a command, MULTI or script may read at most 32768 pages, with 64 MiB or 2 million elements",
         )
     }
@@ -84,14 +115,15 @@ impl Abort {
     }
 
     pub(crate) fn commit_too_large() -> Abort {
-        Abort::refused(
+        Cause::CommitTooLarge.refuse(
             "ERR a command, MULTI or script may write at most 16 MiB of names, strings and small collections; \
              see --split-large-writes",
         )
     }
 
     pub(crate) fn too_many_page_bytes() -> Abort {
-        Abort::refused("ERR a command, MULTI or script may write at most 64 MiB to large collections")
+        Cause::RoundTooLarge
+            .refuse("ERR a command, MULTI or script may write at most 64 MiB to large collections")
     }
 
     pub(crate) fn reply(&self) -> Reply {
@@ -102,7 +134,7 @@ impl Abort {
         match self {
             Abort::TryAgain(reason) => format!("TRYAGAIN not executed: {reason}"),
             Abort::Unknown(reason) => format!("UNKNOWN the command may or may not take effect: {reason}"),
-            Abort::Refused(text) => text.clone(),
+            Abort::Refused(refusal) => refusal.text.clone(),
             Abort::Conflict => Abort::timeout().text(),
         }
     }
@@ -110,17 +142,19 @@ impl Abort {
 
 impl From<client::Error> for Abort {
     fn from(error: client::Error) -> Abort {
-        let code = match error.kind {
+        let (cause, code) = match error.kind {
             _ if error.outcome == Outcome::Unknown => return Abort::Unknown(error.message),
-            ErrorKind::NotAllowed => "NOPERM",
-            ErrorKind::NotAuthenticated => "NOAUTH",
-            ErrorKind::DiskFull => "OOM",
-            _ if error.is_quota_exceeded() || error.is_state_full() => "OOM",
+            ErrorKind::NotAllowed => (Cause::Other, "NOPERM"),
+            ErrorKind::NotAuthenticated => (Cause::Other, "NOAUTH"),
+            ErrorKind::DiskFull => (Cause::StoreFull, "OOM"),
+            _ if error.is_quota_exceeded() || error.is_state_full() => (Cause::StoreFull, "OOM"),
             // The gateway doesn't wait for an upgrade.
-            _ if error.is_old_release() => return Abort::Refused(Abort::TryAgain(error.message).text()),
+            _ if error.is_old_release() => {
+                return Cause::UpgradeUnfinished.refuse(&Abort::TryAgain(error.message).text());
+            }
             _ if error.is_temporary() || error.is_another_cluster() => return Abort::TryAgain(error.message),
-            _ => "ERR",
+            _ => (Cause::Other, "ERR"),
         };
-        Abort::Refused(format!("{code} {error}"))
+        cause.refuse(&format!("{code} {error}"))
     }
 }

@@ -31,7 +31,7 @@ impl Census {
         out
     }
 
-    /// Release 0.4.0 stores an empty value, which gives `None`.
+    /// Returns `None` for an empty or damaged value.
     pub(crate) fn decode(mut input: Bytes) -> Option<Census> {
         let mut take = || take_number(&mut input);
         let mut census = Census { cost: take()?.try_into().ok()?, ..Census::default() };

@@ -15,7 +15,7 @@ pub(crate) const ARGUMENTS_MAX: usize = 1 << 20;
 /// Maximum number of keys in a round, and of the keys that a connection watches. The rest of a large transaction is for
 /// pages.
 pub(crate) const KEYS_MAX: usize = 130_000;
-/// The store's limits for a usual transaction or query, which all releases accept.
+/// The store's limits for a usual transaction or query.
 pub(crate) const TXN_KEYS_MAX: usize = 4096;
 pub(crate) const TXN_BYTES_MAX: usize = 8 << 20;
 /// The store's limits for a large transaction, and its charge for each comparison and operation.

@@ -259,7 +259,7 @@ impl Logins {
             Check::Accepted => Ok(()),
             Check::Refused => Err(wrong_token()),
             // Clients know the words of Redis.
-            Check::Ignored => Err(Abort::Refused(format!(
+            Check::Ignored => Err(Abort::refused(&format!(
                 "ERR AUTH <password> called without any password configured for the default user: {}",
                 if self.gateway.admits_strangers {
                     "the cluster has no users, so send none"

@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 pub(crate) const NO_USERS: &str = "the cluster has no users, so nothing checks passwords; add users, or start the \
     gateway with --allow-anonymous to serve everybody who reaches it";
 
-/// What the nodes do with a token. The answer of one node counts more than the earlier variants from other nodes.
+/// The nodes' verdict on a token. The answer of one node counts more than the earlier variants from other nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Check {
     Unanswered,

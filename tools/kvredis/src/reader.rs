@@ -2,20 +2,15 @@
 //!
 //! For a user whose keys expire, a query *pairs* each key with its date record. Other users pay nothing for dates.
 
-use std::time::Duration;
-
 use client::{Consistency, Error, ErrorKind, KeyState, KeysRead};
 use futures_util::future::try_join_all;
 use redis_layout::keys::find_marker;
-use tokio::time::Instant;
 
 use crate::abort::Abort;
 use crate::dates;
 use crate::limits::TXN_KEYS_MAX;
 use crate::user::User;
 
-/// Time after which the new queries are tried again, if a node of release 0.4.0 has refused one.
-const OLD_RELEASE_PAUSE: Duration = Duration::from_secs(10);
 /// Maximum number of keys that a query pairs with their date records.
 const PAIRS_MAX: usize = TXN_KEYS_MAX / 2;
 /// Maximum number of date records in a query of their own. The keys of that many fit, whatever their length.
@@ -41,7 +36,7 @@ pub(crate) struct Reader<'a, K> {
 pub(crate) struct Part<'a, K> {
     pub(crate) keys: &'a [K],
     pub(crate) states: Vec<Option<KeyState>>,
-    /// The revisions of the keys' shards. Empty while a node is too old.
+    /// The revisions of the keys' shards.
     pub(crate) revisions: Vec<u64>,
     /// Empty if no key expires, or the reader looks for no dates.
     dates: Vec<Option<i64>>,
@@ -85,17 +80,16 @@ impl<'a, K: AsRef<[u8]> + Sync> Reader<'a, K> {
 
     /// Reads the next keys. Returns `None` after the last one.
     pub(crate) async fn next(&mut self) -> Result<Option<Part<'a, K>>, Abort> {
-        let User { dates, has_old_nodes_until, .. } = self.user;
+        let dates = &self.user.dates;
         while !self.unread.is_empty() {
             let (keys, rest) = self.unread.split_at(self.count.min(self.unread.len()));
-            let is_old = Instant::now() < *has_old_nodes_until.lock();
-            let has_values = self.wants_values || is_old;
+            let has_values = self.wants_values;
             let can_pair = self.may_pair && has_values && keys.len() <= PAIRS_MAX;
             let is_paired = can_pair && dates.are_in_use();
             let records = if is_paired { self.records_of(keys, |_| true) } else { Vec::new() };
             let all = keys.iter().map(K::as_ref).chain(records.iter().map(|(_, record)| &record[..]));
             let all = Vec::from_iter(all);
-            let mut read = match self.query(&all, is_old, has_values).await? {
+            let mut read = match self.query(&all).await? {
                 Ok(read) => read,
                 Err(error) if error.kind == ErrorKind::TooLarge && is_paired => {
                     self.may_pair = false;
@@ -103,10 +97,6 @@ impl<'a, K: AsRef<[u8]> + Sync> Reader<'a, K> {
                 }
                 Err(error) if error.kind == ErrorKind::TooLarge && keys.len() > 1 => {
                     self.count = keys.len() / 2;
-                    continue;
-                }
-                Err(error) if error.is_old_release() && !is_old => {
-                    *has_old_nodes_until.lock() = Instant::now() + OLD_RELEASE_PAUSE;
                     continue;
                 }
                 Err(error) => return Err(self.user.on_error(error)),
@@ -133,12 +123,7 @@ impl<'a, K: AsRef<[u8]> + Sync> Reader<'a, K> {
         Ok(None)
     }
 
-    async fn query(
-        &self,
-        keys: &[&[u8]],
-        is_old: bool,
-        has_values: bool,
-    ) -> Result<Result<KeysRead, Error>, Abort> {
+    async fn query(&self, keys: &[&[u8]]) -> Result<Result<KeysRead, Error>, Abort> {
         let User { client, gateway, .. } = self.user;
         if self.consistency == Consistency::Lease {
             gateway.stats.lock().lease_reads += 1;
@@ -146,9 +131,7 @@ impl<'a, K: AsRef<[u8]> + Sync> Reader<'a, K> {
             gateway.stats.lock().quorum_reads += 1;
         }
         let query = async {
-            Ok(if is_old {
-                client.read_keys(keys, self.consistency).await
-            } else if has_values {
+            Ok(if self.wants_values {
                 client.read_keys_with_revisions(keys, self.consistency).await
             } else {
                 client.read_keys_without_values(keys, self.consistency).await

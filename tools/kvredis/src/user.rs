@@ -10,7 +10,6 @@ use client::{
     Access, Client, ClientOptions, Consistency, ErrorKind, KeyExpiry, NumberCompare, Txn, TxnReply,
 };
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use crate::abort::Abort;
 use crate::bus::Bus;
@@ -49,8 +48,6 @@ pub(crate) struct User {
     pub(crate) peers: Mutex<BTreeMap<u64, Arc<Peer>>>,
     pub(crate) predictor: Predictor,
     pub(crate) dates: Dates,
-    /// The time until which reads use the query of release 0.4.0.
-    pub(crate) has_old_nodes_until: Mutex<Instant>,
     is_retired: AtomicBool,
     is_diagnosing: AtomicBool,
 }
@@ -73,7 +70,6 @@ impl User {
             demand: gateway.demand(&root),
             peers: Mutex::default(),
             predictor: Predictor::new(gateway.values.clone()),
-            has_old_nodes_until: Mutex::new(Instant::now()),
             is_retired: AtomicBool::new(false),
             is_diagnosing: AtomicBool::new(false),
             gateway,
@@ -98,7 +94,7 @@ impl User {
         result.map_err(|_| Abort::timeout())?.map_err(|error| self.on_error(error))
     }
 
-    /// A large transaction pauses the nodes, and needs their newest formats. So it is only for a single command. It
+    /// A large transaction pauses the nodes. So it is only for a single command. It
     /// can have no guards.
     pub(crate) async fn transact(
         &self,

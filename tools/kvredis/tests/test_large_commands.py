@@ -40,19 +40,13 @@ def test_readers_on_another_gateway_see_all_of_a_command_or_nothing(client, remo
         writer.result()
 
 
-def test_a_pipeline_of_usual_commands_needs_no_large_transaction(start_cluster, stack):
+def test_a_pipeline_of_usual_commands_may_exceed_a_large_transaction(start_cluster, stack):
     cluster = start_cluster("--nodes", "1", "--shards", "8")
-    cluster.kvctl("upgrade", "hold")
     client = stack.enter_context(start_gateway(cluster.endpoints, "--split-large-writes")).connect()
     for key in "abc":
         assert client("SETRANGE", key, 6 * MIB - 1, "x") == 6 * MIB
     assert client.pipeline("RENAME a d", "RENAME b e", "RENAME c f") == ["OK"] * 3
     assert client.pipeline("DEL d", "DEL e", "DEL f") == [1] * 3
-    assert client("EXISTS", *range(100)) == 0
-    assert client("SET 0 x") == "OK"
-    assert client("DEL", *range(5000)) == Refusal("TRYAGAIN")
-    cluster.kvctl("upgrade", "finish")
-    assert client("DEL", *range(5000)) == 1
 
 
 def test_a_watch_of_many_keys_notices_one_change(client, remote):

@@ -1,4 +1,4 @@
-//! Solutions, counterexamples and scripts that learners made with release 0.4.0 must keep working.
+//! Solutions, counterexamples and scripts that learners made with an earlier release must keep working.
 
 use std::collections::BTreeSet;
 use std::fs;

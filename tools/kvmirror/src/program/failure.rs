@@ -74,7 +74,7 @@ pub(crate) fn hint(error: &Error, file: &str) -> Option<String> {
         ),
         Error::TooSlow(_) => "try again with fewer writes, or with a longer --max-pause".into(),
         Error::Call(side, cause) => match cause.kind {
-            ErrorKind::Precondition => "all nodes of both clusters need release 0.3.0 or later; upgrade, start or remove that node".into(),
+            ErrorKind::Precondition => "upgrade, start or remove that node; `kvctl upgrade status` shows the releases".into(),
             ErrorKind::NotAuthenticated | ErrorKind::NotAllowed => {
                 format!(
                     "check cacert, cert, key and token_file under [{side}]; the user needs the role admin"

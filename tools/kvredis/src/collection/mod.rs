@@ -69,7 +69,7 @@ pub(crate) struct Collection {
     pub(crate) index: Tree,
     /// The highest id that a stream has had.
     pub(crate) last_id: u128,
-    /// A stream gets them with its first group. Until then, it keeps the format that release 0.4.0 reads.
+    /// A stream gets them with its first group. Until then, it is stored without them.
     pub(crate) counters: Option<Counters>,
     /// Set if the pages are still those of the collection with this key and id. The commit copies them.
     pub(crate) origin: Option<(Vec<u8>, Id)>,

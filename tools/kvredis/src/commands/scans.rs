@@ -11,7 +11,7 @@ use redis_layout::keys::{Id, PageKey, page_key};
 use super::Outcome;
 use super::args::{check_flush_mode, pattern};
 use super::cursors::{self, Options};
-use crate::abort::Abort;
+use crate::abort::{Abort, Refusal};
 use crate::limits::{DATABASES, REPLY_BYTES_MAX};
 use crate::resp::Reply;
 use crate::user::User;
@@ -45,7 +45,7 @@ pub(crate) async fn flush(view: &View, args: &[Bytes], all: bool) -> Outcome {
     view.user.demand.wake();
     match result {
         Ok(()) => Ok(Reply::ok()),
-        Err(Abort::TryAgain(reason) | Abort::Refused(reason)) if has_deleted => {
+        Err(Abort::TryAgain(reason) | Abort::Refused(Refusal { text: reason, .. })) if has_deleted => {
             Err(format!("ERR only some keys were deleted: {reason}").into())
         }
         Err(abort) => Err(abort.into()),

@@ -36,7 +36,7 @@ pub(super) struct Blocked<'a> {
     pub(super) engine: &'a Arc<Engine>,
     pub(super) link: &'a mut Link,
     pub(super) pipeline: &'a mut Pipeline,
-    /// When the command arrived.
+    /// The time at which the command arrived.
     pub(super) began: Instant,
 }
 

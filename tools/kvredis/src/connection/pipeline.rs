@@ -48,14 +48,14 @@ pub(super) struct Pipeline {
     /// Set from a failure until the client has sent nothing more.
     pub(super) is_failing: bool,
     last_commit: LastCommit,
-    /// When the last command ended that may have read or changed data.
+    /// The end of the last command that may have read or changed data.
     active_at: Option<Instant>,
 }
 
 /// The times of one attempt at a job.
 #[derive(Clone, Copy)]
 struct Times {
-    /// When the gateway began with the job.
+    /// The time at which the gateway began the job.
     began: Instant,
     deadline: Instant,
     is_retry: bool,

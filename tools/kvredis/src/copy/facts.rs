@@ -28,7 +28,7 @@ pub(super) struct Facts {
     pub(super) evicted_keys: u64,
     /// Identifies the server's process. It is empty for a gateway, which has no data of its own.
     pub(super) run_id: String,
-    /// Identifies a gateway's cluster and root. Gateways of 0.5.0 have none.
+    /// Identifies a gateway's cluster and root. Other servers have none.
     keyspace_id: String,
     /// Identifies the history of a replica's data.
     replication_id: String,

@@ -68,7 +68,7 @@ pub(crate) struct Job {
 /// Decides between `TRYAGAIN` and `UNKNOWN` when a job takes too long.
 #[derive(Default)]
 pub(crate) struct Progress {
-    /// When the commit in flight began.
+    /// The start of the commit in flight.
     committing_since: Option<Instant>,
     is_abandoned: bool,
     /// Whether a round has found that it can't hold the pages of the job.

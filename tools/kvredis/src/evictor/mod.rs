@@ -156,7 +156,7 @@ impl Evictor {
             };
             match worked {
                 Ok(may_help) => return may_help,
-                Err(Abort::Refused(reason)) => refusal = Some(reason),
+                Err(Abort::Refused(reason)) => refusal = Some(reason.text),
                 Err(_) => {
                     sleep(REST).await;
                     return true;

@@ -150,7 +150,7 @@ impl Scripts {
             Ok(result)
         });
         let result = thread.await.unwrap_or_else(|panic| Err(mlua::Error::runtime(panic)));
-        result.map_err(|error| Abort::Refused(format!("ERR the interpreter failed: {error}")))
+        result.map_err(|error| Abort::refused(&format!("ERR the interpreter failed: {error}")))
     }
 }
 

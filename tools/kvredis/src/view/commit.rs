@@ -37,11 +37,7 @@ impl Commit<'_> {
             result = Box::pin(Draft::of(view, &placed, Form::WithoutDates).send(view, true)).await;
         }
         match result {
-            Err(abort)
-                if abort == Abort::commit_too_large()
-                    && view.user.gateway.splits_large_writes
-                    && !is_merged =>
-            {
+            Err(abort) if abort.exceeds_commit() && view.user.gateway.splits_large_writes && !is_merged => {
                 Box::pin(send_split(view, &placed)).await?;
             }
             result => result?,
@@ -71,7 +67,7 @@ fn may_succeed_without_dates(view: &View, abort: &Abort) -> bool {
     let changes = || view.changes.by_key.values();
     let puts_date = changes().any(|change| matches!(change, Change::Put(_, Expiry::In(_))));
     let adds_date = changes().any(|change| matches!(change, Change::Expire(Expiry::In(_))));
-    if *abort == Abort::commit_too_large() || abort.needs_upgrade() {
+    if abort.exceeds_commit() || abort.needs_upgrade() {
         return puts_date || adds_date || view.fetched.values().any(|fetched| fetched.date.is_some());
     }
     abort.is_store_full() && if puts_date { view.is_frugal() } else { adds_date }

@@ -104,7 +104,7 @@ pub(crate) struct View {
     pub(crate) database: u8,
     /// The time since 1970, for deadlines. It stands still during a round, like the fetched times to live.
     now: Duration,
-    /// When `now` was taken.
+    /// The instant at which `now` was taken.
     now_taken: Instant,
     /// The result of `TIME` for the running command or script, once it has asked.
     time: Option<Duration>,
