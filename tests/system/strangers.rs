@@ -121,7 +121,6 @@ async fn a_node_of_an_earlier_cluster_cannot_drop_a_frozen_shard() {
 
     let release = HandoffCommand::Order(Order::Release { shard, epoch: MOVE });
     let theirs: Bytes = ours.iter().map(|byte| !byte).collect::<Vec<_>>().into();
-    // Only 0.1.0 leaves the id out, and no node of this cluster runs it.
     for stranger in [theirs, Bytes::new()] {
         for (call, answer) in caller(stranger).call_everything(release.clone()).await {
             let refused = answer.expect_err(call);

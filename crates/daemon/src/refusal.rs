@@ -124,10 +124,9 @@ pub fn transfer_response(result: Result<(), TransferError>) -> v1::TransferLeade
     v1::TransferLeaderResponse { started: false, message: error.to_string(), code: code.into() }
 }
 
-/// Whether a node has no memory for more data. Releases before 0.3.0 don't set the flag, so the refusal of a call
-/// that was forwarded to one of them is recognized by its message.
+/// Whether a node has no memory for more data.
 fn is_state_full(refusal: &v1::Refusal) -> bool {
-    refusal.code() == v1::Code::TooLarge && (refusal.state_full || refusal.message == STATE_FULL)
+    refusal.code() == v1::Code::TooLarge && refusal.state_full
 }
 
 fn outcome_name(outcome: v1::Outcome) -> &'static str {

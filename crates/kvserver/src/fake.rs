@@ -9,7 +9,6 @@ use kvstore::txn::TxnDuty;
 use parking_lot::Mutex;
 use paxos::ids::{Ballot, Generation, GroupId, NodeId, Slot};
 use paxos::quorum::{Membership, Voters};
-use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::Counts;
 use paxos::trace::{Event, Topic};
 use runtime::api::{
@@ -25,8 +24,6 @@ use crate::parts::Parts;
 
 /// Id of the fake node's cluster.
 pub(crate) const CLUSTER: u128 = 0x0102;
-/// A node that runs an older release.
-pub(crate) const OLDER: NodeId = NodeId(3);
 
 /// Runs an asynchronous test to its end.
 pub(crate) fn run<T>(future: impl Future<Output = T>) -> T {
@@ -196,18 +193,6 @@ impl Node for FakeNode {
 
     fn address_of(&self, _node: NodeId) -> Option<String> {
         self.address.clone()
-    }
-
-    fn omits_cluster(&self, node: Option<NodeId>) -> bool {
-        node.is_none_or(|node| node == OLDER)
-    }
-
-    fn formats_of(&self, node: NodeId) -> Formats {
-        if node == OLDER { Formats::BASE } else { Formats::NEWEST }
-    }
-
-    fn is_member(&self, _: NodeId) -> bool {
-        true
     }
 
     fn counters(&self) -> &Counters {

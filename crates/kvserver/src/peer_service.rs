@@ -223,19 +223,12 @@ impl Groups for InterGroupService {
 }
 
 /// Checks that a call is meant for this cluster. Nodes of another cluster that used this address before may
-/// still call groups with the same ids. Only calls from releases that never send the cluster's id may omit
-/// it.
+/// still call groups with the same ids.
 fn check_cluster(context: &NodeContext, from: u32, cluster: &[u8]) -> Result<(), Status> {
-    let from = (from != 0).then_some(NodeId(from));
-    let is_ours = if cluster.is_empty() {
-        context.node.omits_cluster(from)
-    } else {
-        cluster == cluster_bytes(context.node.cluster())
-    };
-    let caller = from.map_or("a node".to_string(), |node| node.to_string());
-    is_ours
-        .then_some(())
-        .ok_or_else(|| Status::failed_precondition(format!("{caller} belongs to another cluster")))
+    if cluster.is_empty() || cluster != cluster_bytes(context.node.cluster()) {
+        return Err(Status::failed_precondition(format!("{} belongs to another cluster", NodeId(from))));
+    }
+    Ok(())
 }
 
 /// Returns the refusal of a node that doesn't lead. A former leader that is cut off finds other groups unreachable, so it
@@ -279,7 +272,7 @@ mod tests {
     use wire::v1::groups_server::GroupsServer;
 
     use super::*;
-    use crate::fake::{CLUSTER, FakeNode, OLDER};
+    use crate::fake::{CLUSTER, FakeNode};
 
     #[tokio::test]
     async fn a_node_with_roles_believes_a_timestamp_only_as_far_as_another_node_confirms_it() {
@@ -326,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_of_another_cluster_is_refused_and_one_of_none_but_from_an_old_release() {
+    fn a_call_of_another_cluster_or_of_none_is_refused() {
         let context = FakeNode::parts(&Arc::default(), |_| {}).context;
         let asks = |from, cluster| {
             check_cluster(&context, from, &cluster_bytes(cluster)).map_err(|refused| refused.code())
@@ -334,12 +327,6 @@ mod tests {
         let refused = Err(tonic::Code::FailedPrecondition);
         assert_eq!(asks(2, Some(CLUSTER)), Ok(()));
         assert_eq!(asks(2, Some(CLUSTER + 1)), refused);
-        assert_eq!(asks(OLDER.0, Some(CLUSTER + 1)), refused);
-        assert_eq!([asks(2, None), asks(OLDER.0, None)], [refused, Ok(())]);
-        assert_eq!(
-            asks(0, None),
-            Ok(()),
-            "a node that doesn't say who it is, while there is one of that release"
-        );
+        assert_eq!(asks(2, None), refused);
     }
 }

@@ -33,7 +33,7 @@ pub(super) struct Prepared {
 
 impl MemberRequest {
     /// The node that leaves the cluster for good.
-    pub(super) fn removed(&self) -> Option<NodeId> {
+    fn removed(&self) -> Option<NodeId> {
         match self {
             MemberRequest::Change { .. } => None,
             MemberRequest::Replace { old, .. } | MemberRequest::Remove { node: old, .. } => Some(*old),

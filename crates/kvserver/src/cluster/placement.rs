@@ -11,7 +11,6 @@ use std::time::Duration;
 use daemon::config::Config;
 use daemon::lifecycle::Phase;
 use paxos::ids::{Incarnation, NodeId};
-use paxos::rsm::formats::Formats;
 use shardmaster::command::{Command, Reply};
 use shardmaster::ids::SHARDMASTER;
 use shardmaster::members::{GroupMembers, Layout};
@@ -102,9 +101,6 @@ impl ReplicaPlacer {
     }
 
     async fn submit(&self, layout: &Layout, change: &Change) -> Result<(), String> {
-        if let Some(old) = self.context.too_old_for(Formats::PLACEMENT, None) {
-            return Err(format!("{old} runs an older release, or was never heard"));
-        }
         let command = Command::Place { changes: layout.planned(std::slice::from_ref(change)), removes: None };
         match self.groups.submit(command, Duration::ZERO).await.map_err(|error| error.to_string())? {
             Reply::Refused(refusal) => Err(refusal.to_string()),

@@ -5,9 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::refusal::{old_release, status, status_of};
+use daemon::refusal::{status, status_of};
 use paxos::ids::{GroupId, NodeId};
-use paxos::rsm::formats::Formats;
 use shardmaster::command::{Command, Measure, Policy, Reply};
 use shardmaster::history::{MapChange, ShardMap};
 use shardmaster::ids::{ConfigNum, SHARDMASTER, ShardId};
@@ -16,7 +15,7 @@ use shardmaster::query::{Answer, Query};
 use shardmaster::refusal::Refusal;
 use shardmaster::tenants::{self, TenantCommand, TenantError};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 use wire::codec::size::{RESPONSE_BYTES, fitting};
@@ -34,9 +33,8 @@ use crate::groups::client::{GroupClient, GroupClientError};
 const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long to wait for a leader that says what a change waits for. `kvctl status` doesn't wait much longer.
 const PROGRESS_TIMEOUT: Duration = Duration::from_millis(400);
-/// Maximum time that a change of members waits for this node to learn of a new node, and its poll interval.
+/// Maximum time that a change of members waits for this node to learn of a new node.
 const TABLE_TIMEOUT: Duration = Duration::from_secs(1);
-const TABLE_POLL: Duration = Duration::from_millis(20);
 
 /// The shardmaster's service.
 pub(crate) struct ShardmasterService {
@@ -109,23 +107,11 @@ impl ShardmasterService {
         Ok(map)
     }
 
-    /// The drained nodes. There are none as long as a node of an older release may lead the shardmaster, which
-    /// wouldn't understand the question.
     async fn drained(&self) -> Result<Vec<NodeId>, Status> {
-        if self.too_old_for(Formats::DRAINED_NODES).is_some() {
-            return match self.groups.query(Query::Drained, Duration::ZERO).await {
-                Ok(Answer::Drained(drained)) => Ok(drained),
-                _ => Ok(Vec::new()),
-            };
-        }
         match self.query(Query::Drained).await? {
             Answer::Drained(drained) => Ok(drained),
             _ => Err(mismatched()),
         }
-    }
-
-    fn too_old_for(&self, formats: Formats) -> Option<NodeId> {
-        self.groups.context.too_old_for(formats, None)
     }
 
     /// Answers a change of members with its result, or with what the result would be.
@@ -135,7 +121,7 @@ impl ShardmasterService {
         dry_run: bool,
     ) -> Result<Response<v1::MembersResponse>, Status> {
         let context = &self.groups.context;
-        let mut layout = self.layout(request.removed()).await?;
+        let mut layout = self.layout().await?;
         let cluster = survey(context, &self.balancer, &layout).await;
         let prepared = request.prepare(&layout, &cluster)?;
         prepared.check_size(&layout)?;
@@ -159,10 +145,9 @@ impl ShardmasterService {
         Ok(Response::new(v1::MembersResponse { groups, waiting: Vec::new() }))
     }
 
-    /// Fails while a node other than `removed` runs a release that doesn't place replicas.
-    async fn layout(&self, removed: Option<NodeId>) -> Result<Layout, Status> {
+    async fn layout(&self) -> Result<Layout, Status> {
         let context = &self.groups.context;
-        // This node may not know of a node that has just registered, or may not have reached it yet.
+        // This node may not know of a node that has just registered.
         let caught_up = async {
             let Answer::Routing(routing) =
                 self.query(Query::Routing { newer_than: context.directory.version() }).await.ok()?
@@ -172,13 +157,6 @@ impl ShardmasterService {
             Some(context.directory.newer_than(routing.version - 1).await)
         };
         let _best_effort = timeout(TABLE_TIMEOUT, caught_up).await;
-        let began = Instant::now();
-        while let Some(old) = context.too_old_for(Formats::PLACEMENT, removed) {
-            if began.elapsed() > TABLE_TIMEOUT {
-                return Err(status_of(&old_release(old)));
-            }
-            sleep(TABLE_POLL).await;
-        }
         match self.query(Query::Layout).await? {
             Answer::Layout(layout) => Ok(layout),
             _ => Err(mismatched()),
@@ -445,19 +423,7 @@ impl Shardmaster for ShardmasterService {
     }
 
     async fn members(&self, _: Request<v1::MembersRequest>) -> Result<Response<v1::MembersResponse>, Status> {
-        // An older release wouldn't understand the question, but it may not be the one that leads the shardmaster.
-        let too_old = self.too_old_for(Formats::PLACEMENT);
-        let time_limit = if too_old.is_some() { Duration::ZERO } else { LEADER_TIMEOUT };
-        let layout = match (self.groups.query(Query::Layout, time_limit).await, too_old) {
-            (Ok(Answer::Layout(layout)), _) => layout,
-            (Ok(_), _) => return Err(mismatched()),
-            (Err(GroupClientError::NotExecuted(_) | GroupClientError::Unknown(_)), Some(old)) => {
-                let message =
-                    format!("the shardmaster doesn't answer, maybe because {old} runs an older release");
-                return Err(status(Code::Unavailable, &message, "NO_LEADER", v1::Outcome::NotExecuted));
-            }
-            (Err(error), _) => return Err(unanswered(&error)),
-        };
+        let Answer::Layout(layout) = self.query(Query::Layout).await? else { return Err(mismatched()) };
         let (groups, waiting) = tokio::join!(self.progress_of(&layout), self.waiting());
         Ok(Response::new(v1::MembersResponse { groups, waiting: waiting.unwrap_or_default() }))
     }
@@ -494,11 +460,7 @@ impl Shardmaster for ShardmasterService {
         &self,
         request: Request<v1::TenantsRequest>,
     ) -> Result<Response<v1::TenantsResponse>, Status> {
-        // A leader of an older release wouldn't understand the question.
-        let too_old = self.too_old_for(Formats::TENANTS);
-        let time_limit = if too_old.is_some() { Duration::ZERO } else { LEADER_TIMEOUT };
-        let answer =
-            self.groups.query(Query::Tenants, time_limit).await.map_err(|error| unanswered(&error))?;
+        let answer = self.query(Query::Tenants).await?;
         let Answer::Tenants(tenancy, groups) = answer else { return Err(mismatched()) };
         Ok(Response::new(
             describe_tenants(&self.groups, &tenancy, &groups, request.get_ref().with_storage).await,
@@ -512,9 +474,6 @@ impl Shardmaster for ShardmasterService {
         let v1::SetTenantsRequest { version, tenants, dry_run } = request.into_inner();
         let tenants = tenants::validated(tenants.into_iter().map(tenant_from).collect());
         let tenants = tenants.map_err(|error| refused(&Refusal::Tenants(error)))?;
-        if let Some(old) = self.too_old_for(Formats::TENANTS) {
-            return Err(status_of(&old_release(old)));
-        }
         let command = Command::Tenants(TenantCommand::Replace(version, tenants));
         let reply = if dry_run {
             let Answer::DryRun(reply) = self.query(Query::DryRun(command)).await? else {
@@ -534,9 +493,6 @@ impl Shardmaster for ShardmasterService {
 
     async fn pin(&self, request: Request<v1::PinRequest>) -> Result<Response<v1::PinResponse>, Status> {
         let v1::PinRequest { group, pinned } = request.into_inner();
-        if let Some(old) = self.too_old_for(Formats::PLACEMENT) {
-            return Err(status_of(&old_release(old)));
-        }
         self.submit(Command::SetPinned { group: GroupId(group), pinned }).await?;
         Ok(Response::new(v1::PinResponse {}))
     }
@@ -544,10 +500,6 @@ impl Shardmaster for ShardmasterService {
     async fn drain(&self, request: Request<v1::DrainRequest>) -> Result<Response<v1::DrainResponse>, Status> {
         let v1::DrainRequest { node, drained, dry_run } = request.into_inner();
         let command = Command::SetDrained { node: NodeId(node), drained };
-        // The shardmaster's leader checks this, too, unless it is the node that is too old.
-        if let Some(old) = self.too_old_for(command.formats()) {
-            return Err(status_of(&old_release(old)));
-        }
         if dry_run {
             if let Answer::DryRun(Reply::Refused(refusal)) = self.query(Query::DryRun(command)).await? {
                 return Err(self.refused(&refusal));

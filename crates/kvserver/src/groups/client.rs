@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use daemon::lifecycle::Phase;
-use daemon::refusal::{leader_in, may_be_executed, old_release};
+use daemon::refusal::{leader_in, may_be_executed};
 use kvstore::command::{Op, Reply, Request, ShardId};
 use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::handoff::{HandoffCommand, HandoffReply};
@@ -28,7 +28,6 @@ use kvstore::query::{Answer, Query};
 use kvstore::txn::TxnAnswer;
 use parking_lot::Mutex;
 use paxos::ids::{ClientId, GroupId, NodeId, Sequence};
-use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::RequestId;
 use rand::RngExt;
 use runtime::api::{Call, CallResult, Sink};
@@ -36,10 +35,9 @@ use shardmaster::ids::{GroupRef, SHARDMASTER};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::metadata::MetadataValue;
 use tonic::transport::Endpoint;
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 use wire::channel::Channel;
 use wire::v1;
-use wire::v1::admin_client::AdminClient;
 use wire::v1::group_answer::Result as Answered;
 use wire::v1::group_call::Kind;
 use wire::v1::groups_client::GroupsClient;
@@ -385,15 +383,13 @@ impl GroupClient {
     }
 
     /// The refusal to pass on to the caller, unless it only means that the node doesn't lead the group.
-    fn reason_in(&self, refusal: &v1::Refusal) -> Option<v1::Refusal> {
+    fn reason_in(refusal: &v1::Refusal) -> Option<v1::Refusal> {
         match refusal.code() {
             v1::Code::Busy
             | v1::Code::DiskFull
             | v1::Code::TooLarge
             | v1::Code::OldRelease
             | v1::Code::GroupUnreachable => Some(refusal.clone()),
-            // This node has encoded the call, so only an older release can't read it.
-            v1::Code::Invalid => self.context.too_old_for(Formats::BUNDLES, None).map(old_release),
             _ => None,
         }
     }
@@ -481,7 +477,7 @@ impl GroupClient {
                 leader: leader_in(first),
                 may_be_executed: refusals.iter().any(|refusal| may_be_executed(refusal)),
                 why: first.message.clone(),
-                refusal: self.reason_in(first).map(Box::new),
+                refusal: GroupClient::reason_in(first).map(Box::new),
             }),
             Some(_) | None => Ok(answers),
         }
@@ -597,16 +593,7 @@ impl GroupClient {
         let cluster = cluster_bytes(context.node.cluster());
         let request = v1::GroupTransferRequest { group, generation, to: to.0, from: from.0, cluster };
         let mut node = self.reach(leader).await.ok_or("its leader can't be reached")?;
-        let answer = match node.transfer_leader(request).await {
-            Err(status) if status.code() == Code::Unimplemented => {
-                // Release 0.1.0 has this call only on the client port. If that port needs credentials, the
-                // leader stays until its node is upgraded.
-                let channel = self.channel(leader, context.directory.table().client_address(leader));
-                let request = v1::TransferLeaderRequest { group, to: to.0 };
-                AdminClient::new(channel.ok_or("its leader has no address")?).transfer_leader(request).await
-            }
-            answer => answer,
-        };
+        let answer = node.transfer_leader(request).await;
         let answer = answer.map_err(|status| status.message().to_string())?.into_inner();
         if answer.started { Ok(()) } else { Err(answer.message) }
     }

@@ -25,7 +25,6 @@ use kvstore::query::{Answer, Query};
 use kvstore::txn::{Attempt, Conflict, TxnAnswer, TxnCommand, TxnDuty};
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
-use paxos::rsm::formats::Formats;
 use runtime::api::{Call, CallResult, ReadConsistency, Sink};
 use shardmaster::ids::{Epoch, GroupRef, SHARDMASTER, ShardId};
 use shardmaster::orders::Order;
@@ -299,8 +298,7 @@ impl Duties {
             involved.extend(shards.into_iter().filter_map(|shard| Some(table.owner(shard)?.group)));
         }
         for group in involved {
-            if self.groups.bundles.begin(group, || self.context.too_old_for(Formats::BUNDLES, None).is_none())
-            {
+            if self.groups.bundles.begin(group, || true) {
                 let groups = self.groups.clone();
                 self.context.env.spawn(async move {
                     let reply = groups.command(group, GroupCommand::StartBundles).await;

@@ -117,10 +117,9 @@ impl CopySpeed {
         loads: &[(NodeId, v1::LoadResponse)],
         jitter: f64,
     ) {
-        let calls = loads.iter().map(|(node, load)| match load.client_calls {
-            Some(total) => total.saturating_sub(self.calls.insert(*node, total).unwrap_or(total)),
-            // An old release reports only whether clients write.
-            None => ASSUMED_CALLS * u64::from(load.p99_us > 0),
+        let calls = loads.iter().filter_map(|(node, load)| {
+            let total = load.client_calls?;
+            Some(total.saturating_sub(self.calls.insert(*node, total).unwrap_or(total)))
         });
         self.pacer.on_other_calls(calls.fold(0, u64::saturating_add), self.began.elapsed());
         let lag = |group: &GroupId| {

@@ -9,7 +9,6 @@ use daemon::lifecycle::Lifecycle;
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
 use paxos::ids::{GroupId, NodeId};
-use paxos::rsm::formats::Formats;
 use rand::RngExt as _;
 use runtime::api::{Call, CallResult, NodeStatus, ReadConsistency};
 use runtime::env::Env;
@@ -64,18 +63,6 @@ impl NodeContext {
         if time > self.log_time() {
             self.log_time.fetch_max(time, Ordering::Relaxed);
         }
-    }
-
-    /// A node that isn't known to read these log entry formats. Nodes that were replaced don't count, nor do
-    /// `leaving` and nodes that only the configuration names.
-    pub(crate) fn too_old_for(&self, formats: Formats, leaving: Option<NodeId>) -> Option<NodeId> {
-        let table = self.directory.table();
-        let members = self.directory.members();
-        let counts = |node: &NodeId| {
-            *node != self.directory.node && Some(*node) != leaving && !members.replaced.contains(node)
-        };
-        let mut others = table.nodes.keys().copied().filter(counts);
-        others.find(|node| self.node.formats_of(*node) < formats && self.node.is_member(*node))
     }
 
     /// Submits a call to the replica of `group` on this node. Returns `None` if the node stops first.

@@ -13,7 +13,6 @@ use kvstore::txn::TxnDuty;
 use parking_lot::Mutex;
 use paxos::ids::{Generation, GroupId, NodeId, Slot};
 use paxos::quorum::DesiredMembers;
-use paxos::rsm::formats::Formats;
 use runtime::api::{
     Call, CallResult, Counters, Grace, Handle, LinkFaults, LogView, NodeStatus, Sink, TraceReader,
 };
@@ -80,21 +79,6 @@ pub(crate) trait Node: Send + Sync {
     /// Returns the address of another node's peer port, `host:port`.
     fn address_of(&self, node: NodeId) -> Option<String> {
         self.handle().address_of(node)
-    }
-
-    /// Whether `node`, or any if `None`, runs a release that doesn't name the cluster in its calls to groups.
-    fn omits_cluster(&self, node: Option<NodeId>) -> bool {
-        self.handle().omits_cluster(node)
-    }
-
-    /// Returns the log entry formats that another node can read.
-    fn formats_of(&self, node: NodeId) -> Formats {
-        self.handle().formats_of(node)
-    }
-
-    /// Whether another node has founded the cluster, or has registered.
-    fn is_member(&self, node: NodeId) -> bool {
-        self.handle().is_member(node)
     }
 
     fn counters(&self) -> &Counters {

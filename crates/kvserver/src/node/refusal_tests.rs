@@ -57,12 +57,10 @@ fn each_reason_has_a_code() {
 }
 
 #[test]
-fn full_memory_is_recognized_by_its_flag_and_from_older_nodes_by_its_message() {
+fn full_memory_is_recognized_by_its_flag() {
     let full = refused(RefusedReason::StateFull, None, false);
     let reworded = v1::Refusal { message: "full".to_string(), ..full.clone() };
-    for refusal in [reworded, v1::Refusal { state_full: false, ..full }] {
-        assert_eq!(meta(&status_of(&refusal), CODE_KEY), "STATE_FULL");
-    }
+    assert_eq!(meta(&status_of(&reworded), CODE_KEY), "STATE_FULL");
     assert!(!refused(RefusedReason::TooLarge, None, false).state_full);
 }
 

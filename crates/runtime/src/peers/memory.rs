@@ -159,12 +159,6 @@ impl Memory {
         self.greeted.get(&node).copied()
     }
 
-    /// Whether the last admitted start of a peer, or of any peer if `None`, had no random number, as in older
-    /// releases.
-    pub(crate) fn is_older(&self, peer: Option<NodeId>) -> bool {
-        self.greeted.iter().any(|(node, start)| start.number == 0 && peer.is_none_or(|peer| peer == *node))
-    }
-
     /// Records a rejected start. Returns whether it differs from the last one.
     pub(crate) fn refuse(&mut self, node: NodeId, start: Start) -> bool {
         self.refused.replace((node, start)) != Some((node, start))

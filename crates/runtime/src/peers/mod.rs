@@ -585,8 +585,6 @@ mod tests {
         assert_eq!(network.admit(&older, &MetadataMap::new()).unwrap(), NodeId(2));
         network.greeted(&older);
         assert_eq!(proof(&network), None);
-        assert!(network.memory.lock().is_older(Some(NodeId(2))));
-        assert!(!network.memory.lock().is_older(Some(NodeId(3))));
     }
 
     #[test]

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use daemon::refusal::{old_release, status, status_of};
+use daemon::refusal::{status, status_of};
 use kvstore::cluster_snapshot::{
     ClusterSnapshotCommand, ClusterSnapshotFailure, ClusterSnapshotId, ClusterSnapshotQuery, MirrorSnapshot,
 };
@@ -14,7 +14,6 @@ use kvstore::limits::CLUSTER_SNAPSHOT_HOLD_MS_MAX;
 use kvstore::query::Query;
 use paxos::codec;
 use paxos::ids::{Generation, GroupId};
-use paxos::rsm::formats::Formats;
 use shardmaster::ids::{GroupRef, SHARDMASTER};
 use tokio::sync::{Semaphore, oneshot};
 use tonic::{Code, Request, Response, Status};
@@ -53,8 +52,8 @@ impl SnapshotService {
         }
     }
 
-    /// Checks that the client means this cluster, if it names one, and that all nodes read these formats.
-    fn admit(&self, cluster: &[u8], formats: Formats) -> Result<Bytes, Status> {
+    /// Checks that the client means this cluster, if it names one.
+    fn admit(&self, cluster: &[u8]) -> Result<Bytes, Status> {
         let context = &self.groups.context;
         let own = cluster_bytes(context.node.cluster());
         if own.is_empty() || context.directory.shards() == 0 {
@@ -63,7 +62,7 @@ impl SnapshotService {
         if !cluster.is_empty() && cluster != own {
             return Err(refused(Code::FailedPrecondition, "ANOTHER_CLUSTER", "this is another cluster"));
         }
-        context.too_old_for(formats, None).map_or(Ok(own), |old| Err(status_of(&old_release(old))))
+        Ok(own)
     }
 
     async fn take_one(
@@ -123,7 +122,7 @@ impl Snapshots for SnapshotService {
         request: Request<v1::TakeSnapshotRequest>,
     ) -> Result<Response<v1::TakeSnapshotResponse>, Status> {
         let v1::TakeSnapshotRequest { cluster, hold_ms, watch } = request.into_inner();
-        let cluster = self.admit(&cluster, Formats::SNAPSHOTS)?;
+        let cluster = self.admit(&cluster)?;
         let snapshot = self.take_one(hold_ms, watch, None).await?;
         let groups = snapshot
             .groups
@@ -139,7 +138,7 @@ impl Snapshots for SnapshotService {
     ) -> Result<Response<v1::SnapshotCallResponse>, Status> {
         let connection = connection_of(&request);
         let v1::MirrorRequest { cluster, group, generation, kind } = request.into_inner();
-        self.admit(&cluster, Formats::MIRRORS)?;
+        self.admit(&cluster)?;
         let to = GroupRef { group: GroupId(group), generation: Generation(generation) };
         let unreadable = |_| invalid("the call can't be read");
         let result = match kind {
@@ -173,7 +172,7 @@ impl Snapshots for SnapshotService {
     ) -> Result<Response<v1::SnapshotCallResponse>, Status> {
         let connection = connection_of(&request);
         let v1::SnapshotCallRequest { cluster, group, generation, kind } = request.into_inner();
-        self.admit(&cluster, Formats::SNAPSHOTS)?;
+        self.admit(&cluster)?;
         let to = GroupRef { group: GroupId(group), generation: Generation(generation) };
         let (result, held) = match kind.filter(|_| to.group != SHARDMASTER) {
             Some(Kind::Command(bytes)) => (self.command(to, &bytes).await?, None),

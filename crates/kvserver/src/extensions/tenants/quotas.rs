@@ -11,7 +11,6 @@ use kvstore::query::{Answer, Query};
 use kvstore::quota::{Coordinator, Message, QuotaCommand, total_usage};
 use kvstore::usage::Usage;
 use kvstore::{cluster_snapshot, machine};
-use paxos::rsm::formats::Formats;
 use rand::RngExt as _;
 use shardmaster::command::Command;
 use shardmaster::group::{Group, GroupState};
@@ -59,22 +58,13 @@ pub(crate) async fn run(client: Arc<GroupClient>) {
         });
         let began = Instant::now();
         let role = context.mirror_role.get();
-        coordinator.set_has_old_node(context.too_old_for(Formats::ROUND_GRANTS, None).is_some());
         let result = round(&client, *id, coordinator).await;
         failing_since = failing_since.or(Some(began)).filter(|_| result.is_none());
         if failing_since.take_if(|since| since.elapsed() > WARN_AFTER).is_some() {
-            match context.too_old_for(Formats::TENANTS, None) {
-                Some(node) => tracing::warn!(
-                    target: LOG_TARGET,
-                    "tenants get no more room: {node} runs an older release, or has never connected"
-                ),
-                None => {
-                    tracing::warn!(
-                        target: LOG_TARGET,
-                        "tenants get no more room: a group doesn't answer, or refuses all entries"
-                    )
-                }
-            }
+            tracing::warn!(
+                target: LOG_TARGET,
+                "tenants get no more room: a group doesn't answer, or refuses all entries"
+            );
         }
         let is_urgent = result.unwrap_or(true);
         let pause = if is_urgent { began.elapsed().clamp(URGENT_PAUSE, PAUSE) } else { PAUSE };

@@ -18,13 +18,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use daemon::refusal::{disputed, old_release, refusal, status_of};
+use daemon::refusal::{disputed, refusal, status_of};
 use kvstore::command::ShardId;
 use kvstore::machine;
 use kvstore::query::{Answer, KeyFilter, Query, ShardChanges, WatchedKeys};
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
-use paxos::rsm::formats::Formats;
 use shardmaster::ids::{GroupRef, Owner};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
@@ -54,8 +53,6 @@ const RECORD_AGAIN: Duration = Duration::from_secs(1);
 pub(crate) const LEADERLESS: Duration = Duration::from_secs(2);
 /// How long a watcher waits for a shard that can't be read before it is sent to another node.
 pub(crate) const STUCK: Duration = Duration::from_secs(5);
-/// Delay of a watcher if a node seems to run a release without changelogs.
-pub(crate) const OLD_RELEASE: Duration = Duration::from_secs(1);
 /// First and longest pause before such a shard is read again. The pause doubles each time.
 pub(crate) const RETRY_MIN: Duration = Duration::from_millis(5);
 pub(crate) const RETRY_MAX: Duration = Duration::from_millis(200);
@@ -431,10 +428,9 @@ impl Feeds {
         }
     }
 
-    /// Makes the group record the changes of a shard, and of all others with watchers. Returns the reason if it
-    /// can't.
-    pub(crate) async fn begin_recording(&self, shard: ShardId) -> Option<Status> {
-        let (owner, _) = self.by_owner(vec![shard], |shard| *shard).pop_first()?;
+    /// Makes the group record the changes of a shard, and of all others with watchers.
+    pub(crate) async fn begin_recording(&self, shard: ShardId) {
+        let Some((owner, _)) = self.by_owner(vec![shard], |shard| *shard).pop_first() else { return };
         let lock = self.recording_lock(owner);
         let _turn = lock.lock().await;
         let is_recent = |feed: &Feed| feed.recorded.is_some_and(|recorded| recorded.elapsed() < RECORD_AGAIN);
@@ -442,17 +438,13 @@ impl Feeds {
             let state = self.state.lock();
             // Another watcher has just done it, but this replica hasn't applied the command yet.
             if state.shards.get(&shard).is_some_and(is_recent) {
-                return None;
+                return;
             }
             state.shards.keys().copied().collect()
         };
-        if let Some(old) = self.context.too_old_for(Formats::CHANGELOGS, None) {
-            return Some(status_of(&old_release(old)));
-        }
         if let Some(shards) = self.by_owner(shards, |shard| *shard).remove(&owner) {
             self.record(owner, shards).await;
         }
-        None
     }
 
     fn recording_lock(&self, owner: GroupRef) -> Arc<tokio::sync::Mutex<()>> {

@@ -7,20 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::refusal::{old_release, status_of};
 use kvstore::command::ShardId;
 use kvstore::query::{Answer, Query, ShardChanges, TXNS_MAX, WatchedKeys};
 use kvstore::txn::{Attempt, TxnState, TxnStatus};
-use paxos::rsm::formats::Formats;
 use shardmaster::ids::GroupRef;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use crate::extensions::mirror::read_role_in_group;
-use crate::extensions::watch::feeds::{
-    Feeds, LEADERLESS, OLD_RELEASE, RETRY_MAX, RETRY_MIN, STUCK, no_leader,
-};
+use crate::extensions::watch::feeds::{Feeds, LEADERLESS, RETRY_MAX, RETRY_MIN, STUCK, no_leader};
 
 /// How long to wait for transactions that have locked watched keys. It takes longer only if a coordinator is down.
 const TXN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -110,7 +106,6 @@ impl Locator {
 
     /// Finds the versions of shards that belong to one group, and follows those that have moved.
     async fn locate_in_group(&self, mut shards: Vec<ShardId>) -> Result<BTreeMap<ShardId, u64>, Failure> {
-        let began = Instant::now();
         let mut pause = RETRY_MIN;
         let mut versions = BTreeMap::new();
         let mut settled = BTreeSet::new();
@@ -119,14 +114,8 @@ impl Locator {
                 if settled.insert(owner) {
                     self.await_transactions(owner).await?;
                 }
-                let Some(unwatched) = self.read_versions(owner, shards, &mut versions).await? else {
-                    continue;
-                };
-                // Nodes that have just started may not have connected to each other yet.
-                if let Some(old) = self.feeds.begin_recording(unwatched).await
-                    && began.elapsed() >= OLD_RELEASE
-                {
-                    return Err(Failure::Refused(old));
+                if let Some(unwatched) = self.read_versions(owner, shards, &mut versions).await? {
+                    self.feeds.begin_recording(unwatched).await;
                 }
             }
             shards.retain(|shard| !versions.contains_key(shard));
@@ -215,12 +204,8 @@ impl Locator {
                 }
             }
         };
-        timeout(LEADERLESS, answer).await.map_err(|_| {
-            match self.feeds.context.too_old_for(Formats::CHANGELOGS, None) {
-                Some(old) => Failure::Refused(status_of(&old_release(old))),
-                None => Failure::Down(self.feeds.outage(owner.group, "has no leader that answers")),
-            }
-        })?
+        let outage = |_| Failure::Down(self.feeds.outage(owner.group, "has no leader that answers"));
+        timeout(LEADERLESS, answer).await.map_err(outage)?
     }
 }
 

@@ -65,7 +65,6 @@ impl World {
                 }
             }
         }));
-        // The third node runs an older release.
         let Parts { context, feeds, large, .. } = FakeNode::parts(&node, |config| config.nodes.truncate(2));
         *node.leader.lock() = Some(context.directory.node);
 

@@ -33,8 +33,6 @@ pub struct Coordinator {
     counters: BTreeMap<GroupRef, Counters>,
     rounds: BTreeMap<GroupRef, Rounds>,
     usage: BTreeMap<GroupRef, GroupUsage>,
-    /// Whether some node can't read grants that name a round of a mirror.
-    has_old_node: bool,
 }
 
 /// A message to the leader of a group.
@@ -59,11 +57,6 @@ impl Coordinator {
     /// A coordinator with a unique id, in a cluster with this number of shards.
     pub fn new(id: u64, shards: u16) -> Coordinator {
         Coordinator { id, shards, ..Coordinator::default() }
-    }
-
-    /// Makes the next round use only messages that release 0.3.0 can read, or ends that.
-    pub fn set_has_old_node(&mut self, has_old_node: bool) {
-        self.has_old_node = has_old_node;
     }
 
     /// Begins a round with a linearizable read of the shardmaster. Returns `false` if the term is another coordinator's:
@@ -96,10 +89,12 @@ impl Coordinator {
             self.groups.iter().copied().filter(|group| !done(group)).collect()
         };
         let writes = self.counters.values().flat_map(|group| group.pending.iter().cloned()).collect();
-        let counters = if self.has_old_node { Query::QuotaCounters } else { Query::QuotaCountersAndRounds };
         let mut steps: [(Message, Vec<GroupRef>); 3] = [
             (Message::Command(self.install()), except(&|group| self.confirmed.contains(group))),
-            (Message::Read(counters), except(&|group| self.counters.contains_key(group))),
+            (
+                Message::Read(Query::QuotaCountersAndRounds),
+                except(&|group| self.counters.contains_key(group)),
+            ),
             (Message::Read(Query::Usage(writes)), except(&|group| self.usage.contains_key(group))),
         ];
         if mutants::is_on(Mutant::UsageReadFirst) {
@@ -121,9 +116,6 @@ impl Coordinator {
     /// Takes the answer to a read. Returns `false` if the round must be abandoned, because the group has another table.
     pub fn on_answer(&mut self, group: GroupRef, answer: Answer) -> bool {
         match answer {
-            Answer::QuotaCounters(counters) if counters.accounts.table == self.table => {
-                self.counters.insert(group, *counters);
-            }
             Answer::QuotaCountersAndRounds(counters, rounds) if counters.accounts.table == self.table => {
                 self.counters.insert(group, *counters);
                 self.rounds.insert(group, rounds);

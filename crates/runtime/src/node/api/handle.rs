@@ -349,17 +349,6 @@ impl<S: StateMachine> Handle<S> {
         self.shared.network.addresses.of(peer).into_iter().next()
     }
 
-    /// Whether `peer`, or any peer if `None`, runs a release whose messages don't name their cluster. This is
-    /// known once the peer has connected to this node.
-    pub fn omits_cluster(&self, peer: Option<NodeId>) -> bool {
-        self.shared.network.memory.lock().is_older(peer)
-    }
-
-    /// Whether `peer` has founded the cluster or has joined it. The configuration may name further nodes.
-    pub fn is_member(&self, peer: NodeId) -> bool {
-        self.shared.network.incarnation_of(peer).is_some()
-    }
-
     /// The log entry formats that `peer` can read. Only the oldest ones if it has never connected.
     pub fn formats_of(&self, peer: NodeId) -> Formats {
         self.shared.network.formats_of(peer)

@@ -14,10 +14,10 @@ use paxos::ids::GroupId;
 use shardmaster::ids::GroupRef;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::watchers::Marks;
-use super::{Feeds, LEADERLESS, OLD_RELEASE, RETRY_MAX, RETRY_MIN, STUCK, WATCHERS_MAX, no_leader};
+use super::{Feeds, LEADERLESS, RETRY_MAX, RETRY_MIN, STUCK, WATCHERS_MAX, no_leader};
 
 /// Number of changes that are read without a detour through another thread.
 const FEW_CHANGES: u64 = 2_000;
@@ -33,8 +33,6 @@ struct GroupRead {
     asked: Vec<(ShardId, Option<u64>)>,
     /// In the same order. `None` if the group didn't answer.
     found: Option<Vec<(ShardId, ShardChanges)>>,
-    /// The reason why the group can't record the changes of a shard.
-    refusal: Option<Status>,
 }
 
 /// The position of a watcher in a shard.
@@ -204,9 +202,7 @@ impl Subscription {
             }
             return Ok(());
         };
-        // Nodes that have just started may not have connected to each other yet.
-        let time_limit = if why.code() == Code::FailedPrecondition { OLD_RELEASE } else { STUCK };
-        if self.stuck_since.get_or_insert_with(Instant::now).elapsed() >= time_limit {
+        if self.stuck_since.get_or_insert_with(Instant::now).elapsed() >= STUCK {
             return Err(why);
         }
         Ok(())
@@ -318,7 +314,7 @@ impl Subscription {
                 break;
             }
             let read = self.read_or_postpone(owner, shards).await;
-            let Some(GroupRead { asked, found: Some(by_shard), refusal }) = read else {
+            let Some(GroupRead { asked, found: Some(by_shard) }) = read else {
                 if read.is_some() {
                     self.failed.insert(owner);
                     stuck = Some(self.feeds.outage(owner.group, "doesn't answer"));
@@ -326,7 +322,6 @@ impl Subscription {
                 continue;
             };
             self.failed.remove(&owner);
-            stuck = stuck.or(refusal);
             for ((_, after), (shard, shard_changes)) in asked.into_iter().zip(by_shard) {
                 // During a read in the background, a resync or another group may have moved the position (P11).
                 if self.seen_of(shard) != after {
@@ -477,9 +472,8 @@ async fn read_group(feeds: Arc<Feeds>, owner: GroupRef, query: Query, is_long: b
     let Some(Answer::Changes(found)) = feeds.read(owner, query, is_long).await else {
         return GroupRead::default();
     };
-    let refusal = match found.iter().find(|(_, changes)| *changes == ShardChanges::Unwatched) {
-        Some((shard, _)) => feeds.begin_recording(*shard).await,
-        None => None,
-    };
-    GroupRead { asked, found: Some(found), refusal }
+    if let Some((shard, _)) = found.iter().find(|(_, changes)| *changes == ShardChanges::Unwatched) {
+        feeds.begin_recording(*shard).await;
+    }
+    GroupRead { asked, found: Some(found) }
 }
