@@ -55,7 +55,7 @@ fn every_bug_is_caught() {
         .filter(|row| row["name"].is_null() != row["caught"].as_array().is_none_or(Vec::is_empty))
         .collect();
     assert!(missed.is_empty(), "false alarms, or not caught: {missed:#?}");
-    assert_eq!((output["caught"].as_u64(), output["of"].as_u64(), code), (Some(133), Some(133), Some(0)));
+    assert_eq!((output["caught"].as_u64(), output["of"].as_u64(), code), (Some(132), Some(132), Some(0)));
 
     let recorded = std::fs::read_to_string(table::PATH).expect("model/mutants.md");
     let (head, rest) = recorded.split_once(BEGIN).expect("where the table begins");

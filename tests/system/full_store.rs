@@ -8,8 +8,6 @@ use testcluster::{Builder, Mode, TestCluster};
 use tests::key_of_group;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use wire::v2::SetHoldRequest;
-use wire::v2::admin_client::AdminClient;
 
 const LIMIT: u64 = 1 << 20;
 const LARGE: usize = 32 << 10;
@@ -29,16 +27,6 @@ async fn state_bytes(cluster: &TestCluster) -> Vec<u64> {
     cluster.wait().quiescent().await.unwrap();
     let statuses = cluster.view().await.nodes.into_values().map(|node| node.status.unwrap());
     statuses.map(|status| status.replicas.iter().map(|replica| replica.state_bytes).sum()).collect()
-}
-
-/// Makes all nodes keep the formats of the previous release.
-pub(crate) async fn hold(cluster: &TestCluster) {
-    for endpoint in cluster.endpoints() {
-        let channel = cluster.access().channel(&endpoint, Duration::from_secs(10)).await.unwrap();
-        AdminClient::new(channel).set_hold(SetHoldRequest { held: true, decision: 1 }).await.unwrap();
-    }
-    // The nodes connect to each other again.
-    sleep(Duration::from_secs(2)).await;
 }
 
 /// Runs transactions at the same time. Returns how many the full store has refused.
@@ -72,19 +60,6 @@ async fn copies_stop_at_the_limit_although_their_source_arrives_with_them() {
     let copies = || (0..128).map(|number| Transaction::new().copy(format!("doc/{number}"), "template"));
     run_together(&client, std::iter::once(template).chain(copies())).await;
     assert!(run_together(&client, copies()).await > 0);
-    for bytes in state_bytes(&cluster).await {
-        assert!((LIMIT * 3 / 4..=BOUND).contains(&bytes), "{bytes} bytes");
-    }
-}
-
-#[tokio::test]
-async fn copies_stop_at_the_limit_under_a_hold() {
-    let cluster = simulated(small).start().await.unwrap();
-    hold(&cluster).await;
-    let client = cluster.client().await.unwrap();
-    client.put(b"template", &[7; LARGE]).await.unwrap();
-    let copies = (0..64).map(|number| Transaction::new().copy(format!("doc/{number}"), "template"));
-    assert!(run_together(&client, copies).await > 0);
     for bytes in state_bytes(&cluster).await {
         assert!((LIMIT * 3 / 4..=BOUND).contains(&bytes), "{bytes} bytes");
     }

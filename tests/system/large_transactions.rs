@@ -6,8 +6,6 @@ use client::{Consistency, ErrorKind, Transaction, TxnResult};
 use testcluster::{Builder, Mode, TestCluster};
 use tokio::time::sleep;
 
-use crate::full_store::hold;
-
 fn simulated() -> Builder {
     TestCluster::builder().mode(Mode::Sim).seed(74).groups(2).shards(8)
 }
@@ -54,13 +52,4 @@ async fn large_values_are_counted_and_deleted_together() {
     assert!(matches!(client.transact(deletes.clone()).await.unwrap_err().kind, ErrorKind::TxnFailed { .. }));
     let results = client.transact_large([], deletes).await.unwrap().results;
     assert_eq!(results, [false, true, true, true, true].map(|existed| TxnResult::Deleted { existed }));
-}
-
-#[tokio::test]
-async fn a_hold_refuses_only_the_transactions_above_the_usual_limits() {
-    let cluster = simulated().start().await.unwrap();
-    hold(&cluster).await;
-    let client = cluster.client().await.unwrap();
-    assert!(client.transact_large([], puts(4097)).await.unwrap_err().is_old_release());
-    client.transact_large([], puts(4096)).await.unwrap();
 }

@@ -18,6 +18,7 @@ use lzma_rust2::XzReader;
 use paxos::codec;
 use paxos::ids::{Generation, GroupId, Incarnation, NodeId, Slot};
 use paxos::rsm::state_machine::StateMachine as _;
+use paxos::rsm::work::LARGE_VALUE_BYTES;
 use serde_json::Value;
 use tests::mirror::Mirror;
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
@@ -343,27 +344,22 @@ fn upgrade(nodes: &Nodes, command: &str) -> Value {
     serde_json::from_str(&kvctl(&nodes.endpoints(), &["-o", "json", "upgrade", command])).unwrap()
 }
 
-/// Checks the formats in use and the release to go back to, in the output of `kvctl upgrade`.
-fn assert_can_go_back(status: &Value, formats: u8, release: &str) {
-    assert_eq!(status["formats_in_use"], formats, "{status}");
-    assert_eq!(status["previous_release"], release, "{status}");
+/// Checks the way back in the output of `kvctl upgrade`.
+fn assert_can_go_back(status: &Value) {
+    assert_eq!(status["formats_in_use"], 12, "{status}");
+    assert_eq!(status["previous_release"], released::PREVIOUS.version, "{status}");
     assert_eq!(status["can_go_back"], true, "{status}");
-}
-
-/// With this limit, a `copy` makes a cluster use formats 11, unless it has a hold.
-fn small_cluster(nodes: u32) -> Nodes {
-    released_cluster(Plan::new(nodes).with_long_leases().with("--limits.state=32MiB"))
 }
 
 #[test]
 #[ignore = "upgrade: builds the previous release"]
 fn a_held_mirror_uses_every_released_feature_and_goes_back_node_by_node_under_load() {
     let old = released::binaries(Profile::Dev).join("kvserver");
-    let mut clusters = [3, 1].map(small_cluster);
+    let mut clusters = [3, 1].map(|nodes| released_cluster(Plan::new(nodes).with_long_leases()));
     let [source, target] = clusters.each_ref().map(Nodes::endpoints);
     for endpoints in [&source, &target] {
         kvctl(endpoints, &["scan", ""]);
-        // The release itself would begin formats 11 under this load.
+        // The release itself would begin formats 12 under this load.
         kvctl(endpoints, &["upgrade", "hold"]);
         limit_tenant(endpoints);
     }
@@ -395,7 +391,7 @@ fn a_held_mirror_uses_every_released_feature_and_goes_back_node_by_node_under_lo
     join_group_3(&source);
     for nodes in &clusters {
         let status = upgrade(nodes, "status");
-        assert_can_go_back(&status, 10, "0.4.0");
+        assert_can_go_back(&status);
         assert!(status["nodes"].as_array().unwrap().iter().all(|node| node["held"] == true), "{status}");
     }
 
@@ -410,38 +406,79 @@ fn a_held_mirror_uses_every_released_feature_and_goes_back_node_by_node_under_lo
 
 #[test]
 #[ignore = "upgrade: builds the previous release"]
-fn a_marked_cluster_goes_back_to_a_release_that_reads_its_formats() {
-    let mut nodes = small_cluster(3);
-    let endpoints = nodes.endpoints();
-    kvctl(&endpoints, &["put", "a", "1"]);
-    upgrade(&nodes, "hold");
-    for id in nodes.ids() {
-        restart(&mut nodes, id, None);
-    }
-    kvctl(&endpoints, &["swap", "a", "b"]);
-    kvctl(&endpoints, &["put", "c", "2"]);
-    assert_can_go_back(&upgrade(&nodes, "status"), 10, "0.4.0");
-    upgrade(&nodes, "finish");
-    until("all nodes use the new formats", TIMEOUT, || {
-        kvctl(&endpoints, &["swap", "c", "d"]);
-        let status = upgrade(&nodes, "status");
-        status["nodes"].as_array().unwrap().iter().all(|node| node["formats_in_use"] == 11).then_some(())
+fn a_cluster_with_formats_10_is_upgraded_under_load_and_goes_back_under_a_hold() {
+    let nodes = released_cluster(Plan::new(3).with_long_leases());
+    kvctl(&nodes.endpoints(), &["put", "small", "1"]);
+    upgrade_and_go_back(nodes, 10);
+}
+
+#[test]
+#[ignore = "upgrade: builds the previous release"]
+fn a_cluster_with_formats_12_is_upgraded_under_load_and_goes_back_under_a_hold() {
+    let nodes = released_cluster(Plan::new(3).with_long_leases());
+    nodes.await_serving(TIMEOUT);
+    let runtime = runtime();
+    let client = runtime.block_on(connect(nodes.endpoints()));
+    until("a large value begins formats 12", TIMEOUT, || {
+        runtime.block_on(client.put(b"large", &vec![7; LARGE_VALUE_BYTES as usize])).unwrap();
+        (upgrade(&nodes, "status")["formats_in_use"] == 12).then_some(())
     });
-    assert!(kvctl(&endpoints, &["status"]).contains("can still go back to 0.5.0"));
+    upgrade_and_go_back(nodes, 12);
+}
+
+/// Holds these formats in a cluster of the previous release. Then upgrades each node, and downgrades each node.
+fn upgrade_and_go_back(mut nodes: Nodes, formats: u8) {
+    let old = released::binaries(Profile::Dev).join("kvserver");
+    let held = upgrade(&nodes, "hold");
+    assert_eq!(held["formats_in_use"], formats, "{held}");
+    let runtime = runtime();
+    let client = runtime.block_on(connect(nodes.endpoints()));
+    let load = Load { clients: 4, keys: 8, pause: Duration::from_millis(5), lost_percent: 0 };
+    let running = load.start(nodes.endpoints());
 
     for id in nodes.ids() {
-        assert_can_go_back(&upgrade(&nodes, "status"), 11, "0.5.0");
-        restart(&mut nodes, id, Some(released::binaries(Profile::Dev).join("kvserver")));
-        kvctl(&endpoints, &["swap", "c", "d"]);
+        restart(&mut nodes, id, None);
+        runtime.block_on(write_everything(&client, id));
     }
-    assert_can_go_back(&upgrade(&nodes, "status"), 11, "0.5.0");
-    assert_eq!(kvctl(&endpoints, &["get", "b"]), "1\n");
+    let status = upgrade(&nodes, "status");
+    assert_eq!(status["held"], true, "{status}");
+    assert_can_go_back(&status);
+
+    for id in nodes.ids() {
+        restart(&mut nodes, id, Some(old.clone()));
+        runtime.block_on(write_everything(&client, 10 + id));
+    }
+    running.finish().assert_right();
     nodes.await_agreement(&nodes.ids());
 }
 
 #[test]
+#[ignore = "upgrade: builds the previous release"]
+fn a_new_cluster_goes_back_to_the_previous_release() {
+    let mut nodes = Nodes::start(Plan::new(3).with_long_leases());
+    let runtime = runtime();
+    let client = runtime.block_on(connect(nodes.endpoints()));
+    for id in nodes.ids() {
+        runtime.block_on(write_everything(&client, id));
+        restart(&mut nodes, id, Some(released::binaries(Profile::Dev).join("kvserver")));
+        nodes.await_agreement(&nodes.ids());
+    }
+}
+
+#[test]
+fn a_new_group_starts_bundles_before_its_first_request() {
+    let nodes = Nodes::start(Plan { groups: 1, ..Plan::new(1) });
+    kvctl(&nodes.endpoints(), &["put", "a", "1"]);
+    let slot = kvctl(&nodes.endpoints(), &["-o", "json", "explain", "--group", "1", "--slot", "1"]);
+    let slot: Value = serde_json::from_str(&slot).unwrap();
+    // The first line has the time of the batch.
+    assert_eq!(slot["nodes"][0]["commands"][1], "start bundles", "{slot}");
+    assert_can_go_back(&upgrade(&nodes, "status"));
+}
+
+#[test]
 fn a_single_node_holds_from_its_start_until_the_operator_finishes() {
-    let mut nodes = Nodes::plan(Plan::new(1).with("--limits.state=32MiB"));
+    let mut nodes = Nodes::plan(Plan::new(1));
     let endpoints = nodes.endpoints();
     nodes.node_mut(1).within = vec!["env".to_owned(), "KVSERVER_HOLD_UPGRADE=perhaps".to_owned()];
     nodes.start_node(1);
@@ -451,76 +488,9 @@ fn a_single_node_holds_from_its_start_until_the_operator_finishes() {
     nodes.node_mut(1).within = vec!["env".to_owned(), "KVSERVER_HOLD_UPGRADE=true".to_owned()];
     nodes.start_all();
     kvctl(&endpoints, &["put", "a", "1"]);
-    kvctl(&endpoints, &["swap", "a", "b"]);
-    let status = upgrade(&nodes, "status");
-    assert_eq!(status["held"], true);
-    assert_can_go_back(&status, 10, "0.4.0");
+    assert_eq!(upgrade(&nodes, "status")["held"], true);
 
     upgrade(&nodes, "finish");
     restart(&mut nodes, 1, None);
-    kvctl(&endpoints, &["swap", "a", "b"]);
-    let status = upgrade(&nodes, "status");
-    assert_eq!(status["held"], false);
-    assert_can_go_back(&status, 11, "0.5.0");
-}
-
-/// Whether the identity file of node 1 has the version that carries a mark.
-fn is_marked(nodes: &Nodes) -> bool {
-    std::fs::read(nodes.node(1).data().join("identity")).unwrap()[8..10] == 2_u16.to_le_bytes()
-}
-
-/// Lets the first client's session expire. The timestamp of each later write moves log time on by almost a minute.
-async fn outlive_a_session(endpoint: &str) {
-    let channel = client::Access::default().channel(endpoint, TIMEOUT).await.unwrap();
-    let mut kv = v1::kv_client::KvClient::new(channel);
-    let mut log_time = 0;
-    for sequence in 1..=70 {
-        let name = if sequence == 1 { "first" } else { "later" };
-        let client = format!("{name:16}").into();
-        let session = v1::Session { client, sequence, ack_through: sequence - 1, sent_at: log_time + 59_000 };
-        let request = v1::PutRequest { key: name.into(), session: Some(session), ..Default::default() };
-        log_time = kv.put(request).await.unwrap().into_inner().log_time;
-    }
-}
-
-#[test]
-#[ignore = "upgrade: builds the previous release"]
-fn expired_sessions_mark_the_directory_except_under_a_hold() {
-    let old = released::binaries(Profile::Dev).join("kvserver");
-    let mut nodes = released_cluster(Plan { groups: 1, ..Plan::new(1) });
-    let endpoints = nodes.endpoints();
-    nodes.await_serving(TIMEOUT);
-    upgrade(&nodes, "hold");
-    restart(&mut nodes, 1, None);
-    nodes.await_serving(TIMEOUT);
-    runtime().block_on(outlive_a_session(&endpoints[0]));
-    assert_can_go_back(&upgrade(&nodes, "status"), 10, "0.4.0");
-    assert!(!is_marked(&nodes));
-    restart(&mut nodes, 1, Some(old.clone()));
-
-    restart(&mut nodes, 1, None);
-    upgrade(&nodes, "finish");
-    until("the idle node begins formats 12", TIMEOUT, || {
-        (upgrade(&nodes, "status")["formats_in_use"] == 12).then_some(())
-    });
-    until("the directory is marked", TIMEOUT, || is_marked(&nodes).then_some(()));
-    assert_can_go_back(&upgrade(&nodes, "status"), 12, "0.6.0");
-    restart(&mut nodes, 1, Some(old));
-    assert_eq!(kvctl(&endpoints, &["get", "first"]), "\n");
-}
-
-/// Release 0.3.0 checks no mark that 0.4.0 accepts, but it refuses a checkpoint with bundles.
-#[test]
-fn a_node_writes_a_checkpoint_as_soon_as_it_has_bundles() {
-    let nodes = Nodes::start(Plan::new(1));
-    let has_checkpoint = || nodes.node(1).data().join("CURRENT").exists();
-    kvctl(&nodes.endpoints(), &["put", "a", "1"]);
-    assert!(!has_checkpoint());
-    // Only a transaction over several groups turns bundles on.
-    let pairs = Vec::from_iter((0..40).map(|number| format!("key{number}=1")));
-    let mput = Vec::from_iter(["mput"].into_iter().chain(pairs.iter().map(String::as_str)));
-    until("a checkpoint", TIMEOUT, || {
-        kvctl(&nodes.endpoints(), &mput);
-        has_checkpoint().then_some(())
-    });
+    assert_eq!(upgrade(&nodes, "status")["held"], false);
 }

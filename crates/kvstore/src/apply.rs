@@ -21,6 +21,7 @@ use crate::entry::{GroupCommand, GroupRequest, LARGE_REQUEST_BYTES};
 use crate::extensions;
 use crate::extensions::types::MirrorQuery;
 use crate::handoff::NotServing;
+use crate::legacy::Rules;
 use crate::limits::CHANGELOG_BYTES_MAX;
 use crate::prefetch::{prefetch_queries, prefetch_requests};
 use crate::query::{Answer, LARGE_BYTES, Query, ShardChanges};
@@ -64,12 +65,12 @@ impl Store {
     /// Applies one batch. Passes on each reply as soon as it is known, which for a waiting request is in a
     /// later batch.
     pub fn apply_each(&mut self, batch: &[u8], mut reply: impl FnMut(RequestId, Reply)) {
-        let view = BatchView::new(batch);
-        self.last_batch.begin(view.as_ref().ok());
-        let Ok(view) = view else {
+        let Ok(view) = BatchView::new(batch) else {
+            self.last_batch.begin(Rules::default(), None);
             self.unreadable = self.unreadable.saturating_add(1);
             return reply(NOBODY, Reply::Refused(Refusal::Invalid));
         };
+        self.last_batch.begin(Rules::new(view.formats, self.has_bundles()), view.room);
         let led_ms_before = self.led_time.ms;
         self.led_time.add(view.tick);
         let before = self.log_time;
@@ -83,7 +84,7 @@ impl Store {
         let mut step = Step::new(&mut reply, led_ms_before);
         // Timeouts follow the time in the batch, so all replicas see them at the same place in the log (P5).
         if before.0 / EXPIRE_EVERY_MS != self.log_time.0 / EXPIRE_EVERY_MS {
-            if self.last_batch.clears_backlog() {
+            if !self.rules().sweeps_sessions_per_request() {
                 backlog::sweep_sessions(self);
             }
             if !self.is_idle() {
@@ -118,7 +119,7 @@ impl Store {
             }
         }
         extensions::remove_more_expired(self);
-        if self.has_bundles() {
+        if !self.rules().skips_last_changelog_limit() {
             limit_changelogs(self);
         }
     }
@@ -187,18 +188,10 @@ fn apply_group_request(store: &mut Store, bytes: &[u8], formats: Formats, step: 
 }
 
 fn apply_between(store: &mut Store, command: TxnCommand, step: &mut Step<'_>) -> txn::TxnAnswer {
-    if matches!(command, TxnCommand::Prepare { .. }) {
-        start_bundles_for(store, command.formats());
-    }
-    txn::apply_between(store, command, step)
-}
-
-/// Turns bundles on before a transaction with their formats gets into the state. Snapshots then have a version that older
-/// releases refuse, which would otherwise treat that transaction differently (P5).
-fn start_bundles_for(store: &mut Store, formats: Formats) {
-    if formats >= Formats::BUNDLES {
+    if matches!(command, TxnCommand::Prepare { .. }) && store.rules().starts_bundles_for(command.formats()) {
         store.start_bundles();
     }
+    txn::apply_between(store, command, step)
 }
 
 /// Applies a client's request, from the log or after it has waited. The reply may come in a later step.
@@ -213,7 +206,9 @@ fn apply_request(store: &mut Store, bytes: &[u8], formats: Formats, step: &mut S
     if needed > formats || !request.is_valid(&store.limits, store.shard_count()) {
         return step.reply(id, Reply::Refused(Refusal::Invalid));
     }
-    start_bundles_for(store, needed);
+    if store.rules().starts_bundles_for(needed) {
+        store.start_bundles();
+    }
     let head = Head::of(&mut request, bytes);
     let reply = match request.op {
         Op::Txn(txn) => txn::apply_txn(store, *txn, head, bytes, step),
@@ -306,7 +301,7 @@ fn apply_to_locked(
 /// Lets all transactions and requests continue that waited for something that this step has unlocked, until
 /// none can continue.
 fn settle(store: &mut Store, step: &mut Step<'_>) {
-    step.joins_responses |= store.has_bundles();
+    step.joins_responses |= !store.rules().runs_transactions_alone();
     loop {
         while let Some(shard) = step.take_unlocked() {
             resume_waiters(store, shard, step);
@@ -319,13 +314,14 @@ fn settle(store: &mut Store, step: &mut Step<'_>) {
 
 fn resume_waiters(store: &mut Store, shard: ShardId, step: &mut Step<'_>) {
     store.last_batch.unlock();
-    if store.has_bundles() {
+    if store.rules().grants_locks_first() {
+        txn::grant_locks(store, shard, step);
+        run_parked(store, shard, step);
+    } else {
         // One bundle after another may lock a hot key, so this is the only moment at which it is free (P10, P12).
         run_parked(store, shard, step);
         extensions::remove_overdue(store, shard, step.led_ms_before);
         txn::grant_locks(store, shard, step);
-    } else {
-        txn::legacy::resume_waiters(store, shard, step, txn::grant_locks, run_parked);
     }
     store.freeze_if_drained(shard);
 }
@@ -530,8 +526,8 @@ impl StateMachine for Store {
         self.wakes_in_ms().is_some() || self.watched().next().is_some()
     }
 
-    fn rules(&self) -> Formats {
-        Formats::BACKLOG
+    fn first_request(&self) -> Option<Vec<u8>> {
+        (!self.has_bundles()).then(|| GroupRequest::first().encode())
     }
 
     fn has_backlog(&self) -> bool {
@@ -597,17 +593,6 @@ impl StateMachine for Store {
             Query::Changes { .. } | Query::State { .. } => false,
             Query::ClusterSnapshotCount | Query::InClusterSnapshot(..) | Query::Mirror(_) => false,
             Query::QuotaCounters | Query::QuotaCountersAndRounds | Query::Usage(_) | Query::Accounts => false,
-        }
-    }
-
-    /// The formats of 0.4.0 begin by themselves, and a mark on the directory would also keep that release away.
-    fn snapshot_formats(&self) -> Formats {
-        if self.has_bundles() {
-            Formats::BUNDLES
-        } else if self.granted_round.is_some() {
-            Formats::ROUND_GRANTS
-        } else {
-            Formats::BASE
         }
     }
 

@@ -5,10 +5,8 @@
 //!   [may be starving](may_starve), a reader doesn't join older ones.
 //! - Large batches can set more deadlines than a batch removes keys. `expiry` raises its limit by their number.
 //!
-//! These rules apply to batches with [`Formats::BACKLOG`]. A leader begins to use these formats when its group first
-//! [has a backlog](exists). `apply` uses the constants below, so they are the same in all releases (P5).
-//!
-//! [`Formats::BACKLOG`]: paxos::rsm::formats::Formats::BACKLOG
+//! An idle leader proposes empty batches while its group [has a backlog](exists). `apply` uses the constants below, so
+//! they are the same in all releases (P5).
 
 use paxos::ids::LogTime;
 use shardmaster::ids::ShardId;

@@ -57,7 +57,7 @@ pub enum GroupCommand {
     Mirror(MirrorCommand),
     /// From the coordinator of quotas.
     Quota(QuotaCommand),
-    /// From the leader of a coordinator, once all nodes can read it: turns bundles on for good.
+    /// From the leader, before the first request of its group: turns bundles on for good.
     StartBundles,
     /// Commands about transactions, joined into one entry. Votes, refusals and acknowledgements count at its end.
     Txns(Vec<TxnCommand>),
@@ -76,6 +76,11 @@ impl From<TxnCommand> for GroupCommand {
 }
 
 impl GroupRequest {
+    /// The request with which a leader begins the first batch of its group.
+    pub(crate) fn first() -> GroupRequest {
+        GroupRequest { client: ClientId(0), sequence: Sequence(0), command: GroupCommand::StartBundles }
+    }
+
     /// Encodes the entry: a zero byte, then the request.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![MARK];
@@ -125,11 +130,6 @@ impl GroupRequest {
                 commands.iter().map(TxnCommand::formats).fold(Formats::BUNDLES, Formats::max)
             }
         }
-    }
-
-    /// Whether the request exists only because a group has begun to use its formats, which all nodes could read then.
-    pub fn follows_switch(&self) -> bool {
-        self.command != GroupCommand::StartBundles && self.formats() >= Formats::BUNDLES
     }
 
     /// The id that matches a reply to this request.

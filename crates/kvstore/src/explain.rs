@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use paxos::ids::GroupId;
-use paxos::rsm::batch::{BatchView, Piece};
+use paxos::rsm::batch::{BatchError, BatchView, Piece};
 use paxos::rsm::state_machine::{RequestId, RequestSummary};
 use shardmaster::command::Command;
 use shardmaster::ids::{Epoch, SHARDMASTER, ShardId};
@@ -40,12 +40,20 @@ pub fn lines(group: GroupId, batch: &Bytes) -> Vec<String> {
     std::iter::once(stamp).chain(requests).collect()
 }
 
+/// The requests that were submitted to the leader. Its own `StartBundles` would only hide a group's first write.
+fn submitted(batch: &[u8]) -> Result<BatchView<'_>, BatchError> {
+    let all = BatchView::new(batch)?;
+    let mut rest = all;
+    let has_own = rest.next().is_some_and(|first| first == Ok(&GroupRequest::first().encode()[..]));
+    Ok(if has_own { rest } else { all })
+}
+
 /// A short summary of a batch, such as `put "k" (100 B) and 2 more`.
 pub fn summary(is_shardmaster: bool, batch: &[u8]) -> String {
     if let Some(piece) = Piece::split(batch) {
         return piece_words(&piece);
     }
-    let Ok(mut requests) = BatchView::new(batch) else {
+    let Ok(mut requests) = submitted(batch) else {
         return format!("unreadable batch ({} B)", batch.len());
     };
     let first = match requests.next() {
@@ -69,7 +77,7 @@ pub fn requests(is_shardmaster: bool, batch: &[u8], max: usize) -> (Vec<RequestS
         all.insert(0, RequestSummary { id, text: piece_words(&piece) });
         return (all, more);
     }
-    let Ok(mut view) = BatchView::new(batch) else { return (Vec::new(), 0) };
+    let Ok(mut view) = submitted(batch) else { return (Vec::new(), 0) };
     let first = view.by_ref().take(max).map(|request| match request {
         Ok(request) => described(is_shardmaster, request),
         Err(error) => RequestSummary { id: None, text: format!("unreadable: {error}") },
@@ -99,7 +107,7 @@ pub fn steps(is_shardmaster: bool, batch: &[u8], max: usize) -> Vec<Option<Step>
     if let Some(piece) = Piece::split(batch) {
         return [vec![None], steps(is_shardmaster, &piece.without(), max.saturating_sub(1))].concat();
     }
-    let requests = BatchView::new(batch).into_iter().flatten().take(max);
+    let requests = submitted(batch).into_iter().flatten().take(max);
     requests.map(|request| step(is_shardmaster, request.ok()?)).collect()
 }
 

@@ -11,6 +11,7 @@
 //!   commit.
 //! - `command`: the write requests of clients, and the replies.
 //! - `session`: the session table, which makes requests take effect at most once.
+//! - `legacy`: the rules that only old logs need.
 //! - `handoff::messages`: the messages that move a shard between groups.
 //! - `entry`: the log entries that don't come from clients.
 //! - `query`: reads and their answers.
@@ -44,6 +45,7 @@ pub mod genesis;
 mod growth;
 pub mod handoff;
 pub mod key;
+mod legacy;
 pub mod limits;
 pub mod machine;
 pub mod pacer;

@@ -289,8 +289,8 @@ impl StateMachine for Machine {
         }
     }
 
-    fn rules(&self) -> Formats {
-        self.store().map_or(Formats::BASE, Store::rules)
+    fn first_request(&self) -> Option<Vec<u8>> {
+        self.store()?.first_request()
     }
 
     fn has_backlog(&self) -> bool {
@@ -444,10 +444,6 @@ impl StateMachine for Machine {
 
     fn value_uses(&self, request: &[u8]) -> Vec<ValueUse> {
         self.store().map_or_else(Vec::new, |store| store.value_uses(request))
-    }
-
-    fn snapshot_formats(&self) -> Formats {
-        self.store().map_or(Formats::BASE, Store::snapshot_formats)
     }
 
     fn pages(&self) -> Box<dyn Iterator<Item = Page> + '_> {

@@ -125,11 +125,11 @@ pub enum Query {
     Usage(Vec<PendingWrite>),
     /// The tenants and their accounts.
     Accounts,
-    /// Like `QuotaCounters`, with the rounds of a mirror. Releases before 0.4.0 refuse it.
+    /// Like `QuotaCounters`, with the rounds of a mirror.
     QuotaCountersAndRounds,
-    /// Reads several keys of one group at one moment. Each comes with its shard. Releases before 0.4.0 refuse it.
+    /// Reads several keys of one group at one moment. Each comes with its shard.
     Keys(Vec<(ShardId, Vec<u8>)>),
-    /// Like `Keys`, and also reads the revisions of their shards. Releases before 0.5.0 refuse it.
+    /// Like `Keys`, and also reads the revisions of their shards.
     KeysAndRevisions(Vec<(ShardId, Vec<u8>)>, Values),
 }
 

@@ -23,6 +23,7 @@ use crate::extensions::types::{
     Accounts, Changelog, ClusterSnapshotId, ClusterSnapshotTable, ClusterSnapshots, GrantNumber, Origin,
 };
 use crate::handoff::{Discarded, NotServing, Open, ShardCopy, ShardState};
+use crate::legacy::Rules;
 use crate::limits::Limits;
 use crate::query::{CopyStatus, Duty, Pair, TXNS_MAX};
 use crate::session::{Context, Head, SessionRow};
@@ -98,14 +99,14 @@ impl Store {
     /// The empty state of a group that serves the shards `owned` from the start, in a cluster with `shards`
     /// shards. Ids out of range are ignored.
     ///
-    /// It has bundles, as a real group has from its first transaction with another group on.
+    /// It has bundles, as a real group has from its first request on.
     pub fn new(limits: Limits, shards: u16, owned: &[ShardId]) -> Store {
         let mut store = Store::without_bundles(limits, shards, owned);
         store.start_bundles();
         store
     }
 
-    /// Like [`Store::new`], but with the rules that every release knows. A real group begins with this state.
+    /// Like [`Store::new`], but as Genesis creates it: with the rules of old logs, until `StartBundles`.
     pub fn without_bundles(limits: Limits, shards: u16, owned: &[ShardId]) -> Store {
         let mut store = Store {
             limits: Arc::new(limits),
@@ -363,6 +364,7 @@ impl Store {
 
     /// The queue, for changes. A group that has none gets one, and with it bundles.
     pub(crate) fn queue_mut(&mut self) -> &mut Queue {
+        self.last_batch.start_bundles();
         let shards = self.shard_count();
         Arc::make_mut(self.queue.get_or_insert_with(|| Arc::new(Queue::new(shards))))
     }
@@ -693,13 +695,18 @@ impl Store {
         }
     }
 
+    /// The rules of the present batch.
+    pub(crate) fn rules(&self) -> Rules {
+        self.last_batch.rules()
+    }
+
     /// The context of the session tables in the present batch. `limits` are those of the store, or a clone.
     pub(crate) fn context<'a>(&self, limits: &'a Limits) -> Context<'a> {
         Context {
             limits,
             log_time: self.log_time,
             led_ms: self.led_time.ms,
-            requests_sweep: !self.last_batch.clears_backlog(),
+            requests_sweep: self.rules().sweeps_sessions_per_request(),
         }
     }
 

@@ -74,7 +74,7 @@ fn stored_bytes(store: &Store, key: &[u8]) -> u64 {
 /// Charges a request on these keys to the present batch, after it has waited for a lock. Returns `false` if other such
 /// requests have used up the batch.
 pub(crate) fn may_resume<'a>(store: &mut Store, keys: impl IntoIterator<Item = &'a [u8]>) -> bool {
-    if !store.last_batch.clears_backlog() || store.large_values() == 0 {
+    if store.large_values() == 0 || store.rules().ignores_large_values() {
         return true;
     }
     let sizes = keys.into_iter().map(|key| stored_bytes(store, key));

@@ -278,47 +278,45 @@ seeded! {
         "A write is charged its whole value, although it replaces another." against "P20: a full store accepts a write that adds nothing";
     112 VoteWithoutRoom "vote-without-room" in "crates/kvstore/src/store.rs":
         "A vote doesn't say how much room its group has." against "P19: a transaction is charged for its growth in every group";
-    113 RequestCharged "request-charged" in "crates/runtime/src/node/write_path/growth.rs":
-        "The leader charges a write the size of its request." against "P19: a write is charged what it adds";
-    114 DuplicatePromises "duplicate-promises" in "crates/paxos/src/replica/candidate.rs":
+    113 DuplicatePromises "duplicate-promises" in "crates/paxos/src/replica/candidate.rs":
         "A promise of another node that comes twice counts twice." against "P4: a quorum is a set of members";
-    115 VotesOfOtherSlots "votes-of-other-slots" in "crates/paxos/src/replica/leader.rs":
+    114 VotesOfOtherSlots "votes-of-other-slots" in "crates/paxos/src/replica/leader.rs":
         "When a vote arrives, the leader also counts the voters that have answered for other slots." against "P4: each slot has its own quorum";
-    116 RoundsCompared "rounds-compared" in "crates/paxos/src/replica/candidate.rs":
+    115 RoundsCompared "rounds-compared" in "crates/paxos/src/replica/candidate.rs":
         "A new leader compares only the rounds of ballots, and adopts the last vote of the highest round." against "P4: ballots are totally ordered";
-    117 LastChangeRecovered "last-change-recovered" in "crates/paxos/src/replica.rs":
+    116 LastChangeRecovered "last-change-recovered" in "crates/paxos/src/replica.rs":
         "After a restart, the last chosen change gives the members, even if it had no effect." against "P4: a change names the membership that it replaces";
-    118 FirstVoteDecides "first-vote-decides" in "crates/kvstore/src/txn/seeded.rs":
+    117 FirstVoteDecides "first-vote-decides" in "crates/kvstore/src/txn/seeded.rs":
         "A transaction runs when its home shard and one other shard have voted." against "P17: a transaction needs the votes of all its shards";
-    119 LostProposalAnnounced "lost-proposal-announced" in "crates/paxos/src/replica/leader.rs":
+    118 LostProposalAnnounced "lost-proposal-announced" in "crates/paxos/src/replica/leader.rs":
         "A leader keeps its ballot after it has fetched another entry for a slot in flight." against "P4: a commit notice covers only proposals that won";
-    120 SkippedProposalAnnounced "skipped-proposal-announced" in "crates/paxos/src/replica/leader.rs":
+    119 SkippedProposalAnnounced "skipped-proposal-announced" in "crates/paxos/src/replica/leader.rs":
         "A leader keeps its ballot after a snapshot has skipped a slot in flight." against "P4: a commit notice covers only proposals that won";
-    121 GrantForgotten "grant-forgotten" in "crates/paxos/src/replica/acceptor.rs":
+    120 GrantForgotten "grant-forgotten" in "crates/paxos/src/replica/acceptor.rs":
         "A voter that follows a new leader forgets the lease that it granted to the previous one." against "P7: a grant ends only when it expires or its holder gives it up";
-    122 StateConfirmsVotes "state-confirms-votes" in "crates/runtime/src/record.rs":
+    121 StateConfirmsVotes "state-confirms-votes" in "crates/runtime/src/record.rs":
         "Recovery trusts the `chosen_end` at the start of a segment, which may precede the record of a snapshot." against "P4: a snapshot confirms no vote";
-    123 CopiedVoteConfirmed "copied-vote-confirmed" in "crates/paxos/src/durable.rs":
+    122 CopiedVoteConfirmed "copied-vote-confirmed" in "crates/paxos/src/durable.rs":
         "Recovery takes a vote for chosen because earlier records say that a higher slot is." against "P4: only a later record confirms a vote";
-    124 GuessedMembersTrusted "guessed-members-trusted" in "crates/paxos/src/replica/acceptor.rs":
+    123 GuessedMembersTrusted "guessed-members-trusted" in "crates/paxos/src/replica/acceptor.rs":
         "A replica without its state judges a candidate by the members that it has guessed." against "P4: a promise hides no change of the members";
-    125 ClockLeadUnbounded "clock-lead-unbounded" in "crates/runtime/src/node/clock.rs":
+    124 ClockLeadUnbounded "clock-lead-unbounded" in "crates/runtime/src/node/clock.rs":
         "A replica's clock counts any time since the last batch." against "P10: a retry gets its reply after an outage";
-    126 IdleTimeNotLogged "idle-time-not-logged" in "crates/runtime/src/node/clock.rs":
+    125 IdleTimeNotLogged "idle-time-not-logged" in "crates/runtime/src/node/clock.rs":
         "An idle leader proposes no batches." against "P10: an idle group keeps pace with the others";
-    127 NodeStampsWrite "node-stamps-write" in "crates/kvserver/src/clients/unary.rs":
+    126 NodeStampsWrite "node-stamps-write" in "crates/kvserver/src/clients/unary.rs":
         "A node stamps a write whose session has no timestamp." against "P9: only the sender stamps a write";
-    128 OtherGroupsNotAsked "other-groups-not-asked" in "crates/kvserver/src/clients/cluster_time.rs":
+    127 OtherGroupsNotAsked "other-groups-not-asked" in "crates/kvserver/src/clients/cluster_time.rs":
         "A node doesn't ask for the log time of other groups." against "P10: a group accepts a timestamp from another group";
-    129 OldTimeTold "old-time-told" in "crates/kvserver/src/clients/unary.rs":
+    128 OldTimeTold "old-time-told" in "crates/kvserver/src/clients/unary.rs":
         "A node gives a caller the last log time that it has received." against "P10: a caller can retry for an hour";
-    130 WrongStampRaisesTime "wrong-stamp-raises-time" in "crates/kvserver/src/clients/cluster_time.rs":
+    129 WrongStampRaisesTime "wrong-stamp-raises-time" in "crates/kvserver/src/clients/cluster_time.rs":
         "A unary call that is refused as from the future advances log time." against "P10: one caller's mistake ends no other session";
-    131 UnsureWriteRestamped "unsure-write-restamped" in "crates/kvserver/src/clients/unary.rs":
+    130 UnsureWriteRestamped "unsure-write-restamped" in "crates/kvserver/src/clients/unary.rs":
         "A node stamps an expired write again, although a try may have run." against "P9: only a write that never ran gets a new timestamp";
-    132 LostReplyCalledExpired "lost-reply-called-expired" in "crates/kvserver/src/clients/unary.rs":
+    131 LostReplyCalledExpired "lost-reply-called-expired" in "crates/kvserver/src/clients/unary.rs":
         "A node tells a caller that its write has expired, although a try of the node may have run." against "P9: only a write that never ran gets a new timestamp";
-    133 ResentWriteNotExecuted "resent-write-not-executed" in "crates/kvserver/src/clients/unary.rs":
+    132 ResentWriteNotExecuted "resent-write-not-executed" in "crates/kvserver/src/clients/unary.rs":
         "A busy or stopping node ignores that a gRPC library has sent a write before." against "P9: an outcome holds for all tries";
     0 Canary "canary" in "crates/paxos/src/replica.rs":
         "Every step of a replica fails." against "whoever runs the suite notices failures";
@@ -402,7 +400,7 @@ mod tests {
         assert_eq!(numbers.pop(), Some(0));
         assert!(numbers.is_sorted());
         numbers.dedup();
-        assert_eq!(numbers, (1..=133).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=132).collect::<Vec<_>>());
         for mutant in Mutant::ALL {
             assert_eq!(Mutant::named(mutant.name()), Some(*mutant), "names are unique");
         }

@@ -259,7 +259,7 @@ impl Membership {
     /// membership. A leader of the next membership thus finds everything that may have been chosen above
     /// `slot` before (P4).
     ///
-    /// A change of an oversized group must remove a voter. Logs of release 0.5.0 have changes that keep all voters of
+    /// A change of an oversized group must remove a voter. Logs of formats 11 have changes that keep all voters of
     /// such a group. They had no effect there, and must have none here (P5).
     pub fn next(&self, slot: Slot, change: &MembershipChange) -> Option<Membership> {
         let MembershipChange { after, members } = change;

@@ -132,6 +132,7 @@ fn fuzz_log_records() {
 pub(crate) fn network() -> Network {
     let myself = LocalNode {
         joins: false,
+        previous_formats: Formats::PREVIOUS,
         node: NodeId(1),
         incarnation: Incarnation(100),
         start: Start { boot: 3, number: 33 },
@@ -192,10 +193,12 @@ fn fuzz_peer_frames() {
             assert_eq!((u64::from(node.0) * 100, hello.protocol), (hello.incarnation, wire::PEER_PROTOCOL));
             assert_eq!(hello.cluster.as_ref(), genesis().cluster.to_be_bytes());
         }
-        let parts =
-            frame.envelopes.len() + frame.holds.len() + frame.catch_ups.len() + frame.supplied_groups.len();
+        // An envelope with a digest counts only if it has a valid report.
+        let messages = frame.envelopes.iter().filter(|envelope| envelope.digest.is_none()).count();
+        let parts = messages + frame.holds.len() + frame.catch_ups.len() + frame.supplied_groups.len();
         let taken = inbound::take(&network, NodeId(2), frame);
-        let arrived = network.arrivals.take();
+        let mut arrived = network.arrivals.take();
+        arrived.retain(|arrival| taken.is_err() || !matches!(arrival, inbound::Arrival::Hashes { .. }));
         assert_eq!(arrived.len(), if taken.is_ok() { parts } else { 0 }, "a frame is taken whole, or not");
         match (admitted, taken) {
             (Some(Err(refused)), _) => Verdict::Refused(refused.to_string()),

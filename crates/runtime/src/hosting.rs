@@ -82,9 +82,6 @@ pub enum MembersError {
     /// This node doesn't lead the group.
     #[error("another node leads the group")]
     NotLeader(Option<NodeId>),
-    /// This node runs a release that can't read changes of members.
-    #[error("{0} runs a release that can't read changes of members, or was never heard")]
-    OldRelease(NodeId),
 }
 
 /// Reasons why a replica wasn't created or dropped. Nothing was changed.

@@ -24,19 +24,28 @@ use crate::fs::{Fs, FsLock};
 
 const SEAL: FileFormat = FileFormat { name: "identity", magic: *b"synod-id", version: 1 };
 const MARKED: FileFormat = FileFormat { version: 2, ..SEAL };
-/// The marked files, written in advance. A full disk often begins new formats, and then has no room for another file.
-const PREPARED: [(Formats, FileFormat); 2] = [
-    (Formats::ROOM, FileFormat { name: "identity.marked", ..MARKED }),
-    (Formats::BACKLOG, FileFormat { name: "identity.marked-12", ..MARKED }),
-];
+/// The file with the newest mark, written in advance. A disk may be full when new formats begin.
+const PREPARED: FileFormat = FileFormat { name: "identity.marked-12", ..MARKED };
+const _: () =
+    assert!(Formats::NEWEST.0 == 12, "the previous release must not take the prepared file for its own");
 /// The newest formats that a directory without a mark may contain.
-pub(crate) const UNMARKED: Formats = Formats::BUNDLES;
+const UNMARKED: Formats = Formats::BUNDLES;
 const LOCK: &str = "lock";
 /// An empty file in the directory of a node that first started with TLS on all ports by default.
 pub const TLS_MARKER: &str = "tls-by-default";
 /// The other entries of a data directory, apart from checkpoints. A file that is being written ends in `.tmp`.
-const OTHER_ENTRIES: [&str; 8] =
-    ["log", "CURRENT", "snapshot", "upgrade", "peers", "joined", "routing", "diverged"];
+const OTHER_ENTRIES: [&str; 10] = [
+    "log",
+    "CURRENT",
+    "snapshot",
+    "upgrade",
+    "peers",
+    "joined",
+    "routing",
+    "diverged",
+    "disputed",
+    "identity.marked",
+];
 
 /// Reasons why a data directory can't be used.
 #[derive(Debug, thiserror::Error)]
@@ -190,10 +199,8 @@ impl Identity {
         if formats <= self.formats {
             return Ok(());
         }
-        let prepared = PREPARED.iter().find(|(mark, _)| *mark == formats);
-        let rename =
-            |file: &FileFormat| self.fs.rename(&self.dir.join(file.name), &self.dir.join(MARKED.name));
-        if prepared.is_none_or(|(_, file)| rename(file).is_err()) {
+        let rename = || self.fs.rename(&self.dir.join(PREPARED.name), &self.dir.join(MARKED.name));
+        if formats != Formats::NEWEST || rename().is_err() {
             return self.replace(self.record, formats);
         }
         self.fs
@@ -230,8 +237,8 @@ impl Identity {
     }
 
     fn replace(&mut self, record: Record, formats: Formats) -> Result<(), IdentityError> {
-        for (mark, file) in PREPARED.iter().filter(|(mark, _)| *mark > formats) {
-            file.replace(self.fs.as_ref(), &self.dir, &codec::encode(&(record, mark.0)))?;
+        if formats < Formats::NEWEST {
+            PREPARED.replace(self.fs.as_ref(), &self.dir, &codec::encode(&(record, Formats::NEWEST.0)))?;
         }
         if formats == UNMARKED {
             SEAL.replace(self.fs.as_ref(), &self.dir, &codec::encode(&record))?;
@@ -247,9 +254,8 @@ impl Identity {
 /// Whether a node creates entries with this name in its directory.
 fn is_own(name: &str) -> bool {
     let name = name.strip_suffix(".tmp").unwrap_or(name);
-    [LOCK, TLS_MARKER, SEAL.name].contains(&name)
+    [LOCK, TLS_MARKER, SEAL.name, PREPARED.name].contains(&name)
         || OTHER_ENTRIES.contains(&name)
-        || PREPARED.iter().any(|(_, file)| file.name == name)
         || name.starts_with(crate::checkpoint::PREFIX)
 }
 
@@ -350,16 +356,14 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_takes_every_mark() {
+    fn a_full_disk_takes_the_newest_mark() {
         let fs = SimFs::new(1);
         let dir = Path::new("/data");
         let open = |fs: &SimFs| Identity::open_on(Arc::new(fs.clone()), dir, NODE, Incarnation(1)).unwrap();
         let mut identity = open(&fs);
         identity.set_cluster(7).unwrap();
         fs.set_capacity(Some(0));
-        for formats in UNMARKED.0..=Formats::NEWEST.0 {
-            identity.mark(Formats(formats)).unwrap();
-        }
+        identity.mark(Formats::NEWEST).unwrap();
         fs.set_capacity(None);
         drop(identity);
         let reopened = open(&fs);
@@ -369,14 +373,14 @@ mod tests {
     #[test]
     fn only_releases_that_read_the_mark_open_a_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let as_release_0_4 = || SEAL.load::<Record>(&RealFs, dir.path());
+        let read_unmarked = || SEAL.load::<Record>(&RealFs, dir.path());
         open(dir.path(), NODE).unwrap().mark(UNMARKED).unwrap();
-        assert!(as_release_0_4().is_ok());
+        assert!(read_unmarked().is_ok());
 
         open(dir.path(), NODE).unwrap().mark(Formats::NEWEST).unwrap();
         let mut reopened = open(dir.path(), NODE).unwrap();
         assert_eq!(reopened.formats(), Formats::NEWEST);
-        assert!(matches!(as_release_0_4(), Err(SealError::Version { found: 2, .. })));
+        assert!(matches!(read_unmarked(), Err(SealError::Version { found: 2, .. })));
 
         reopened.mark(Formats(Formats::NEWEST.0 + 1)).unwrap();
         drop(reopened);

@@ -56,6 +56,8 @@ pub struct NodeOptions {
     /// The log entry formats that the node reports to its peers: those of this release, or fewer in tests of
     /// upgrades.
     pub formats: Formats,
+    /// The formats that every peer must read: [`Formats::PREVIOUS`], or fewer in tests of upgrades.
+    pub previous_formats: Formats,
     /// Whether the node starts with a hold, unless the operator has finished the upgrade to these formats since.
     pub holds_upgrade: bool,
     /// The environment. The default is the one for production.

@@ -1,10 +1,11 @@
 //! The state of a cluster's upgrade: the formats in use, and whether the operator holds them.
 //!
-//! A leader uses new formats only if all nodes say that they read them. A node with a hold says that it reads only the
-//! formats in use. So one such node holds the whole cluster, and nodes of an older release needn't know about it.
+//! Every peer reads the formats of the previous release, and a leader always uses at least these. It uses newer ones as soon
+//! as all nodes allow them. A node with a hold allows no formats that aren't in use yet. So one such node holds the whole
+//! cluster.
 //!
 //! Each node passes the state to its peers whenever it connects to them, and connects again when the state changes. No log
-//! has it, because the older release couldn't read that entry.
+//! has it, so a hold needs no quorum.
 
 use std::path::Path;
 
@@ -15,7 +16,9 @@ use tonic::metadata::MetadataMap;
 
 use crate::file_format::{FileFormat, SealError};
 use crate::fs::Fs;
-use crate::identity::UNMARKED;
+
+/// The oldest release whose nodes can be peers. It reads [`Formats::PREVIOUS`].
+pub const PREVIOUS_RELEASE: &str = "0.6.0";
 
 const SEAL: FileFormat = FileFormat { name: "upgrade", magic: *b"synod-up", version: 1 };
 /// Metadata key of the calls between nodes, and of their responses.
@@ -57,21 +60,16 @@ impl Hold {
         Ok(SEAL.load(fs, dir)?.unwrap_or_default())
     }
 
-    /// Writes the decision to a data directory, into a file that older releases ignore. Durable on return.
+    /// Writes the decision to a data directory. Durable on return.
     pub(crate) fn save(self, fs: &dyn Fs, dir: &Path) -> Result<(), SealError> {
         SEAL.replace(fs, dir, &codec::encode(&self))
     }
 }
 
 impl Upgrade {
-    /// The newest formats that the node lets its cluster use.
-    pub fn allowed(&self) -> Formats {
-        if self.hold.is_held { self.in_use.min(self.readable) } else { self.readable }
-    }
-
-    /// Whether the formats in use need no mark, so that even a release that knows no marks can open the directories.
-    pub fn is_unmarked(&self) -> bool {
-        self.in_use <= UNMARKED
+    /// The newest formats that the node lets its cluster use. No hold reaches below `previous`, which every peer reads.
+    pub(crate) fn allowed(&self, previous: Formats) -> Formats {
+        if self.hold.is_held { self.in_use.max(previous).min(self.readable) } else { self.readable }
     }
 
     /// Adds the knowledge of a peer. Returns whether anything was new.
@@ -94,7 +92,7 @@ impl Upgrade {
         }
     }
 
-    /// Reads the state from a request or a response. Releases before 0.5.0 send none, and later ones may add words.
+    /// Reads the state from a request or a response. Later releases may add words.
     pub(crate) fn read_from(metadata: &MetadataMap) -> Option<Upgrade> {
         let mut words = metadata.get(KEY)?.to_str().ok()?.split(' ');
         let readable = Formats(words.next()?.parse().ok()?);
@@ -108,24 +106,32 @@ impl Upgrade {
 mod tests {
     use super::*;
 
+    /// The formats of the previous release, if this one had added some.
+    const PREVIOUS: Formats = Formats(Formats::NEWEST.0 - 1);
     const FRESH: Upgrade =
-        Upgrade { readable: Formats::NEWEST, in_use: UNMARKED, hold: Hold { number: 0, is_held: false } };
+        Upgrade { readable: Formats::NEWEST, in_use: PREVIOUS, hold: Hold { number: 0, is_held: false } };
 
     #[test]
     fn the_later_decision_wins_and_a_hold_wins_a_tie() {
         let decided = |number, is_held| Upgrade { hold: Hold { number, is_held }, ..FRESH };
         let mut own = decided(1, false);
         assert!(own.merge(&decided(1, true)));
-        assert_eq!(own.allowed(), UNMARKED);
+        assert_eq!(own.allowed(PREVIOUS), PREVIOUS);
         assert!(!own.merge(&decided(1, false)));
         assert!(own.merge(&decided(2, false)));
-        assert_eq!(own.allowed(), Formats::NEWEST);
+        assert_eq!(own.allowed(PREVIOUS), Formats::NEWEST);
+    }
+
+    #[test]
+    fn a_hold_reaches_back_only_one_release() {
+        let held = Upgrade { in_use: Formats::BASE, hold: Hold { number: 1, is_held: true }, ..FRESH };
+        assert_eq!(held.allowed(PREVIOUS), PREVIOUS);
     }
 
     #[test]
     fn a_hold_at_the_start_applies_once_for_each_upgrade() {
-        let finished = Hold { number: Hold::at_start(UNMARKED).number + 1, is_held: false };
-        assert!(Hold::at_start(UNMARKED) < finished);
+        let finished = Hold { number: Hold::at_start(PREVIOUS).number + 1, is_held: false };
+        assert!(Hold::at_start(PREVIOUS) < finished);
         assert!(Hold::at_start(Formats::NEWEST) > finished);
     }
 

@@ -337,6 +337,7 @@ impl<S: StateMachine> TestGroup<S> {
             limits: Limits::default(),
             bounds: Bounds::default(),
             formats: Formats::NEWEST,
+            previous_formats: Formats::PREVIOUS,
             holds_upgrade: false,
             env: Env::default(),
         };

@@ -63,7 +63,7 @@ pub fn only_reads(request: &Request) -> bool {
 pub enum Rules {
     /// Those of a real group from its first transaction with another group on.
     Bundles,
-    /// Those before it, which old logs and nodes of release 0.3.0 need.
+    /// Those before it, which old logs need.
     Legacy,
 }
 

@@ -5,7 +5,6 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use paxos::rsm::work::LARGE_VALUE_BYTES;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -29,17 +28,13 @@ struct Cluster {
 
 impl Cluster {
     fn start(release: Release) -> Cluster {
-        Cluster::start_with(release, &[])
-    }
-
-    fn start_with(release: Release, flags: &[&str]) -> Cluster {
         let data = release.data();
         let lock = lock_addresses("data");
         let mut nodes = Vec::new();
         let secondary = Some(data.dir.path().join("m1")).filter(|home| home.exists());
         for home in data.nodes.iter().chain(&secondary) {
             let mut command = Command::new(tests::binaries().join("kvserver"));
-            command.args(["--config", "node.toml"]).args(flags).current_dir(home).stdin(Stdio::null());
+            command.args(["--config", "node.toml"]).current_dir(home).stdin(Stdio::null());
             nodes.push(Process(command.env("KVSERVER_LOG", "error").spawn().unwrap()));
         }
         let cluster = Cluster { _nodes: nodes, data, _lock: lock };
@@ -115,7 +110,7 @@ impl Cluster {
         json!([status["held"], status["formats_in_use"], status["previous_release"]])
     }
 
-    /// The version of each node's identity file. Release 0.4.0 opens only directories with version 1.
+    /// The version of each node's identity file. Version 2 has a mark.
     fn identity_versions(&self) -> Vec<u16> {
         let files = self.data.nodes.iter().map(|home| fs::read(home.join("data/identity")).unwrap());
         files.map(|bytes| u16::from_le_bytes([bytes[8], bytes[9]])).collect()
@@ -192,31 +187,17 @@ fn data_of_0_4_opens_whole_and_its_import_continues_after_a_failover() {
 }
 
 #[test]
-fn data_of_0_5_opens_whole_and_stays_unmarked_until_its_hold_ends() {
-    // With this limit, a `swap` begins formats 11, unless the cluster has a hold.
-    let cluster = Cluster::start_with(released::V0_5, &["--limits.state=32MiB"]);
+fn data_of_0_5_opens_whole_although_its_hold_keeps_formats_10() {
+    let cluster = Cluster::start(released::V0_5);
     cluster.assert_whole();
     cluster.assert_cursor_continues();
     cluster.assert_tenant_is_limited();
     cluster.json(&["swap", "n", "m"]);
     cluster.assert_mirror_switches_over();
     cluster.kvmirror(&["switchover", "--to", "source", "--max-pause", "40s"]);
-    assert_eq!(cluster.upgrade("status"), json!([true, 10, "0.4.0"]));
-    assert_eq!(cluster.identity_versions(), [1; 3]);
-
-    // A large value would begin formats 12.
-    let records = stdout(cluster.command(&["export", "--format", "tsv"]));
-    let large = records.split(|byte| *byte == b'\n').filter(|line| line.len() as u64 >= LARGE_VALUE_BYTES);
-    for line in large {
-        cluster.json(&["del", String::from_utf8_lossy(line).split('\t').next().unwrap()]);
-    }
-    cluster.upgrade("finish");
-    until("all directories are marked", TIMEOUT, || {
-        cluster.json(&["swap", "n", "m"]);
-        (cluster.identity_versions() == [2; 3]).then_some(())
-    });
-    assert_eq!(cluster.upgrade("status"), json!([false, 11, "0.5.0"]));
-    assert_eq!(cluster.upgrade("hold"), json!([true, 11, "0.5.0"]));
+    // The hold stays, but reaches back only one release.
+    assert_eq!(cluster.upgrade("status"), json!([true, 12, "0.6.0"]));
+    until("all directories are marked", TIMEOUT, || (cluster.identity_versions() == [2; 3]).then_some(()));
 }
 
 #[test]

@@ -16,7 +16,7 @@ use tests::released::{self, Profile};
 use tests::work::{Running, runtime};
 use tests::{Process, key_of_group};
 
-use super::{assert_can_go_back, transfer_or_audit};
+use super::transfer_or_audit;
 
 /// The variable that a test gets in its namespace. It names a Python with the libraries that the client needs.
 const PYTHON_VARIABLE: &str = "SYNOD_UPGRADE_PYTHON";
@@ -92,7 +92,7 @@ fn follow_the_steps(mut cluster: Cluster, open_ports: &[&str], python: &Path) {
             serde_json::from_str(&cluster.kvctl(&["-o", "json", "upgrade", "status"])).unwrap();
         assert_eq!(status["releases"], Value::from([release]), "{status}");
         assert_eq!(status["held"], true, "{status}");
-        assert_can_go_back(&status, 10, "0.4.0");
+        assert_eq!(status["formats_in_use"], 12, "{status}");
     }
 
     let count = counter.finish();

@@ -411,6 +411,7 @@ impl Config {
             limits,
             bounds,
             formats: Formats::NEWEST,
+            previous_formats: Formats::PREVIOUS,
             // A simulated node doesn't read the variables of its process.
             holds_upgrade: env.platform().is_none() && hold::is_wanted(program) == Ok(true),
             env,

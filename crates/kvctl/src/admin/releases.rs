@@ -44,12 +44,12 @@ impl Releases {
         let releases: Vec<String> = self.nodes.iter().map(describe).collect();
         let refused = self.nodes.keys().rfind(|release| self.is_too_old(release));
         let advice = refused.map_or(String::new(), |release| {
-            format!("; {release} can't read the formats in use, so upgrade those nodes")
+            format!("; the others refuse {release}, so upgrade those nodes")
         });
         self.is_mixed().then(|| format!("the nodes run different releases: {}{advice}", releases.join(", ")))
     }
 
-    /// Whether this release is known to be unable to read the formats in use.
+    /// Whether the other nodes refuse this release: it is older than the previous one, or can't read the formats in use.
     fn is_too_old(&self, release: &str) -> bool {
         let Some(upgrade) = &self.upgrade else { return false };
         let Some((release, previous)) = parse(release).zip(parse(&upgrade.previous_release)) else {
@@ -63,23 +63,16 @@ impl Releases {
         let Upgrade { previous_release, can_go_back, held, formats, formats_in_use, .. } =
             self.upgrade.as_ref()?;
         let previous = previous_release.escape_default();
-        let has_unused_formats = formats_in_use < formats;
-        Some(match (can_go_back, held) {
-            (true, true) if !has_unused_formats => {
-                format!("the cluster can go back to {previous}; a hold applies to the next upgrade")
-            }
-            (true, false) if !has_unused_formats => {
-                format!("the cluster can go back to {previous}, which reads the same formats")
-            }
-            (true, true) => format!("the cluster can go back to {previous} until `kvctl upgrade finish`"),
-            (true, false) => format!(
-                "the cluster can still go back to {previous}, until it begins newer formats. That can happen at any \
-                 time once all nodes are upgraded, unless you run `kvctl upgrade hold`"
-            ),
-            (false, true) => {
-                format!("the cluster can't go back to {previous}; a hold applies to the next upgrade")
-            }
-            (false, false) => format!("the cluster can't go back to {previous}: it uses newer formats"),
+        Some(if !can_go_back {
+            format!("the cluster can't go back to {previous}: it uses newer formats")
+        } else if formats_in_use == formats {
+            format!("the cluster can go back to {previous}, which reads the same formats")
+        } else if *held {
+            format!("the cluster can go back to {previous} until `kvctl upgrade finish`")
+        } else {
+            format!(
+                "the cluster can go back to {previous} until all nodes are upgraded, unless you run `kvctl upgrade hold`"
+            )
         })
     }
 
@@ -95,7 +88,7 @@ impl Releases {
     }
 }
 
-/// The numbers of a release such as `0.5.0`, in an order that compares releases.
+/// The numbers of a release such as `0.7.0`, in an order that compares releases.
 fn parse(release: &str) -> Option<Vec<u32>> {
     release.split('.').map(|number| number.parse().ok()).collect()
 }
@@ -126,13 +119,13 @@ mod tests {
     #[test]
     fn the_newer_release_with_equal_formats_sets_the_rollback() {
         let marked = Upgrade { formats: 11, formats_in_use: 11, ..Upgrade::default() };
-        let older = Upgrade { previous_release: "0.4.0".to_owned(), ..marked.clone() };
-        let newer = Upgrade { previous_release: "0.5.0".to_owned(), can_go_back: true, ..marked };
+        let older = Upgrade { previous_release: "0.6.0".to_owned(), ..marked.clone() };
+        let newer = Upgrade { previous_release: "0.7.0".to_owned(), can_go_back: true, ..marked };
         for upgrades in [[&older, &newer], [&newer, &older]] {
             let releases = Releases::new([].iter(), upgrades.into_iter());
             assert_eq!(releases.upgrade.as_ref(), Some(&newer));
-            assert!(releases.is_too_old("0.4.0"));
-            assert!(!releases.is_too_old("0.5.0"));
+            assert!(releases.is_too_old("0.6.0"));
+            assert!(!releases.is_too_old("0.7.0"));
             assert!(!releases.is_too_old("0.10.0"));
         }
     }
@@ -141,16 +134,13 @@ mod tests {
     fn a_mixed_cluster_gets_a_warning() {
         let runs =
             |node, version: &str| StatusResponse { node, version: version.to_owned(), ..Default::default() };
-        let statuses = [runs(1, "0.5.0"), runs(2, "0.4.0"), runs(3, "0.4.0")];
+        let statuses = [runs(1, "0.7.0"), runs(2, "0.6.0"), runs(3, "0.6.0")];
         let warning = Releases::new(statuses.iter(), [].iter()).warning();
-        assert_eq!(warning.unwrap(), "the nodes run different releases: 0.4.0 on n2 n3, 0.5.0 on n1");
+        assert_eq!(warning.unwrap(), "the nodes run different releases: 0.6.0 on n2 n3, 0.7.0 on n1");
         assert_eq!(Releases::new(statuses[1..].iter(), [].iter()).warning(), None);
         let marked =
-            Upgrade { previous_release: "0.4.0".to_owned(), can_go_back: false, ..Upgrade::default() };
+            Upgrade { previous_release: "0.6.0".to_owned(), can_go_back: false, ..Upgrade::default() };
         let warning = Releases::new(statuses.iter(), [marked].iter()).warning().unwrap();
-        assert!(
-            warning.ends_with("0.4.0 can't read the formats in use, so upgrade those nodes"),
-            "{warning}"
-        );
+        assert!(warning.ends_with("the others refuse 0.6.0, so upgrade those nodes"), "{warning}");
     }
 }

@@ -27,7 +27,7 @@ pub(crate) enum UpgradeCommand {
     /// End a hold, so that the cluster may use the new release's format version
     #[command(
         after_help = "Example:\n  kvctl upgrade finish\n\nOnce all nodes are upgraded, the cluster switches to \
-        the new format version as soon as it needs it. From then on, a release that can't read that version \
+        the new format version at once. From then on, a release that can't read that version \
         refuses to start on the data directories."
     )]
     Finish,
@@ -88,7 +88,7 @@ impl Reports {
     /// already.
     async fn decide(&mut self, decision: Decision, context: &Context) -> Result<bool, Failure> {
         let held = decision == Decision::Hold;
-        let Some(before) = self.releases().upgrade else { return Err(self.no_node_decides()) };
+        let Some(before) = self.releases().upgrade else { return Err(self.no_answer()) };
         // A node that doesn't answer may know a decision with the present number.
         let request = SetHoldRequest { held, decision: before.decision.saturating_add(1) };
         self.upgrades = admin_v2::set_hold(&self.nodes, &nodes::reach(context), request).await;
@@ -101,7 +101,7 @@ impl Reports {
             )
             .hint("see `kvctl upgrade status`, and run the command again")),
             None => {
-                let failure = self.no_node_decides();
+                let failure = self.no_answer();
                 Err(if failure.exit() == Exit::NotAllowed { failure } else { failure.unknown() })
             }
         }
@@ -113,22 +113,15 @@ impl Reports {
         let names: Vec<String> = holders.map(|(node, ..)| node.name()).collect();
         (!names.is_empty() && 2 * names.len() <= self.nodes.len()).then(|| {
             format!(
-                "warning: the hold is stored only on {}, and is lost with that data. Other nodes store it once they run \
-                 0.5.0 or later and are up; check that with `kvctl upgrade status` before you upgrade the last node",
+                "warning: the hold is stored only on {}, and is lost with that data. Other nodes store it once they are \
+                 up; check that with `kvctl upgrade status` before you upgrade the last node",
                 names.join(", ")
             )
         })
     }
 
-    fn no_node_decides(&self) -> Failure {
-        let reason = nodes::reason(&self.upgrades);
-        let has_old_node = self.upgrades.iter().any(|answer| matches!(answer, Ok(None)));
-        if !has_old_node || reason.is_some_and(|failure| failure.exit() == Exit::NotAllowed) {
-            return nodes::nobody(&self.nodes, reason);
-        }
-        Failure::new(Exit::Precondition, "OLD_RELEASE", "no node that answers runs 0.5.0 or later")
-            .hint("upgrade one node, and run the command again. No new formats begin before the last node is upgraded")
-            .not_executed()
+    fn no_answer(&self) -> Failure {
+        nodes::nobody(&self.nodes, nodes::reason(&self.upgrades))
     }
 
     fn rows(&self) -> impl Iterator<Item = (&Node, Option<&StatusResponse>, Option<&Upgrade>)> {
@@ -154,10 +147,9 @@ impl Reports {
             table.add_row(row);
         }
         let releases = self.releases();
-        let unknown = "only nodes of 0.5.0 or later know whether the cluster can go back";
         let mut lines = vec![table.to_string(), String::new()];
         lines.extend(releases.warning());
-        lines.push(releases.way_back().unwrap_or_else(|| unknown.to_owned()));
+        lines.extend(releases.way_back());
         let down = self.rows().filter(|(_, status, _)| status.is_none());
         lines.extend(down.map(|(node, ..)| {
             format!("{} is down; if it had a hold, new formats wait until it is back or removed", node.name())
@@ -187,12 +179,12 @@ impl Reports {
 mod tests {
     use super::*;
 
-    /// The reports of three nodes, of which the first ones have a hold and the others run 0.4.0.
+    /// The reports of three nodes, of which the first ones have a hold.
     fn with_holders(holders: u32) -> Reports {
         let nodes = (1..=3).map(|id| Node { id: Some(id), address: format!("h:{id}") }).collect();
         let statuses = (1..=3).map(|node| Ok(StatusResponse { node, ..StatusResponse::default() })).collect();
-        let held = Upgrade { held: true, ..Upgrade::default() };
-        let upgrades = (1..=3).map(|id| Ok((id <= holders).then(|| held.clone()))).collect();
+        let upgrades =
+            (1..=3).map(|id| Ok(Some(Upgrade { held: id <= holders, ..Upgrade::default() }))).collect();
         Reports { nodes, statuses, upgrades }
     }
 
@@ -201,11 +193,5 @@ mod tests {
         assert_eq!(with_holders(0).hold_warning(), None);
         assert!(with_holders(1).hold_warning().unwrap().contains("only on n1,"));
         assert_eq!(with_holders(2).hold_warning(), None);
-    }
-
-    #[test]
-    fn a_hold_needs_a_node_that_knows_holds() {
-        let reports = Reports { nodes: Vec::new(), statuses: Vec::new(), upgrades: vec![Ok(None)] };
-        assert_eq!(reports.no_node_decides().exit(), Exit::Precondition);
     }
 }

@@ -132,7 +132,6 @@ pub(crate) fn admit_write(shards: u16, request: Bytes) -> Result<Admitted, Rejec
         formats: view.op.formats(),
         grows: may_grow(&view.op),
         growth_max: growth_max(&view.op, request.len()),
-        copies: matches!(&view.op, Op::Txn(txn) | Op::TxnSince(_, txn) if txn.copies()),
         deletes: txn_ops(&view.op).any(|op| matches!(op, TxnOp::Delete { .. })),
         may_be_costly: may_be_costly(&view.op),
         is_slow: matches!(&view.op, Op::Txn(txn) | Op::TxnSince(_, txn) if txn.is_large())

@@ -11,7 +11,7 @@ use kvstore::limits::{TXN_BYTES_MAX, TXN_KEYS_MAX};
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
 use kvstore::txn::TxnCommand;
-use paxos::ids::{Generation, GroupId, NodeId};
+use paxos::ids::{Generation, GroupId};
 use paxos::rsm::formats::Formats;
 use runtime::api::{Call, CallResult, ReadConsistency, WriteFlags};
 use shardmaster::ids::SHARDMASTER;
@@ -122,7 +122,6 @@ pub(super) fn flags_of(request: &GroupRequest) -> WriteFlags {
         growth_max: if txn_commands(request).iter().any(may_write) { TXN_BYTES_MAX } else { 0 },
         is_slow: txn_commands(request).iter().map(TxnCommand::keys).sum::<u64>() > TXN_KEYS_MAX,
         formats: request.formats(),
-        formats_in_use: request.follows_switch(),
         ..WriteFlags::default()
     }
 }
@@ -150,7 +149,6 @@ fn admit(context: &NodeContext, call: v1::GroupCall) -> Result<(GroupId, Call<Ma
             let may_bring_data = formats >= Formats::SNAPSHOTS && group != SHARDMASTER;
             let flags = WriteFlags {
                 formats,
-                replaces: replaced_by(group, formats, &request),
                 ..if may_bring_data { flags_of_data(&request) } else { WriteFlags::default() }
             };
             Call::Write { id, request, sent_at: 0, flags }
@@ -191,18 +189,6 @@ fn flags_of_data(request: &[u8]) -> WriteFlags {
             WriteFlags { grows: command.may_grow(), is_staged: true, ..WriteFlags::default() }
         }
         Ok(_) | Err(_) => WriteFlags::default(),
-    }
-}
-
-/// The node that a request to the shardmaster replaces, if it does.
-fn replaced_by(group: GroupId, formats: Formats, request: &[u8]) -> Option<NodeId> {
-    if group != SHARDMASTER || formats < Formats::MEMBERS {
-        return None;
-    }
-    match shardmaster::command::Request::decode(request).ok()?.command {
-        shardmaster::command::Command::ReplaceNode { old, .. } => Some(old),
-        shardmaster::command::Command::Place { removes, .. } => removes,
-        _ => None,
     }
 }
 

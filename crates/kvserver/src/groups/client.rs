@@ -44,7 +44,7 @@ use wire::v1::groups_client::GroupsClient;
 
 use crate::extensions::{ClusterSnapshotAnswer, ClusterSnapshotId, ClusterSnapshotQuery, Limiter};
 use crate::groups::answer::{Responder, flags_of};
-use crate::groups::bundles::{BundleSwitch, entry_of};
+use crate::groups::bundles::{entry_of, join};
 use crate::groups::channels::Channels;
 use crate::groups::failpoints::{Crash, Point};
 use crate::groups::outbox::{OutboundMessage, Queue};
@@ -140,7 +140,6 @@ pub(crate) struct GroupClient {
     named_master: Mutex<Option<(NodeId, String)>>,
     queues: Mutex<HashMap<GroupRef, Queue>>,
     pub(super) reachability: Reachability,
-    pub(super) bundles: BundleSwitch,
 }
 
 impl GroupClient {
@@ -158,7 +157,6 @@ impl GroupClient {
             named_master: Mutex::default(),
             queues: Mutex::default(),
             reachability: Reachability::default(),
-            bundles: BundleSwitch::default(),
         })
     }
 
@@ -636,7 +634,7 @@ impl GroupClient {
             }
         }
         for (to, messages) in by_group {
-            let entries = self.bundles.join(to, messages, |message| &message.duty.command);
+            let entries = join(messages, |message| &message.duty.command);
             if led.contains(&to.group) && self.context.node.generation(to.group) == Some(to.generation) {
                 here.extend(entries.into_iter().map(|messages| (to.group, messages)));
                 continue;

@@ -17,8 +17,6 @@ use std::time::Duration;
 
 use daemon::config::Serving;
 use daemon::lifecycle::Phase;
-use kvstore::command::Reply;
-use kvstore::entry::GroupCommand;
 use kvstore::limits::TXN_KEYS_MAX;
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
@@ -31,7 +29,7 @@ use shardmaster::orders::Order;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::groups::bundles::entry_of;
+use crate::groups::bundles::{entry_of, join};
 use crate::groups::client::{GroupClient, TakeAnswers};
 use crate::groups::failpoints::{Crash, Point};
 use crate::groups::moves::Moves;
@@ -279,33 +277,7 @@ impl Duties {
         self.responses.lock().on_sent(rounds);
         let duties = self.clone();
         let take: TakeAnswers = Arc::new(move |answered| duties.take_answers(answered));
-        self.start_bundles(&messages);
         self.groups.send(messages, &take);
-    }
-
-    /// Turns bundles on in the groups that send and receive these messages, once all nodes can read them. Other groups
-    /// write no new format.
-    fn start_bundles(&self, messages: &[OutboundMessage]) {
-        let table = self.context.directory.table();
-        let mut involved = BTreeSet::new();
-        for OutboundMessage { duty, .. } in messages {
-            let shards = match duty.command {
-                TxnCommand::Prepare { attempt, shard, .. } | TxnCommand::Vote { attempt, shard, .. } => {
-                    [attempt.home, shard]
-                }
-                _ => continue,
-            };
-            involved.extend(shards.into_iter().filter_map(|shard| Some(table.owner(shard)?.group)));
-        }
-        for group in involved {
-            if self.groups.bundles.begin(group, || true) {
-                let groups = self.groups.clone();
-                self.context.env.spawn(async move {
-                    let reply = groups.command(group, GroupCommand::StartBundles).await;
-                    groups.bundles.end(group, reply == Ok(Reply::Acked));
-                });
-            }
-        }
     }
 
     /// Converts answers into commands, and logs them in the groups that sent the messages. A message without
@@ -343,9 +315,7 @@ impl Duties {
         for (group, mut commands) in by_group {
             let Some(generation) = self.context.node.generation(group) else { continue };
             let own = GroupRef { group, generation };
-            if self.groups.bundles.is_on(own)
-                && commands.iter().all(|it| matches!(it, TxnCommand::Acked { .. }))
-            {
+            if commands.iter().all(|it| matches!(it, TxnCommand::Acked { .. })) {
                 self.delay_acks(own, commands);
             } else {
                 commands.extend(self.acks.lock().get_mut(&own).map(std::mem::take).unwrap_or_default());
@@ -369,7 +339,7 @@ impl Duties {
 
     fn submit(&self, own: GroupRef, commands: Vec<TxnCommand>) {
         if !commands.is_empty() {
-            let entries = self.groups.bundles.join(own, commands, |command| command);
+            let entries = join(commands, |command| command);
             let call = |commands| (own.group, self.groups.write_call(entry_of(commands)), 0);
             self.context.node.submit(&mut entries.into_iter().map(call).collect(), &self.nobody);
         }

@@ -133,6 +133,7 @@ async fn a_pending_duty_is_sent_again_but_not_while_it_may_be_in_the_own_log() {
     let acked = TxnCommand::Acked { attempt: attempt(1), shard: THERE };
     *rig.pending.lock() = vec![(HOME, duty(prepare(1))), (HOME, duty(decide.clone()))];
     rig.poll().await;
+    sleep(2 * ACK_DELAY).await;
     assert_eq!(rig.take_logged(), [(OTHER, prepare(1)), (OTHER, decide.clone()), (HOME, acked.clone())]);
     rig.poll().await;
     assert_eq!(rig.take_logged(), []);
@@ -141,6 +142,7 @@ async fn a_pending_duty_is_sent_again_but_not_while_it_may_be_in_the_own_log() {
     assert_eq!(rig.take_logged(), [(OTHER, prepare(1))], "it wasn't answered; the other was");
     rig.pass(LOGGED);
     rig.poll().await;
+    sleep(2 * ACK_DELAY).await;
     assert_eq!(rig.take_logged(), [(OTHER, prepare(1)), (OTHER, decide), (HOME, acked)]);
     rig.pass(2 * RETRY);
     rig.poll().await;
@@ -228,6 +230,7 @@ async fn an_abort_that_cannot_be_delivered_is_forgotten() {
     assert_eq!(acked(rig.take_logged()), []);
     rig.pass(Duration::from_millis(100));
     rig.poll().await;
+    sleep(2 * ACK_DELAY).await;
     assert_eq!(acked(rig.take_logged()), [forgotten], "a commit is told for ever");
 }
 
@@ -356,8 +359,6 @@ async fn idle_groups_are_polled_only_after_an_update() {
 #[tokio::test(start_paused = true)]
 async fn acknowledgements_wait_briefly_for_the_next_vote() {
     let rig = rig(|_, _| Some(TxnAnswer::Done));
-    let generation = rig.duties.context.node.generation(HOME).unwrap();
-    rig.duties.groups.bundles.end(GroupRef { group: HOME, generation }, true);
     let acked = |number| (HOME, TxnCommand::Acked { attempt: attempt(number), shard: THERE });
     let vote = (HOME, TxnCommand::Vote { attempt: attempt(2), shard: THERE, grant: grant() });
     for command in [acked(1), vote.clone(), acked(2)] {

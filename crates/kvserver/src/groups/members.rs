@@ -9,7 +9,6 @@ use paxos::codec;
 use paxos::ids::{Ballot, Generation, GroupId, Incarnation, NodeId, Slot};
 use paxos::io::MembersProgress;
 use paxos::quorum::{DesiredMembers, Membership};
-use paxos::rsm::formats::Formats;
 use runtime::hosting::{MembersError, MembersReport};
 use shardmaster::ids::GroupRef;
 use shardmaster::members::GroupMembers;
@@ -26,19 +25,10 @@ const TRY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Minimum number of nodes that are asked in search of the leader.
 const TRIES: u32 = 8;
 
-/// The reason why a group's members can't change now. Nothing was changed.
+/// No leader of the group has taken the request, for this reason. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Unchanged {
-    /// No node that leads the group was found.
-    #[error("no leader answers: {0}")]
-    NoLeader(String),
-    /// This node runs a release that can't read changes of members.
-    #[error("{0} runs a release that can't read changes of members, or has never connected")]
-    OldRelease(NodeId),
-    /// An oversized group needs formats that the hold forbids.
-    #[error("the upgrade is held: `kvctl upgrade finish` lets the group shrink")]
-    Held,
-}
+#[error("no leader answers: {0}")]
+pub(crate) struct Unchanged(String);
 
 /// The members of a group, with their leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,8 +51,6 @@ impl GroupClient {
             let Some(node) = search.next_node() else { break };
             let hint = match self.step_members_on(node, at, desired).await {
                 Ok(Ok(report)) => return Ok(LeaderReport { leader: node, report }),
-                Ok(Err(MembersError::OldRelease(_))) if self.is_held(desired) => return Err(Unchanged::Held),
-                Ok(Err(MembersError::OldRelease(old))) => return Err(Unchanged::OldRelease(old)),
                 Ok(Err(MembersError::NotLeader(hint))) => {
                     why = format!("{node} doesn't lead the group");
                     hint
@@ -74,12 +62,7 @@ impl GroupClient {
             };
             search.redirect(hint).await;
         }
-        Err(Unchanged::NoLeader(why))
-    }
-
-    fn is_held(&self, members: Option<&GroupMembers>) -> bool {
-        members.is_some_and(|members| members.present.is_oversized())
-            && self.context.node.handle().upgrade().allowed() < Formats::SHRINKING
+        Err(Unchanged(why))
     }
 
     async fn step_members_on(
@@ -143,7 +126,6 @@ fn encoded(answer: Result<MembersReport, MembersError>) -> v1::StepMembersRespon
         Err(MembersError::NotLeader(leader)) => {
             return v1::StepMembersResponse { leader: leader.map_or(0, |leader| leader.0), ..empty };
         }
-        Err(MembersError::OldRelease(node)) => return v1::StepMembersResponse { too_old: node.0, ..empty },
     };
     let mut answer = v1::StepMembersResponse {
         membership: codec::encode(&*membership).into(),
@@ -177,8 +159,12 @@ fn decoded(
     node: NodeId,
     answer: &v1::StepMembersResponse,
 ) -> Result<Result<MembersReport, MembersError>, String> {
+    // Only the previous release sets this field.
     if answer.too_old != 0 {
-        return Ok(Err(MembersError::OldRelease(NodeId(answer.too_old))));
+        return Err(format!(
+            "it waits for {} to connect, or for `kvctl upgrade finish`",
+            NodeId(answer.too_old)
+        ));
     }
     let leader = (answer.leader != 0).then_some(NodeId(answer.leader));
     if answer.membership.is_empty() {
@@ -221,7 +207,6 @@ mod tests {
             Ok(report(MembersProgress::Outdated)),
             Err(MembersError::NotLeader(None)),
             Err(MembersError::NotLeader(Some(NodeId(3)))),
-            Err(MembersError::OldRelease(NodeId(3))),
         ];
         for answer in answers {
             assert_eq!(decoded(NodeId(1), &encoded(answer.clone())), Ok(answer));

@@ -6,17 +6,13 @@ use daemon::ports::connections::{Connection, Connections};
 use paxos::ids::NodeId;
 use paxos::rsm::formats::Formats;
 use runtime::api::{Health, ReplicaStatus};
-use runtime::upgrade::{Hold, Upgrade};
+use runtime::upgrade::{Hold, PREVIOUS_RELEASE, Upgrade};
 use tonic::{Request, Response, Status};
 use wire::v2;
 
 use crate::node::context::NodeContext;
 use crate::node::directory::{Directory, NodeEntry};
 
-/// The release that reads [`Formats::PREVIOUS`].
-const PREVIOUS_RELEASE: &str = "0.6.0";
-/// The releases before it whose formats a hold can keep, oldest first, with the newest formats that each reads.
-const HELD_RELEASES: [(&str, Formats); 2] = [("0.4.0", Formats::BUNDLES), ("0.5.0", Formats::ROOM)];
 /// Minimum number of refused writes that counts as an overload. Single writes also expire after a pause or an election.
 const OVERLOAD_WRITES_MIN: u64 = 10;
 
@@ -85,13 +81,11 @@ fn overload_of(replica: &ReplicaStatus) -> Option<v2::Overload> {
 }
 
 fn encode(upgrade: &Upgrade) -> v2::Upgrade {
-    // A hold may last through several upgrades, and still keeps the way back to the release that it began with.
-    let oldest = HELD_RELEASES.into_iter().find(|(_, readable)| upgrade.in_use <= *readable);
-    let release = oldest.map_or(PREVIOUS_RELEASE, |(release, _)| release);
     v2::Upgrade {
         formats: upgrade.readable.0.into(),
-        formats_in_use: upgrade.in_use.0.into(),
-        previous_release: release.to_owned(),
+        // A directory may still have older formats, but the next batch ends that, even under a hold.
+        formats_in_use: upgrade.in_use.max(Formats::PREVIOUS).0.into(),
+        previous_release: PREVIOUS_RELEASE.to_owned(),
         can_go_back: upgrade.in_use <= Formats::PREVIOUS,
         held: upgrade.hold.is_held,
         decision: upgrade.hold.number,

@@ -34,7 +34,7 @@ pub(crate) fn remove_expired(store: &mut Store) {
 
 /// Removes one more expired key for each deadline that the batch has set, so that the removal keeps pace with any load.
 pub(crate) fn keep_pace(store: &mut Store) {
-    if store.last_batch.clears_backlog() && store.last_batch.deadlines() > 0 {
+    if store.last_batch.deadlines() > 0 && !store.rules().expires_at_fixed_pace() {
         remove_in_all_shards(store, store.last_batch.deadlines());
     }
 }
@@ -42,8 +42,7 @@ pub(crate) fn keep_pace(store: &mut Store) {
 fn remove_in_all_shards(store: &mut Store, max: usize) {
     let led_ms = store.led_time.ms;
     let mut shards = store.with_expired_keys();
-    if !store.last_batch.clears_backlog() {
-        // The order of earlier releases (P5).
+    if store.rules().expires_at_fixed_pace() {
         shards.sort_unstable();
     }
     let mut left = max;
@@ -65,7 +64,7 @@ pub(crate) fn remove_overdue(store: &mut Store, shard: ShardId, led_ms_before: u
 /// Removes at most `max` keys of a shard that had expired at a led time. Returns their number. A large value takes
 /// long to remove, so it counts as several keys.
 fn remove(store: &mut Store, shard: ShardId, led_ms: u64, max: usize) -> usize {
-    let counts_sizes = store.last_batch.clears_backlog() && store.large_values() > 0;
+    let counts_sizes = store.large_values() > 0 && !store.rules().ignores_large_values();
     let removed = store.open(shard, |open| {
         let keys = removable(open.shard(), led_ms, max);
         let mut removed = 0;

@@ -25,10 +25,10 @@ use crate::session::Head;
 use crate::store::Store;
 use crate::txn::bundled::{Bundled, KeyUse, Wait, keys_of};
 use crate::txn::commit::{begin, next_attempt, set_record};
-use crate::txn::plan::{Admission, Plan, plan};
+use crate::txn::plan::plan;
 use crate::txn::run::{check_session, run_here};
-use crate::txn::{RecordState, Step, Txn, legacy};
-use crate::work;
+use crate::txn::{Admission, Plan, RecordState, Step, Txn};
+use crate::{legacy, work};
 
 /// Applies a client's transaction, whose log entry is `bytes`. Returns `None` if the reply comes in a later step.
 pub(crate) fn apply_txn(
@@ -47,14 +47,14 @@ pub(crate) fn apply_txn(
         return Ok(Some(answer));
     }
     let shards = store.shard_count();
-    let has_bundles = store.has_bundles() || mutants::is_on(Mutant::BundlesBeforeSwitch);
+    let runs_alone = store.rules().runs_transactions_alone() && !mutants::is_on(Mutant::BundlesBeforeSwitch);
     let needs_other_group = || bundled.shards(shards).any(|shard| store.shard(shard).is_err());
-    if has_bundles && needs_other_group() {
+    if !runs_alone && needs_other_group() {
         return Ok(enqueue(store, bundled));
     }
     let keys = keys_of(slice::from_ref(&bundled), shards);
     let plan = plan(store, &keys, &next_attempt(store, &bundled));
-    let admission = if has_bundles { admission(plan, &keys) } else { legacy::admission(plan) };
+    let admission = if runs_alone { legacy::admission(plan) } else { admission(plan, &keys) };
     match admission {
         Admission::RunHere
             if step.waited_since.is_some() && !work::may_resume(store, keys.iter().map(|used| used.key)) =>

@@ -75,10 +75,11 @@ use crate::handoff::NotServing;
 use crate::limits::{BUNDLE_KEYS_MAX, BUNDLE_TXNS_MAX, BUNDLE_WAIT_MS, Limits};
 use crate::store::Store;
 use crate::txn::Step;
+use crate::txn::admission::Plan;
 use crate::txn::admit::{attach, busy, undecided_original};
 use crate::txn::bundled::{Bundled, KeyUse, by_shard, keys_of};
 use crate::txn::commit::{begin, next_attempt};
-use crate::txn::plan::{Plan, plan};
+use crate::txn::plan::plan;
 use crate::txn::run::{check_again, run_here};
 use crate::work;
 

@@ -1,13 +1,12 @@
-//! Hints about the last batches that aren't part of the replicated state. Equality ignores them, a clone has
-//! none, and losing them between two batches does no harm.
+//! Data that a store keeps beside its replicated state: the rules, budgets and lock changes of the present batch, and the
+//! messages that have become due. Equality ignores it, a clone has none, and losing it between two batches does no harm.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use paxos::rsm::batch::BatchView;
-use paxos::rsm::formats::Formats;
 use paxos::rsm::room::Room;
 
+use crate::legacy::Rules;
 use crate::txn::TxnDuty;
 use shardmaster::ids::ShardId;
 
@@ -35,13 +34,13 @@ impl Due {
     }
 }
 
-/// The formats and the room of the last batch, and its changes to locks, for reads that have been waiting since before it.
+/// The rules and the room of the last batch, and its changes to locks, for reads that have been waiting since before it.
 /// `apply` uses only what the same batch has set, so all replicas agree.
 pub(crate) type LastBatch = Ephemeral<Batch>;
 
 #[derive(Default)]
 pub(crate) struct Batch {
-    formats: Formats,
+    rules: Rules,
     /// Number of deadlines that the batch may have set.
     deadlines: usize,
     /// Size of the large values that requests have used after waiting for a lock, in bytes.
@@ -59,21 +58,23 @@ pub(crate) struct Batch {
 }
 
 impl LastBatch {
-    /// Begins a batch, which is `None` if it can't be read.
-    pub(crate) fn begin(&mut self, batch: Option<&BatchView<'_>>) {
-        self.0.formats = batch.map_or(Formats::BASE, |batch| batch.formats);
+    pub(crate) fn begin(&mut self, rules: Rules, room: Option<Room>) {
+        self.0.rules = rules;
         self.0.deadlines = 0;
         self.0.resumed_bytes = 0;
-        self.0.room = batch.and_then(|batch| batch.room);
+        self.0.room = room;
         self.0.spent.clear();
         self.0.granted.clear();
         self.0.unlocked_none = self.0.follows;
         self.0.follows = true;
     }
 
-    /// Whether the batch follows the rules in `backlog`.
-    pub(crate) fn clears_backlog(&self) -> bool {
-        self.0.formats >= Formats::BACKLOG
+    pub(crate) fn rules(&self) -> Rules {
+        self.0.rules
+    }
+
+    pub(crate) fn start_bundles(&mut self) {
+        self.0.rules.start_bundles();
     }
 
     pub(crate) fn deadlines(&self) -> usize {
@@ -94,7 +95,7 @@ impl LastBatch {
 
     /// Whether the leader has said that commits of transactions may take all of this room.
     pub(crate) fn has_empty_share(&self, room: &Room) -> bool {
-        room.share_bytes == 0 && self.0.formats >= Formats::EMPTY_SHARES
+        room.share_bytes == 0 && !self.0.rules.ignores_empty_share()
     }
 
     pub(crate) fn room(&self) -> Option<Room> {

@@ -591,11 +591,6 @@ impl<C: AsClause> Txn<C> {
         self.then.iter().chain(&self.otherwise).any(reads) && !self.is_read_only()
     }
 
-    /// Whether one of the two branches copies a value.
-    pub fn copies(&self) -> bool {
-        self.then.iter().chain(&self.otherwise).any(|op| matches!(op, TxnOp::Copy { .. }))
-    }
-
     /// The shards of the transaction in ascending order, each with its keys.
     pub fn parts(&self, shards: u16) -> BTreeMap<ShardId, Vec<(Vec<u8>, Access)>> {
         let mut parts: BTreeMap<ShardId, Vec<(Vec<u8>, Access)>> = BTreeMap::new();

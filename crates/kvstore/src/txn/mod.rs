@@ -21,8 +21,9 @@
 //! 5. `run` runs the transactions when the votes have arrived. `evaluate` computes the reply and the writes of each.
 //!
 //! Begin with the example in `commit`, which follows one transaction, and then the one in `bundle`, which follows three.
-//! You can skip `legacy`, the rules of a group that has no bundles yet, and `seeded`, the bugs that tests switch on.
+//! You can skip `seeded`, the bugs that tests switch on.
 
+mod admission;
 mod admit;
 mod bundle;
 mod bundled;
@@ -32,7 +33,6 @@ mod evaluate;
 mod foresee;
 mod hashed;
 mod language;
-pub(crate) mod legacy;
 mod locks;
 mod messages;
 mod overlay;
@@ -53,6 +53,7 @@ pub use messages::{
     TxnStatus,
 };
 
+pub(crate) use admission::{Admission, Plan};
 pub(crate) use admit::{apply_txn, park};
 pub(crate) use bundle::{begin_bundle, expire_queued, wakes_in_ms};
 pub(crate) use bundled::Bundled;

@@ -7,34 +7,11 @@ use crate::command::BusyReason;
 use crate::shard::Shard;
 use crate::store::Store;
 use crate::txn::bundled::KeyUse;
-use crate::txn::{Access, Attempt, Lock};
+use crate::txn::{Access, Attempt, Lock, Plan};
 
 /// Age of a lock from which readers no longer yield, in ms of log time. Its coordinator is probably down, so the key
 /// wouldn't become free anyway. `apply` uses the value, so it is the same in all releases.
 const STUCK_MS: u64 = 3_000;
-
-/// The next step of a transaction that holds no lock.
-pub(super) enum Plan {
-    /// All keys are served here and unlocked, so the transaction needs no locks.
-    RunHere,
-    /// Lock the keys with two-phase commit.
-    Begin,
-    /// Wait until something is unlocked in this shard.
-    Wait(ShardId),
-    Refuse(BusyReason),
-}
-
-/// The next action for a new transaction.
-pub(super) enum Admission {
-    RunHere,
-    /// Wait for the next bundle.
-    Enqueue,
-    /// Wait until something is unlocked in this shard.
-    Park(ShardId),
-    Refuse(BusyReason),
-    /// Begin an attempt of its own. Only a group without bundles does that.
-    BeginAlone,
-}
 
 /// The next step of a transaction with these keys, which would lock them as part of `attempt`.
 pub(super) fn plan(store: &Store, keys: &[KeyUse<'_>], attempt: &Attempt) -> Plan {
@@ -69,7 +46,7 @@ pub(super) fn plan(store: &Store, keys: &[KeyUse<'_>], attempt: &Attempt) -> Pla
 pub(super) fn prolongs_starvation(store: &Store, shard: &Shard, attempt: &Attempt, key: &[u8]) -> bool {
     let locks = shard.txns().locks();
     let is_stuck = |lock: &Lock| store.log_time.0.saturating_sub(lock.since.0) >= STUCK_MS;
-    store.last_batch.clears_backlog()
+    !store.rules().lets_writes_starve()
         && locks.refuses(attempt, &[(key, Access::WRITE)])
         && backlog::may_starve(store, shard, key)
         && !locks.holders_of(key).any(is_stuck)

@@ -28,13 +28,14 @@ use crate::extensions;
 use crate::growth::Growth;
 use crate::handoff::NotServing;
 use crate::key::shard_of;
+use crate::legacy;
 use crate::session::Head;
 use crate::store::Store;
 use crate::txn::bundled::{Bundled, KeyUse, Wait, by_shard, keys_of};
 use crate::txn::evaluate::{Bounds, Evaluated, Writes, evaluate};
 use crate::txn::overlay::Overlay;
 use crate::txn::record::{ParticipantVote, Record, Undecided};
-use crate::txn::{Changes, ChangesView, Conflict, Decision, Expiry, Step, Txn, TxnError, legacy, seeded};
+use crate::txn::{Changes, ChangesView, Conflict, Decision, Expiry, Step, Txn, TxnError, seeded};
 
 /// Number of operations from which the keys of a transaction are prefetched. Prefetching overlaps the cache misses of
 /// several searches, but costs an extra search for each key, so it doesn't pay for a few keys. The value affects only
@@ -293,7 +294,7 @@ impl<'a> Run<'a> {
             Conflict::TooLarge if is_bundle && !mutants::is_on(Mutant::TooLargeFailsAll) => {
                 Outcome::Deferred { runs_alone: true }
             }
-            Conflict::TooLarge if legacy::fails_without_session_check(store) => Outcome::Executed(TOO_LARGE),
+            Conflict::TooLarge if store.rules().fails_without_session_check() => Outcome::Executed(TOO_LARGE),
             Conflict::TooLarge => {
                 check_again(store, bundled).map_or(Outcome::Executed(TOO_LARGE), Outcome::Skipped)
             }
@@ -317,7 +318,7 @@ impl<'a> Run<'a> {
             return Outcome::Deferred { runs_alone: false };
         }
 
-        if store.last_batch.clears_backlog() && self.undecided.is_bundle() {
+        if self.undecided.is_bundle() && !store.rules().ignores_large_values() {
             if self.work_bytes >= BATCH_WORK_BYTES {
                 return Outcome::Deferred { runs_alone: false };
             }
@@ -398,8 +399,9 @@ pub(super) fn check_session(store: &Store, bundled: &Bundled) -> Result<Option<R
 /// Like [`check_session`], for a transaction that has waited. Meanwhile a retry may have run in another bundle, the
 /// client may have given up, or the home shard may have moved.
 pub(super) fn check_again(store: &Store, bundled: &Bundled) -> Option<Reply> {
-    if !store.has_bundles() {
-        return legacy::check_again(store, bundled);
+    if store.rules().runs_transactions_alone() {
+        let home = store.shard(bundled.home(store.shard_count())).ok()?;
+        return legacy::check_again(home.sessions(), &bundled.head);
     }
     match check_session(store, bundled) {
         Ok(reply) => reply.filter(|_| !mutants::is_on(Mutant::CheckedOnArrival)),

@@ -79,10 +79,10 @@ fn older_batches_leave_a_backlog_and_newer_ones_clear_it_in_steps() {
     visit(&mut group, 1..=3_000, &count_in(0));
     assert!(!group.store.has_backlog());
     wait(&mut group, 120 * MINUTE_MS);
-    assert_eq!(group.store.sessions(), 6_000, "as in 0.5.0 (P5)");
+    assert_eq!(group.store.sessions(), 6_000, "as in formats 11 (P5)");
     assert!(group.store.has_backlog());
 
-    group.formats = group.store.rules();
+    group.formats = Formats::BACKLOG;
     wait(&mut group, 100);
     let sessions = |store: &Store| [3, 0].map(|shard| store.shard_status(ShardId(shard)).unwrap().sessions);
     assert_eq!(sessions(&group.store), [0, 6_000 - 4_096], "the oldest shard comes first");
@@ -129,7 +129,7 @@ fn a_request_that_meets_a_full_table_does_not_escape_its_quota() {
         visit(&mut group, 2..=2, &Op::Put { key: key(0, 0), value: Vec::new() });
         group.store.keys()
     };
-    assert_eq!(written(Formats::ROOM), 1, "as in 0.5.0 (P5)");
+    assert_eq!(written(Formats::ROOM), 1, "as in formats 11 (P5)");
     assert_eq!(written(Formats::BACKLOG), 0);
 }
 
@@ -191,7 +191,7 @@ fn overlapping_readers_do_not_starve_a_write() {
         let delete = Op::Delete { key: key(0, 0) };
         after_overlapping_readers(formats, put_for(key(0, 0), MINUTE_MS), Some(delete)).store
     };
-    assert_eq!(after(Formats::ROOM).keys(), 1, "as in 0.5.0 (P5)");
+    assert_eq!(after(Formats::ROOM).keys(), 1, "as in formats 11 (P5)");
     assert!(after(Formats::ROOM).has_backlog());
     assert_eq!(after(Formats::BACKLOG).keys(), 0);
 }
@@ -199,7 +199,7 @@ fn overlapping_readers_do_not_starve_a_write() {
 #[test]
 fn overlapping_readers_do_not_keep_an_expired_key() {
     let after = |formats| after_overlapping_readers(formats, put_for(key(0, 0), 100), None).store;
-    assert_eq!(after(Formats::ROOM).keys(), 1, "as in 0.5.0 (P5)");
+    assert_eq!(after(Formats::ROOM).keys(), 1, "as in formats 11 (P5)");
     assert!(after(Formats::ROOM).has_backlog());
     assert_eq!(after(Formats::BACKLOG).keys(), 0);
 }
@@ -258,7 +258,7 @@ fn expiry_keeps_pace_with_large_batches() {
         group.store.keys()
     };
     for in_transactions in [false, true] {
-        assert_eq!(keys_left(Formats::ROOM, in_transactions), 6_000 - 2 * 1_024, "as in 0.5.0 (P5)");
+        assert_eq!(keys_left(Formats::ROOM, in_transactions), 6_000 - 2 * 1_024, "as in formats 11 (P5)");
         assert_eq!(keys_left(Formats::BACKLOG, in_transactions), 2_000);
     }
 }
@@ -276,6 +276,6 @@ fn the_shard_with_the_earliest_deadline_expires_first() {
         group.pass(20);
         group.ttl(&lock)
     };
-    assert_eq!(lock_after(Formats::ROOM), Ttl::In(0), "as in 0.5.0 (P5)");
+    assert_eq!(lock_after(Formats::ROOM), Ttl::In(0), "as in formats 11 (P5)");
     assert_eq!(lock_after(Formats::BACKLOG), Ttl::Absent);
 }

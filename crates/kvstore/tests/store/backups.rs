@@ -217,7 +217,11 @@ fn a_failure_after_the_client_has_given_up_leaves_checkpoints_and_backups_readab
         let reply = home.log(0, &next);
         home.log(0, &[between_groups(prepare.take(TxnAnswer::Refused(Conflict::TooLarge)).unwrap())]);
         let has_late_outcome = home.store.copy_sessions(ShardId(0)).any(|(_, row)| !row.is_ordered());
-        assert_eq!(has_late_outcome, formats == Formats::ROOM, "older batches are applied as in 0.5.0 (P5)");
+        assert_eq!(
+            has_late_outcome,
+            formats == Formats::ROOM,
+            "older batches are applied as in formats 11 (P5)"
+        );
 
         let restarted = empty().restore(&mut home.store.pages()).unwrap();
         assert_eq!(restarted.state_hash(), home.store.state_hash());

@@ -112,12 +112,12 @@ fn a_batch_without_a_share_adds_nothing_but_small_changes_in_a_full_store() {
         apply_bytes(&mut filled(), &batch.finish(LogTime(0)))[0].1
             == Reply::Refused(Refusal::NoRoom(Shortage::Share))
     };
-    assert!(!is_refused(Formats::ROOM, 0, put("new", "1")), "as in 0.5.0 (P5)");
-    assert!(is_refused(Formats::EMPTY_SHARES, 0, put("new", "1")));
-    assert!(is_refused(Formats::EMPTY_SHARES, 0, txn(vec![copy("new")])));
-    assert!(is_refused(Formats::EMPTY_SHARES, 0, incr("count", 1_000)));
-    assert!(!is_refused(Formats::EMPTY_SHARES, 0, put("large", "shorter")));
-    assert!(!is_refused(Formats::EMPTY_SHARES, 10_000, incr("count", 1_000)));
+    assert!(!is_refused(Formats::ROOM, 0, put("new", "1")), "as in formats 11 (P5)");
+    assert!(is_refused(Formats::BACKLOG, 0, put("new", "1")));
+    assert!(is_refused(Formats::BACKLOG, 0, txn(vec![copy("new")])));
+    assert!(is_refused(Formats::BACKLOG, 0, incr("count", 1_000)));
+    assert!(!is_refused(Formats::BACKLOG, 0, put("large", "shorter")));
+    assert!(!is_refused(Formats::BACKLOG, 10_000, incr("count", 1_000)));
 }
 
 #[test]

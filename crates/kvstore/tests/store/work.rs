@@ -80,7 +80,7 @@ fn an_unlock_runs_only_as_many_parked_requests_as_fit_a_batch() {
     let in_a_txn = txn(vec![TxnOp::Append { key: key(0, 0), value: b"line".to_vec() }]);
     for op in [append(), in_a_txn] {
         let refusals = |formats| after_a_lock(formats, &op).1.iter().filter(|reply| **reply == busy).count();
-        assert_eq!(refusals(Formats::ROOM), 0, "as in 0.5.0 (P5)");
+        assert_eq!(refusals(Formats::ROOM), 0, "as in formats 11 (P5)");
         assert_eq!(refusals(Formats::BACKLOG), 2);
     }
 }
@@ -88,7 +88,7 @@ fn an_unlock_runs_only_as_many_parked_requests_as_fit_a_batch() {
 #[test]
 fn queued_transactions_on_a_large_value_run_in_several_batches() {
     let op = txn(vec![TxnOp::Append { key: key(0, 0), value: b"line".to_vec() }, incr(&key(1, 0), 1)]);
-    assert_eq!(after_a_lock(Formats::ROOM, &op).1.len(), 6, "as in 0.5.0 (P5)");
+    assert_eq!(after_a_lock(Formats::ROOM, &op).1.len(), 6, "as in formats 11 (P5)");
     let (mut group, replies) = after_a_lock(Formats::BACKLOG, &op);
     // The oldest one has waited in an attempt of its own.
     assert_eq!(replies.len(), 5);
@@ -110,6 +110,6 @@ fn large_values_expire_in_several_batches() {
             group.store.keys()
         })
     };
-    assert_eq!(keys_left(Formats::ROOM), [0, 0], "as in 0.5.0 (P5)");
+    assert_eq!(keys_left(Formats::ROOM), [0, 0], "as in formats 11 (P5)");
     assert_eq!(keys_left(Formats::BACKLOG), [2, 0]);
 }

@@ -19,7 +19,6 @@ use crate::codec;
 use crate::ids::{LogTime, Slot};
 use crate::quorum::{Membership, MembershipChange};
 use crate::rsm::batch::{HEADER_BYTES, Name, Piece, split_number};
-use crate::rsm::formats::Formats;
 use crate::rsm::room::{Room, Shortage};
 use crate::rsm::state_machine::{Counts, Page, RequestId, RequestSummary, RestoreError, StateMachine};
 use crate::rsm::work::ValueUse;
@@ -45,10 +44,6 @@ pub struct BatchedStateMachine<S> {
     /// there are none. Shared with clones.
     arrived: Arc<Vec<u8>>,
 }
-
-/// The name of [`BatchedStateMachine`] in release 2e1952b.
-#[deprecated = "use `BatchedStateMachine`"]
-pub type Assembled<S> = BatchedStateMachine<S>;
 
 impl<S> BatchedStateMachine<S> {
     /// Wraps a state machine. No request is in progress.
@@ -212,8 +207,8 @@ impl<S: StateMachine> StateMachine for BatchedStateMachine<S> {
         self.machine.counts_time()
     }
 
-    fn rules(&self) -> Formats {
-        self.machine.rules()
+    fn first_request(&self) -> Option<Vec<u8>> {
+        self.machine.first_request()
     }
 
     fn has_backlog(&self) -> bool {
@@ -299,10 +294,6 @@ impl<S: StateMachine> StateMachine for BatchedStateMachine<S> {
 
     fn discarded(&mut self) -> Option<Box<dyn Send>> {
         self.machine.discarded()
-    }
-
-    fn snapshot_formats(&self) -> Formats {
-        self.machine.snapshot_formats()
     }
 
     fn check_pages(&self) -> Result<(), String> {

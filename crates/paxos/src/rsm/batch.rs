@@ -45,6 +45,8 @@ pub enum BatchError {
 pub struct BatchBuilder {
     bytes: Vec<u8>,
     requests: usize,
+    /// Offset of the first whole request, after the header and the piece.
+    requests_at: usize,
     has_piece: bool,
     formats: Formats,
     tick: Option<Tick>,
@@ -54,9 +56,16 @@ pub struct BatchBuilder {
 
 impl Default for BatchBuilder {
     fn default() -> Self {
-        let bytes = vec![0; HEADER_BYTES];
-        let formats = Formats::BASE;
-        BatchBuilder { bytes, requests: 0, has_piece: false, formats, tick: None, room: None, is_slow: false }
+        BatchBuilder {
+            bytes: vec![0; HEADER_BYTES],
+            requests: 0,
+            requests_at: HEADER_BYTES,
+            has_piece: false,
+            formats: Formats::BASE,
+            tick: None,
+            room: None,
+            is_slow: false,
+        }
     }
 }
 
@@ -82,15 +91,7 @@ impl BatchBuilder {
         }
         bytes.extend_from_slice(&request[range]);
         let requests = usize::from(is_last);
-        BatchBuilder {
-            bytes,
-            requests,
-            has_piece: true,
-            formats: Formats::BASE,
-            tick: None,
-            room: None,
-            is_slow: false,
-        }
+        BatchBuilder { requests_at: bytes.len(), bytes, requests, has_piece: true, ..BatchBuilder::default() }
     }
 
     /// Raises the formats of the batch: one of its requests, or its piece, can only be read by releases with
@@ -126,6 +127,17 @@ impl BatchBuilder {
         self.bytes.extend_from_slice(&length(request));
         self.bytes.extend_from_slice(request);
         self.requests += 1;
+    }
+
+    /// Like [`BatchBuilder::push`], but puts the request before those that were pushed earlier.
+    ///
+    /// # Panics
+    /// If the request is longer than 4 GiB.
+    pub fn push_first(&mut self, request: &[u8]) {
+        let end = self.bytes.len();
+        self.push(request);
+        let added = self.bytes.len() - end;
+        self.bytes[self.requests_at..].rotate_right(added);
     }
 
     /// Encoded size so far, in bytes.
@@ -307,6 +319,19 @@ mod tests {
         let view = BatchView::new(&bytes).unwrap();
         assert_eq!(view.time, LogTime(42));
         assert_eq!(view.collect::<Result<Vec<_>, _>>().unwrap(), vec![&b"one"[..], &b""[..]]);
+    }
+
+    #[test]
+    fn a_first_request_precedes_the_others_and_follows_a_piece() {
+        let mut builder = BatchBuilder::with_piece(Ballot::ZERO, Slot(1), b"long request", 0..4);
+        builder.push(b"second");
+        builder.push_first(b"first");
+        let bytes = builder.finish(LogTime(1));
+        let piece = Piece::split(&bytes).unwrap();
+        assert_eq!(piece.bytes, b"long");
+        let rest = piece.without();
+        let requests: Result<Vec<_>, _> = BatchView::new(&rest).unwrap().collect();
+        assert_eq!(requests.unwrap(), [&b"first"[..], b"second"]);
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! Versions of the log entry formats, for rolling upgrades.
 //!
-//! Each release that adds a kind of log entry has the next number, and can read all formats with lower
-//! numbers. Nodes exchange their numbers. A leader proposes a new kind of entry only if every voter of its
-//! group can read it, and marks the batch with a corresponding version. A release that can't read the batch
-//! detects this, instead of applying something else (P5).
+//! A release that adds a kind of log entry or a rule has the next number, and can read all formats with lower numbers.
+//! Each batch names its formats, which select the rules for it. A release that can't read a batch detects this, instead
+//! of applying something else (P5).
+//!
+//! A leader writes [`Formats::PREVIOUS`] or newer ones. The lower numbers remain for the logs of earlier releases.
 
 use std::fmt;
 
@@ -24,9 +25,6 @@ impl Formats {
     pub const EXPIRY: Formats = Formats(2);
     /// Adds the changelogs of watched shards.
     pub const CHANGELOGS: Formats = Formats(3);
-    /// The former name of [`Formats::CHANGELOGS`].
-    #[deprecated(since = "0.3.0", note = "use `CHANGELOGS`")]
-    pub const HISTORIES: Formats = Formats::CHANGELOGS;
     /// Adds changes of the members of groups.
     pub const MEMBERS: Formats = Formats(4);
     /// Adds pinned groups, and changes of members that the cluster has planned.
@@ -35,9 +33,6 @@ impl Formats {
     pub const SNAPSHOTS: Formats = Formats(5);
     /// Adds the command that trims the changelogs of watched shards.
     pub const CHANGELOG_TRIMS: Formats = Formats(6);
-    /// The former name of [`Formats::CHANGELOG_TRIMS`].
-    #[deprecated(since = "0.3.0", note = "use `CHANGELOG_TRIMS`")]
-    pub const HISTORY_TRIMS: Formats = Formats::CHANGELOG_TRIMS;
     /// Adds the commands of mirrors.
     pub const MIRRORS: Formats = Formats(7);
     /// Adds tenants and their quotas.
@@ -55,14 +50,11 @@ impl Formats {
     /// Adds large transactions, and the mark of a batch that takes long to apply.
     pub const SLOW_BATCHES: Formats = Formats(11);
     /// Adds the rules that finish [overdue work](crate::rsm::state_machine::StateMachine::has_backlog), such as dropping
-    /// expired sessions without a request.
+    /// expired sessions without a request. Also bounds the work of a batch, and lets
+    /// [oversized](crate::quorum::Membership::is_oversized) groups shrink.
     pub const BACKLOG: Formats = Formats(12);
-    /// Adds changes of members that shrink an [oversized](crate::quorum::Membership::is_oversized) group. A change names
-    /// no formats, so it follows a batch that does.
-    pub const SHRINKING: Formats = Formats(12);
-    /// Adds the rule that a batch without a [share](crate::rsm::room::Room::share_bytes) of the room may add no data.
-    pub const EMPTY_SHARES: Formats = Formats(12);
-    /// The newest formats that the previous release can read. Equals [`Formats::NEWEST`] if this release adds none.
+    /// The newest formats that the previous release can read. Every peer must read them, so they need no check. Equals
+    /// [`Formats::NEWEST`] if this release adds none.
     pub const PREVIOUS: Formats = Formats::BACKLOG;
     /// The newest formats that this release can read.
     pub const NEWEST: Formats = Formats::BACKLOG;

@@ -5,7 +5,6 @@
 use std::ops::ControlFlow;
 
 use crate::ids::{ClientId, LogTime, Sequence, Slot};
-use crate::rsm::formats::Formats;
 use crate::rsm::room::{Room, Shortage};
 use crate::rsm::work::ValueUse;
 
@@ -162,14 +161,13 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
         self.wakes_in_ms().is_some()
     }
 
-    /// The formats that a batch needs so that `apply` follows its newest rules. Once the cluster uses these formats, the
-    /// leader gives them to every batch.
-    fn rules(&self) -> Formats {
-        Formats::BASE
+    /// A request that switches the state to today's rules, if it still has older ones. The leader begins each batch with
+    /// it until it is applied, so a repetition must change nothing. Nobody gets the reply.
+    fn first_request(&self) -> Option<Vec<u8>> {
+        None
     }
 
-    /// Whether the state has overdue work that batches with the newest [rules](StateMachine::rules) would finish. The
-    /// leader then begins to use their formats if all nodes can read them. While it is idle, it proposes about ten empty
+    /// Whether the state has overdue work that further batches would finish. An idle leader then proposes about ten empty
     /// batches per second.
     fn has_backlog(&self) -> bool {
         false
@@ -280,12 +278,6 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
     /// The reason why it wouldn't. The node then keeps its log and its previous checkpoint, and sends no snapshot.
     fn check_pages(&self) -> Result<(), String> {
         Ok(())
-    }
-
-    /// Formats that a release needs to restore this state. When they rise, the node writes a checkpoint. An older release
-    /// refuses that checkpoint, instead of skipping the entries that it can't read.
-    fn snapshot_formats(&self) -> Formats {
-        Formats::BASE
     }
 
     /// The state as pages in ascending key order. Called for a clone, on another thread.

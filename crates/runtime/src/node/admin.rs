@@ -3,7 +3,6 @@
 use paxos::ids::{GroupId, NodeId, Slot};
 use paxos::io::{Input, MembersProgress};
 use paxos::quorum::DesiredMembers;
-use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 use tokio::sync::oneshot;
 
@@ -11,7 +10,6 @@ use crate::hosting::{MembersError, MembersReport, TransferError};
 use crate::node::api::RefusedReason;
 use crate::node::group_replica::GroupReplica;
 use crate::node::{Node, Shutdown};
-use crate::peers::outbound::Link;
 
 /// How long a stopping node waits for a new leader to take over, in µs. That is twice the default time limit of a transfer.
 const STOP_US: u64 = 1_000_000;
@@ -59,9 +57,6 @@ impl<S: StateMachine> Node<S> {
         }
         let mut progress = MembersProgress::Done;
         if let Some(desired) = desired {
-            if let Some(old) = self.member_below(index, &desired) {
-                return Err(MembersError::OldRelease(old));
-            }
             progress = self.step_members(index, desired);
         }
         if let MembersProgress::NotLeader(leader) = progress {
@@ -74,42 +69,15 @@ impl<S: StateMachine> Node<S> {
     }
 
     fn step_members(&mut self, index: usize, desired: DesiredMembers) -> MembersProgress {
-        if let Some(standby) = self.check_standbys(index, &desired) {
+        if let Some(standby) = self.doubted_standby(index, &desired) {
             return MembersProgress::Waiting(vec![(standby, Slot::default())]);
         }
-        let hosted = &self.hosted[index];
-        // An older release would ignore the change. It stops at this batch instead, which also marks each directory (P21).
-        if hosted.replica.membership().is_oversized() && hosted.applied_formats < Formats::SHRINKING {
-            // If no batch may be proposed now, the next one gets these formats.
-            if self.mark(Formats::SHRINKING).is_ok() && self.may_propose(index) {
-                self.propose_batch(index, 0, self.env().now());
-            }
+        // A change names no formats, but it follows today's rules (P21).
+        if self.mark(self.options.previous_formats).is_err() {
             return MembersProgress::Changing;
         }
         self.step(index, Input::ChangeMembers(desired));
         self.hosted[index].members_progress.take().unwrap_or(MembersProgress::NotLeader(None))
-    }
-
-    /// A present or desired member that isn't known to read changes of members. One that is to leave and isn't
-    /// connected doesn't count, so that a node that is gone can be replaced. After the first change, all members are
-    /// known to read them, also those that have never connected to this node.
-    fn member_below(&self, index: usize, desired: &DesiredMembers) -> Option<NodeId> {
-        let membership = self.hosted[index].replica.membership();
-        let wanted = desired.nodes();
-        let leaves = |node| membership.contains(node) && !wanted.contains(node);
-        if membership.is_oversized()
-            && let Some(old) = self.links.staying_peer_below(Formats::SHRINKING, leaves)
-        {
-            return Some(old);
-        }
-        let is_up = |node: NodeId| self.links.get(node).is_some_and(Link::is_connected);
-        let is_old = |node: NodeId| {
-            let is_checked = membership.since > Slot(0) && membership.contains(node);
-            node != self.options.node && !is_checked && self.network.formats_of(node) < Formats::MEMBERS
-        };
-        let leaving =
-            membership.nodes().find(|node| !wanted.contains(*node) && is_old(*node) && is_up(*node));
-        wanted.iter().find(|node| is_old(*node)).or(leaving)
     }
 
     pub(crate) fn save_members(&mut self, group: GroupId) {

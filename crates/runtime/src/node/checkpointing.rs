@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use paxos::ids::{GroupId, MonotonicTime, NodeId, Slot};
 use paxos::rsm::assembled::BatchedStateMachine;
-use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 
 use crate::checkpoint::{CheckpointError, GroupState};
@@ -40,8 +39,6 @@ pub(crate) struct Checkpoints {
     covered_segment: SegmentNo,
     /// The time at which the node had loaded its states.
     pub(crate) loaded_at: MonotonicTime,
-    /// The newest formats of any state that the node has loaded or has begun to save.
-    pub(crate) formats: Formats,
 }
 
 impl Checkpoints {
@@ -55,7 +52,6 @@ impl Checkpoints {
             covered_bytes: 0,
             covered_segment: oldest,
             loaded_at: MonotonicTime(0),
-            formats: Formats::BASE,
         }
     }
 
@@ -74,18 +70,8 @@ fn due_at(bounds: &Bounds, state_bytes: u64, node: NodeId) -> u64 {
 }
 
 impl<S: StateMachine> Node<S> {
-    /// The newest formats that the states need.
-    pub(crate) fn snapshot_formats(&self) -> Formats {
-        self.hosted.iter().map(|hosted| hosted.machine.snapshot_formats()).max().unwrap_or_default()
-    }
-
-    /// Starts a checkpoint if the live log has become too large for the size of the state, or if the state needs newer
-    /// formats than the last checkpoint.
+    /// Starts a checkpoint if the live log has become too large for the size of the state.
     pub(crate) fn trim_log(&mut self) {
-        if self.snapshot_formats() > self.checkpoints.formats && self.capacity.fits_checkpoint() {
-            self.checkpoints.formats = self.snapshot_formats();
-            return self.begin_checkpoint();
-        }
         // A checkpoint writes the whole state, so a larger state waits for more log.
         let live = self.checkpoints.live_bytes();
         let bounds = &self.options.bounds;

@@ -17,7 +17,7 @@ use crate::peers::hashes::{Digest, ReportedState};
 
 /// Number of slots between two hashes that are compared under light load.
 const FINE_SLOTS: u64 = 16;
-/// The same under heavy load, and with releases before 0.6.0.
+/// The same under heavy load.
 const COARSE_SLOTS: u64 = 1024;
 /// Maximum number of own hashes of each kind. They must span the time between two reports.
 const RECORDED_MAX: usize = 8;
@@ -27,9 +27,9 @@ const RECEIVED_MAX: usize = 128;
 const REPORT_US: u64 = 1_000_000;
 /// Time between two reports of an idle, confirmed state, in µs. They only replace lost reports.
 const REPEAT_US: u64 = 10_000_000;
-/// Time without a report after which a peer counts as down, or as an older release, in µs.
+/// Time without a report after which a peer counts as down, in µs.
 const SILENCE_US: u64 = 3 * REPEAT_US;
-/// Maximum time for which a new state waits for its first comparison, in µs. Peers may be down, or run an older release.
+/// Maximum time for which a new state waits for its first comparison, in µs. Peers may be down.
 const FIRST_COMPARISON_US: u64 = 3_000_000;
 /// Time until a dispute is shown and calls are refused, in µs. The report that decides it may be on its way. Calls wait
 /// meanwhile, so it is shorter than the second after which their senders try again.
@@ -56,8 +56,6 @@ pub(crate) struct Digests {
     began: Option<MonotonicTime>,
     /// The last slot at which a majority of the voters had this replica's hash.
     confirmed: Option<Slot>,
-    /// The last confirmed digest that older releases can compare.
-    confirmed_coarse: Option<Digest>,
     /// Whether there are hashes that [`Digests::compare`] hasn't seen.
     has_news: bool,
     /// The time of the last report, and the slot of the last sample then.
@@ -77,8 +75,6 @@ struct OwnDigests {
 struct PeerDigests {
     hashes: BTreeMap<Slot, u128>,
     reported_at: Option<MonotonicTime>,
-    /// When this leader first found the standby ready for a vote.
-    ready_at: Option<MonotonicTime>,
     relation: Relation,
 }
 
@@ -153,7 +149,7 @@ impl Digests {
         }
     }
 
-    pub(crate) fn on_digests(&mut self, from: NodeId, digests: &[Digest]) {
+    fn on_digests(&mut self, from: NodeId, digests: &[Digest]) {
         self.has_news = true;
         let peer = self.peers.entry(from).or_default();
         if matches!(peer.relation, Relation::Stateless | Relation::Stopped) {
@@ -202,7 +198,7 @@ impl Digests {
             let Some((majority_hash, nodes)) = self.majority(me, digest, members) else { continue };
             if majority_hash == hash {
                 outvoted = None;
-                self.confirm(digest);
+                self.confirmed = self.confirmed.max(Some(applied_end));
             } else if Some(applied_end) > self.confirmed {
                 outvoted = Some(Evidence { own: digest, majority_hash, majority: nodes.iter().collect() });
             }
@@ -219,13 +215,6 @@ impl Digests {
             }
         }
         holders.into_iter().find(|(_, nodes)| members.voters().is_quorum(nodes))
-    }
-
-    fn confirm(&mut self, digest: Digest) {
-        self.confirmed = self.confirmed.max(Some(digest.applied_end));
-        if digest.applied_end.0.is_multiple_of(COARSE_SLOTS) {
-            self.confirmed_coarse = Some(digest);
-        }
     }
 
     /// Returns whether a report is due. If so, the caller must send it.
@@ -249,10 +238,6 @@ impl Digests {
         self.own.iter().collect()
     }
 
-    pub(crate) fn confirmed_coarse(&self) -> Option<Digest> {
-        self.confirmed_coarse
-    }
-
     pub(crate) fn is_confirmed(&self) -> bool {
         self.confirmed.is_some()
     }
@@ -272,7 +257,7 @@ impl Digests {
     }
 
     /// Whether a peer sends reports.
-    pub(crate) fn is_reporting(&self, peer: NodeId, now: MonotonicTime) -> bool {
+    fn is_reporting(&self, peer: NodeId, now: MonotonicTime) -> bool {
         self.peers.get(&peer).and_then(|peer| peer.reported_at).is_some_and(|at| now < at.plus(SILENCE_US))
     }
 
@@ -297,11 +282,6 @@ impl Digests {
     /// Whether a peer has another state, or has stopped because of its state.
     pub(crate) fn differs_from(&self, peer: NodeId) -> bool {
         matches!(self.relation(peer), Relation::Stopped | Relation::Different { .. })
-    }
-
-    /// Whether this replica is disputed, and `peer` runs an older release, which can't know that.
-    pub(crate) fn is_dispute_unknown_to(&self, peer: NodeId, now: MonotonicTime) -> bool {
-        self.is_disputed() && !self.is_reporting(peer, now)
     }
 
     pub(crate) fn standing(&self, now: MonotonicTime) -> Standing {
@@ -329,18 +309,7 @@ impl Digests {
         !waits && !self.is_disputed()
     }
 
-    /// Notes that a standby has caught up, so that its report is due.
-    pub(crate) fn on_standby_ready(&mut self, standby: NodeId, now: MonotonicTime) {
-        self.peers.entry(standby).or_default().ready_at.get_or_insert(now);
-    }
-
-    /// Notes that a standby is behind or silent. When it catches up, it gets new time for its report.
-    pub(crate) fn on_standby_behind(&mut self, standby: NodeId) {
-        self.peers.entry(standby).or_default().ready_at = None;
-    }
-
-    /// Whether a standby that has caught up must not get a vote yet. One that stays silent runs an older release, and
-    /// can't be compared.
+    /// Whether a standby that has caught up must not get a vote yet.
     pub(crate) fn doubts(
         &self,
         standby: NodeId,
@@ -359,11 +328,7 @@ impl Digests {
         let reporting = members.voters().iter().filter(|node| *node == me || has_hashes(*node));
         let can_confirm = members.voters().is_quorum(&reporting.collect());
         match self.relation(standby) {
-            Relation::Stateless | Relation::Unknown => {
-                let ready_at = self.peers.get(&standby).and_then(|peer| peer.ready_at).unwrap_or(now);
-                self.is_reporting(standby, now) || now < ready_at.plus(FIRST_COMPARISON_US)
-            }
-            Relation::Stopped | Relation::Different { .. } => true,
+            Relation::Unknown | Relation::Stateless | Relation::Stopped | Relation::Different { .. } => true,
             Relation::Equal { since } => can_confirm && self.confirmed < Some(since),
         }
     }
@@ -466,17 +431,6 @@ mod tests {
     }
 
     #[test]
-    fn older_releases_dont_know_of_a_dispute() {
-        let mut digests = Digests::default();
-        reach(&mut digests, 32, WRONG);
-        assert!(!digests.is_dispute_unknown_to(NodeId(2), NOW));
-        receive(&mut digests, &[2], 32, RIGHT);
-        assert!(digests.compare(ME, None, &members(), NOW).is_none());
-        assert!(digests.is_dispute_unknown_to(NodeId(2), NOW));
-        assert!(digests.is_dispute_unknown_to(NodeId(3), NOW));
-    }
-
-    #[test]
     fn a_replica_is_compared_however_far_it_lags() {
         const LAG: u64 = 1000;
         let mut digests = Digests::default();
@@ -499,44 +453,12 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_that_returns_gets_new_time_for_its_report() {
+    fn a_standby_without_hashes_gets_no_vote() {
         let mut digests = Digests::default();
         let standby = NodeId(4);
-        let later = NOW.plus(SILENCE_US);
-        digests.on_standby_ready(standby, NOW);
-        digests.on_standby_behind(standby);
-        digests.on_standby_ready(standby, later);
-        assert!(digests.doubts(standby, ME, &members(), later));
-    }
-
-    #[test]
-    fn a_standby_whose_hashes_were_lost_gets_no_vote() {
-        let mut digests = Digests::default();
-        let standby = NodeId(4);
+        assert!(digests.doubts(standby, ME, &members(), NOW.plus(SILENCE_US)));
         digests.on_report(standby, ReportedState::Missing, &members(), NOW);
-        digests.on_standby_ready(standby, NOW);
-        assert!(digests.doubts(standby, ME, &members(), NOW.plus(FIRST_COMPARISON_US)));
-    }
-
-    #[test]
-    fn a_standby_of_an_older_release_gets_its_vote_after_a_wait() {
-        let mut digests = Digests::default();
-        let standby = NodeId(4);
-        digests.on_standby_ready(standby, NOW);
-        assert!(digests.doubts(standby, ME, &members(), NOW));
-        assert!(!digests.doubts(standby, ME, &members(), NOW.plus(FIRST_COMPARISON_US)));
-    }
-
-    #[test]
-    fn older_releases_get_only_confirmed_digests() {
-        let mut digests = Digests::default();
-        reach(&mut digests, COARSE_SLOTS, RIGHT);
-        receive(&mut digests, &[2], COARSE_SLOTS, WRONG);
-        digests.compare(ME, None, &members(), NOW);
-        assert_eq!(digests.confirmed_coarse(), None);
-        receive(&mut digests, &[3], COARSE_SLOTS, RIGHT);
-        digests.compare(ME, None, &members(), NOW);
-        assert!(digests.confirmed_coarse().is_some());
+        assert!(digests.doubts(standby, ME, &members(), NOW.plus(SILENCE_US)));
     }
 
     #[test]

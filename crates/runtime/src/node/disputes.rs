@@ -1,4 +1,4 @@
-//! The disputes that no majority has decided. A node keeps them in the file `disputed`, which older releases ignore.
+//! The disputes that no majority has decided. A node keeps them in the file `disputed`.
 //!
 //! Without the file, a restarted replica would serve until it met the other side again, which may be down.
 

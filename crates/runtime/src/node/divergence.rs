@@ -9,7 +9,7 @@
 use paxos::durable::Durable;
 use paxos::ids::{GroupId, MonotonicTime, NodeId};
 use paxos::io::Write;
-use paxos::message::{Envelope, Message, Payload};
+use paxos::message::Payload;
 use paxos::quorum::DesiredMembers;
 use paxos::replica::{Recovered, Replica};
 use paxos::rsm::state_machine::StateMachine;
@@ -202,10 +202,6 @@ impl<S: StateMachine> Node<S> {
         let report = HashReport { instance: *instance, state, wants_reply }.envelope();
         for peer in replica.membership().nodes().filter(|node| self.is_connected(*node)) {
             self.push(peer, Stream::Control, report.clone(), None);
-            // An older release trusts every digest, so it gets only those of a majority.
-            if let Some(digest) = digests.confirmed_coarse().filter(|_| !digests.is_reporting(peer, now)) {
-                self.push(peer, Stream::Control, digest.envelope(*instance), None);
-            }
         }
     }
 
@@ -279,19 +275,6 @@ impl<S: StateMachine> Node<S> {
         hosted.digests.may_supply(other_voters, self.env().now())
     }
 
-    /// Whether a disputed replica ignores a message, because it would give the group a bad leader.
-    pub(super) fn ignores_in_dispute(&self, index: usize, envelope: &Envelope<Payload>) -> bool {
-        let GroupReplica { replica, digests, .. } = &self.hosted[index];
-        let is_harmful = match envelope.message {
-            // An older release chooses its successor without regard to hashes.
-            Message::Transfer { .. } => true,
-            // It also keeps leading while it waits for a snapshot, which this replica would refuse.
-            Message::PreVote { chosen_end, .. } => chosen_end < replica.log().compacted_end(),
-            _ => false,
-        };
-        is_harmful && digests.is_dispute_unknown_to(envelope.from, self.env().now())
-    }
-
     /// Checks or chooses the successor of a leader, which must not have another state. With `None`, the replica chooses.
     pub(super) fn agreeing_successor(
         &self,
@@ -309,26 +292,18 @@ impl<S: StateMachine> Node<S> {
         best.map(Some).ok_or(TransferError::Diverged { group: *group, to: differing })
     }
 
-    /// Notes the standbys that the next step towards `desired` could promote. Returns one whose state isn't confirmed.
-    pub(super) fn check_standbys(&mut self, index: usize, desired: &DesiredMembers) -> Option<NodeId> {
+    /// A standby that the next step towards `desired` could promote, although its state isn't confirmed.
+    pub(super) fn doubted_standby(&self, index: usize, desired: &DesiredMembers) -> Option<NodeId> {
         let now = self.env().now();
-        let GroupReplica { replica, digests, .. } = &mut self.hosted[index];
+        let GroupReplica { replica, digests, .. } = &self.hosted[index];
         let membership = replica.membership();
         if desired.number() != membership.members.desired {
             // The first step of a request changes no voter.
             return None;
         }
         let able = replica.able_members();
-        for standby in membership.members.standbys.without(&able).iter() {
-            digests.on_standby_behind(standby);
-        }
-        for standby in membership.members.standbys.iter().filter(|node| able.contains(*node)) {
-            digests.on_standby_ready(standby, now);
-            if digests.doubts(standby, replica.node(), membership, now) {
-                return Some(standby);
-            }
-        }
-        None
+        let mut ready = membership.members.standbys.iter().filter(|node| able.contains(*node));
+        ready.find(|standby| digests.doubts(*standby, replica.node(), membership, now))
     }
 
     fn is_connected(&self, peer: NodeId) -> bool {

@@ -106,7 +106,7 @@ impl<S: StateMachine> Node<S> {
         let (cancel, cancelled) = oneshot::channel();
         let download = Download::new(self.network.clone(), from, instance, at_least, cancelled);
         let progress = download.progress.clone();
-        // Older releases don't announce the size.
+        // An estimate, until the first chunk announces the size.
         progress.lock().total_bytes = self.hosted[index].machine.state_bytes();
         // A large snapshot goes to disk first, so that the old and the new state needn't be in memory together.
         let spool = self

@@ -46,8 +46,6 @@ pub(crate) struct GroupReplica<S: StateMachine> {
     pub(crate) standing: Standing,
     /// The last known change of the members.
     pub(crate) members_since: Slot,
-    /// The newest formats of the batches that were applied since the node started.
-    pub(crate) applied_formats: Formats,
     /// The answer to the last request to change the members.
     pub(crate) members_progress: Option<MembersProgress>,
     /// The ballot at which the replica led after its last step, if it did.
@@ -58,8 +56,7 @@ pub(crate) struct GroupReplica<S: StateMachine> {
 /// The result of a leader's last check for a backlog. A check may take long, so not every turn has one.
 #[derive(Default)]
 pub(crate) struct Backlog {
-    /// Whether the state had a backlog, and all nodes could read the formats that would clear it.
-    pub(crate) may_be_cleared: bool,
+    pub(crate) exists: bool,
     pub(crate) next_check_at: MonotonicTime,
 }
 
@@ -68,8 +65,8 @@ pub(crate) struct Backlog {
 pub(crate) struct BatchHeader {
     /// The lowest log time of the batch.
     pub(crate) time: LogTime,
-    /// The lowest formats of the batch, which select the rules of the state machine.
-    pub(crate) rules: Formats,
+    /// The formats of the batch, which select the rules of the state machine.
+    pub(crate) formats: Formats,
     pub(crate) room: Option<Room>,
 }
 
@@ -108,7 +105,6 @@ impl<S: StateMachine> GroupReplica<S> {
             digests: Digests::default(),
             standing: Standing::default(),
             members_since: Slot::default(),
-            applied_formats: Formats::BASE,
             members_progress: None,
             was_leading: None,
             leader_changes: LeaderChanges::default(),
@@ -133,7 +129,6 @@ impl<S: StateMachine> GroupReplica<S> {
     pub(crate) fn begin_write(
         &mut self,
         request: &[u8],
-        growth_max: u64,
         caller: Caller<S>,
         now: MonotonicTime,
     ) -> Option<Writer<S>> {
@@ -142,7 +137,7 @@ impl<S: StateMachine> GroupReplica<S> {
             caller.answer(CallResult::Reply(reply), time);
             return None;
         }
-        self.writes.begin(request, growth_max, caller, now, time)
+        self.writes.begin(request, caller, now, time)
     }
 
     /// The reply to this request, if the state machine can predict it and the lease still holds afterwards.
@@ -164,7 +159,7 @@ impl<S: StateMachine> GroupReplica<S> {
         &mut self,
         bytes_max: usize,
         bounds: &Bounds,
-        BatchHeader { time, rules, room }: BatchHeader,
+        BatchHeader { time, formats, room }: BatchHeader,
         now: MonotonicTime,
     ) -> Option<(Payload, usize)> {
         let ballot = self.replica.leading()?;
@@ -173,7 +168,7 @@ impl<S: StateMachine> GroupReplica<S> {
         debug_assert!(self.may_read_clock(), "P12: the first tick of a ballot follows all earlier ones");
         let needs_clock = self.needs_clock();
         let QueuedBatch { mut batch, sent_at } = self.writes.take_batch(place, bytes_max, bounds, now);
-        batch.need(rules);
+        batch.need(formats);
         // Replicas read no clock when they apply a batch. Keys expire by the leader's ticks in the log (P5, P12).
         if needs_clock {
             batch.tick(self.clock.tick(place, self.replica.applied_end(), now));
@@ -182,6 +177,9 @@ impl<S: StateMachine> GroupReplica<S> {
             batch.limit(room);
         }
         let requests = batch.requests();
+        if let Some(request) = self.machine.first_request() {
+            batch.push_first(&request);
+        }
         let stamp = self.clock.stamp(sent_at, time, now);
         let batch = Payload(batch.finish(stamp).into());
         // Another leader may still fill this slot. `apply` finds that out by comparing the chosen entry with this
@@ -244,7 +242,6 @@ impl<S: StateMachine> GroupReplica<S> {
                     if self.machine.trouble().is_some() {
                         break;
                     }
-                    self.applied_formats = self.applied_formats.max(Formats::needed_by(&payload.0));
                     // Every replica computes the replies, but only the one that proposed the batch has callers for
                     // them.
                     self.writes.send_replies(*slot, &mut replies, &self.machine, now);
@@ -435,7 +432,7 @@ mod tests {
 
     fn queue<S: StateMachine>(hosted: &mut GroupReplica<S>, lost: &Arc<Lost>, number: u64, formats: Formats) {
         let caller = Caller { sink: lost.clone(), number };
-        let caller = hosted.begin_write(&number.to_le_bytes(), 0, caller, MonotonicTime(0)).unwrap();
+        let caller = hosted.begin_write(&number.to_le_bytes(), caller, MonotonicTime(0)).unwrap();
         let flags = WriteFlags { formats, ..WriteFlags::default() };
         let queued = Queued { id: id(number), request: vec![0; 8].into(), sent_at: 0, flags, caller };
         assert!(hosted.writes.queue.push(queued, &Bounds::default()).is_ok());
@@ -578,7 +575,7 @@ mod tests {
         let now = MonotonicTime(0);
         let (batch, _) =
             hosted.next_batch(usize::MAX, &Bounds::default(), BatchHeader::default(), now).unwrap();
-        assert_eq!(batch.0[0], 1, "every release can read the batch");
+        assert_eq!(batch.0[0], 1, "the batch has no tick");
         let Output { sends, after_sync, .. } = hosted.replica.step(now, Input::Propose(batch));
         queue(&mut hosted, &lost, 2, Formats::BASE);
         assert!(hosted.may_read_clock());

@@ -92,32 +92,20 @@ impl Links {
         }
     }
 
-    /// A node that isn't known to read these formats, or that holds older ones. This includes nodes that aren't voters of the group,
-    /// because one group's decisions may be passed to others. A node that is being replaced counts only while
-    /// it is connected: nobody could upgrade one that is gone. A node that only the configuration names doesn't count.
-    pub(super) fn peer_below(&self, formats: Formats, replaces: Option<NodeId>) -> Option<NodeId> {
-        self.staying_peer_below(formats, |peer| replaces == Some(peer))
-    }
-
-    /// Like [`Links::peer_below`], if several nodes are about to leave.
-    pub(super) fn staying_peer_below(
-        &self,
-        formats: Formats,
-        leaves: impl Fn(NodeId) -> bool,
-    ) -> Option<NodeId> {
-        if formats == Formats::BASE {
+    /// The node that keeps the cluster from using these formats, if there is one: it has a hold, or isn't known to read them.
+    ///
+    /// Nodes that aren't voters of a group count too, because one group's decisions may be passed to others. A node that is
+    /// being replaced counts only while it is connected: nobody could upgrade one that is gone. A node that only the
+    /// configuration names doesn't count.
+    pub(super) fn blocker_of(&self, formats: Formats) -> Option<NodeId> {
+        // The handshake refuses a peer that can't read the previous release's formats, or those in use.
+        if formats <= self.network.myself.previous_formats || formats <= self.network.upgrade().in_use {
             return None;
         }
-        let upgrade = self.network.upgrade();
-        if formats > upgrade.allowed() {
+        if formats > self.network.allowed_formats() {
             return Some(self.network.myself.node);
         }
-        // Peers that can't read the formats in use are refused.
-        if formats <= upgrade.in_use && !upgrade.is_unmarked() {
-            return None;
-        }
-        let is_replaced = |peer| leaves(peer) || self.network.replaced.lock().contains(&peer);
-        let counts = |link: &&Link| link.is_connected() || !is_replaced(link.peer);
+        let counts = |link: &&Link| link.is_connected() || !self.network.replaced.lock().contains(&link.peer);
         let mut peers = self.all.iter().filter(counts).map(|link| link.peer);
         let is_member = |peer| self.network.incarnation_of(peer).is_some();
         peers.find(|peer| self.network.formats_of(*peer) < formats && is_member(*peer))

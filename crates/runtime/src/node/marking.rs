@@ -2,6 +2,8 @@
 //!
 //! The directory is marked before it gets an entry or a snapshot of new formats. If that fails, the node does without them.
 //! To the protocol, a message is lost. The files are written on the node's thread, because that happens once per upgrade.
+//!
+//! A start marks nothing. So a node that was upgraded too early, and that refuses all its peers, can still go back.
 
 use paxos::io::Input;
 use paxos::message::{CaughtUpEntry, Entry, Known, Message, Payload};
@@ -30,14 +32,15 @@ impl<S: StateMachine> Node<S> {
         self.save_upgrade()
     }
 
-    /// Marks the directory for these formats, unless it is marked already.
+    /// Marks the directory for these formats, unless it is marked already. No mark is below the formats that every peer reads.
     pub(crate) fn mark(&mut self, formats: Formats) -> Result<(), IdentityError> {
         if formats > self.identity.formats() {
+            let formats = formats.max(self.options.previous_formats);
             self.identity.mark(formats)?;
             self.network.learn_upgrade(&Upgrade { in_use: formats, ..self.network.upgrade() });
             tracing::info!(
                 formats = formats.0,
-                "new formats are in use; older releases can't open this directory any more"
+                "marked the data directory: only releases that read these formats open it"
             );
         }
         Ok(())

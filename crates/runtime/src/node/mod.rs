@@ -309,13 +309,7 @@ impl<S: StateMachine> Node<S> {
                         self.drop_for_lack_of_room(index, envelope.from);
                         continue;
                     }
-                    if !self.ignores_in_dispute(index, &envelope) {
-                        self.step(index, Input::Receive(envelope));
-                    }
-                }
-                Arrival::Digest { from, instance, digest } => {
-                    let Some(index) = self.index_of_running(instance) else { continue };
-                    self.hosted[index].digests.on_digests(from, &[digest]);
+                    self.step(index, Input::Receive(envelope));
                 }
                 Arrival::Hashes { from, report } => self.on_hash_report(from, report),
                 Arrival::Supply { from, group } => {
@@ -598,7 +592,7 @@ impl<S: StateMachine> Node<S> {
     fn check_room(&mut self) {
         // No checkpoint trims the log meanwhile, and a restart would have to read it all into memory.
         let reserved = if self.postpones_checkpoints() { self.checkpoints.live_bytes() } else { 0 };
-        self.capacity.measure_states(&self.hosted, &self.links, reserved);
+        self.capacity.measure_states(&self.hosted, reserved);
         if self.genesis.is_some() && self.capacity.check_volume(&mut self.log) == Remedy::Checkpoint {
             self.begin_checkpoint();
         }

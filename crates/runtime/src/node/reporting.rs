@@ -9,7 +9,6 @@ use wire::v1::CatchUpPhase;
 
 use crate::node::Node;
 use crate::node::api::{FIRST_START, Health, LogView, NodeStatus, ReplicaStatus, SlotView};
-use crate::node::capacity::reclaimable_bytes;
 use crate::node::group_replica::GroupReplica;
 
 /// Maximum number of slots in a [`LogView`]. The node's thread builds the view, and serves nobody meanwhile.
@@ -64,7 +63,7 @@ impl<S: StateMachine> Node<S> {
             checkpoint_end: hosted.positions.checkpoint_end,
             log_bytes: hosted.replica.log().bytes(),
             state_bytes: hosted.machine.state_bytes(),
-            reclaimable_bytes: reclaimable_bytes(&hosted.machine, &self.links),
+            reclaimable_bytes: hosted.machine.reclaimable_bytes(),
             room_bytes: self.capacity.room_bytes(hosted.replica.voters()),
             log_time: hosted.machine.log_time().0,
             idle_ms: hosted.clock.idle_ms(now),

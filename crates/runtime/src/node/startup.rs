@@ -260,10 +260,10 @@ fn myself(options: &NodeOptions, identity: &Identity) -> LocalNode {
     let own = options.nodes.iter().find(|node| node.id == options.node);
     LocalNode {
         joins: !options.founders().contains(&options.node),
+        previous_formats: options.previous_formats,
         node: options.node,
         incarnation: identity.incarnation(),
-        // 0 stands for releases without start numbers.
-        start: Start { boot: identity.boot(), number: options.env.random_u64().max(1) },
+        start: Start { boot: identity.boot(), number: options.env.random_u64() },
         address: own.map_or(String::new(), |own| own.peer.clone()),
     }
 }
@@ -355,7 +355,6 @@ impl<S: StateMachine> Node<S> {
         }
         // Combine the checkpoint with the replayed log.
         self.recover_replicas(&genesis, replayed, restarted)?;
-        self.checkpoints.formats = self.snapshot_formats();
         if founder.is_some() {
             self.check_addresses(&genesis, restarted)?;
         }
@@ -421,11 +420,12 @@ impl<S: StateMachine> Node<S> {
         let me = (self.options.node, self.identity.incarnation());
         let options = self.options.clone();
         let inbox = self.inbox.clone();
+        let network = self.network.clone();
         let mut stopping = self.network.stopping.subscribe();
         self.env().spawn(async move {
             let found = tokio::select! {
                 biased;
-                found = seek(&options, me) => found,
+                found = seek(&options, &network, me) => found,
                 _ = stopping.wait_for(|stop| *stop) => return,
             };
             inbox.run(|node| match found {
@@ -445,7 +445,9 @@ impl<S: StateMachine> Node<S> {
         let Committed::Durable(_) = self.log.commit_and_wait(Vec::new) else {
             return self.stop_voting("Genesis couldn't be written".to_string());
         };
-        if let Err(reason) = self.identity.set_cluster(genesis.cluster) {
+        // With the mark in place, the first batch doesn't make all links begin again.
+        let saved = self.identity.set_cluster(genesis.cluster);
+        if let Err(reason) = saved.and_then(|()| self.mark(self.options.previous_formats)) {
             return self.stop_voting(format!("the identity couldn't be written: {reason}"));
         }
         tracing::info!(cluster = %format_args!("{:032x}", genesis.cluster), "joined the cluster");
@@ -455,7 +457,11 @@ impl<S: StateMachine> Node<S> {
     }
 }
 
-async fn seek(options: &NodeOptions, me: (NodeId, Incarnation)) -> Result<Genesis, String> {
+async fn seek(
+    options: &NodeOptions,
+    network: &Network,
+    me: (NodeId, Incarnation),
+) -> Result<Genesis, String> {
     let founders = options.founders();
     let proposes = founders.iter().min() == Some(&me.0);
     let mut has_warned = false;
@@ -467,9 +473,9 @@ async fn seek(options: &NodeOptions, me: (NodeId, Incarnation)) -> Result<Genesi
                 continue;
             };
             let joins = hello.metadata().contains_key(JOINS_KEY);
-            let hello = hello.into_inner();
-            if hello.node != node.id.0 {
-                // The address may now belong to a node of another cluster.
+            let (metadata, hello, _) = hello.into_parts();
+            // The address may now belong to a node of another cluster.
+            if hello.node != node.id.0 || network.check_age(&hello, &metadata).is_err() {
                 continue;
             }
             if !hello.genesis.is_empty() {

@@ -1,4 +1,4 @@
-//! The replicas that a majority has outvoted. A node keeps them in the file `diverged`, which older releases ignore.
+//! The replicas that a majority has outvoted. A node keeps them in the file `diverged`.
 //!
 //! A verdict names the membership with which its replica joined the group. So it never applies to a later replica, even
 //! if the node crashes before it has updated the file.

@@ -1,10 +1,8 @@
 //! The messages with which replicas exchange the hashes of their states.
 //!
-//! `synod.v1` is frozen, so a [`HashReport`] travels as the `message` of an envelope that also has a digest, and that
-//! names no group. Releases before 0.6.0 don't decode such a message, and drop the envelope.
+//! A [`HashReport`] travels as the `message` of an envelope that names no group, and that has an empty digest.
 
 use bincode::{Decode, Encode};
-use bytes::Bytes;
 use paxos::codec;
 use paxos::ids::Slot;
 use wire::v1;
@@ -38,18 +36,15 @@ pub(crate) enum ReportedState {
     Stopped,
 }
 
-impl Digest {
-    /// The envelope that releases before 0.6.0 understand. Such a node stops in all groups if its own hash differs.
-    pub(crate) fn envelope(self, (group, generation): GroupInstance) -> v1::PeerEnvelope {
-        let hash = self.hash.to_be_bytes().to_vec().into();
-        let digest = Some(v1::StateDigest { applied_end: self.applied_end.0, hash });
-        v1::PeerEnvelope { group: group.0, generation: generation.0, message: Bytes::new(), digest }
-    }
-}
-
 impl HashReport {
     pub(crate) fn envelope(&self) -> v1::PeerEnvelope {
-        let carrier = Digest { applied_end: Slot(0), hash: 0 }.envelope(NODE);
-        v1::PeerEnvelope { message: codec::encode(self).into(), ..carrier }
+        let (group, generation) = NODE;
+        let digest = Some(v1::StateDigest { applied_end: 0, hash: vec![0; 16].into() });
+        v1::PeerEnvelope {
+            group: group.0,
+            generation: generation.0,
+            message: codec::encode(self).into(),
+            digest,
+        }
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use paxos::codec;
-use paxos::ids::{Generation, GroupId, NodeId, Slot};
+use paxos::ids::{Generation, GroupId, NodeId};
 use paxos::message::{Envelope, Message, Payload};
 use rand::RngExt;
 use tokio_stream::Stream;
@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 use wire::v1;
 use wire::v1::peer_server::Peer;
 
-use crate::peers::hashes::{Digest, HashReport};
+use crate::peers::hashes::HashReport;
 use crate::peers::memory::{DurableVotes, Start};
 use crate::peers::snapshot::SnapshotSource;
 use crate::peers::{Network, Refused, decode_promise};
@@ -49,12 +49,6 @@ pub(crate) enum Arrival {
     Envelope {
         instance: GroupInstance,
         envelope: Envelope<Payload>,
-    },
-    /// A digest from a release before 0.6.0, or one that is meant for such a release.
-    Digest {
-        from: NodeId,
-        instance: GroupInstance,
-        digest: Digest,
     },
     Hashes {
         from: NodeId,
@@ -286,10 +280,8 @@ pub(crate) fn take(network: &Arc<Network>, peer: NodeId, frame: v1::PeerFrame) -
             arrivals.extend(report.map(|report| Arrival::Hashes { from: peer, report }));
             continue;
         }
-        if let Some(digest) = envelope.digest {
-            let hash = <[u8; 16]>::try_from(digest.hash.as_ref()).map_err(|_| "digest of wrong length")?;
-            let digest = Digest { applied_end: Slot(digest.applied_end), hash: u128::from_be_bytes(hash) };
-            arrivals.push(Arrival::Digest { from: peer, instance, digest });
+        if envelope.digest.is_some() {
+            // The previous release adds a bare digest to its report until it has received one.
             continue;
         }
         // A message that shares memory with its frame keeps the whole frame alive.

@@ -27,7 +27,7 @@ const SEAL: FileFormat = FileFormat { name: "peers", magic: *b"synod-pe", versio
 pub(crate) struct Start {
     /// Number of starts of the directory so far, including this one.
     pub(crate) boot: u64,
-    /// A random number; 0 for a release that doesn't send one.
+    /// A random number.
     pub(crate) number: u64,
 }
 

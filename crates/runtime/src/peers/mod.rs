@@ -15,7 +15,7 @@ pub(crate) mod snapshot;
 pub(crate) mod spool;
 pub(crate) mod transit;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -38,7 +38,7 @@ use crate::peers::inbound::{Arrival, Arrivals};
 use crate::peers::memory::{DurableVotes, Memory, Start};
 use crate::peers::outbound::{AddressSource, PeerAddresses};
 use crate::record::GroupInstance;
-use crate::upgrade::Upgrade;
+use crate::upgrade::{PREVIOUS_RELEASE, Upgrade};
 
 /// Data shared by all connections of a node.
 pub(crate) struct Network {
@@ -66,6 +66,8 @@ pub(crate) struct Network {
     upgrade: Mutex<Upgrade>,
     /// Makes the streams to peers begin again.
     pub(crate) upgrade_changed: Notify,
+    /// The peers that were last refused because their release is too old.
+    too_old: Mutex<BTreeSet<NodeId>>,
     /// The free space of this node and its peers.
     pub(crate) rooms: Arc<Rooms>,
     /// Set when a peer proves that this node's data directory is an older copy.
@@ -86,6 +88,8 @@ pub(crate) struct LocalNode {
     pub(crate) address: String,
     /// Whether it joins an existing cluster, according to its configuration.
     pub(crate) joins: bool,
+    /// The formats that every peer must read.
+    pub(crate) previous_formats: Formats,
 }
 
 /// Metadata key with which a joining node answers `Identify`. A new Genesis leaves such a node out.
@@ -150,6 +154,7 @@ impl Network {
             held: Mutex::default(),
             upgrade: Mutex::new(upgrade),
             upgrade_changed: Notify::new(),
+            too_old: Mutex::default(),
             rooms: Arc::default(),
             forgot: Mutex::default(),
             greetings: ordered_watch::Sender::default(),
@@ -179,7 +184,8 @@ impl Network {
             heard_start: remembered.map(|h| h.start.number),
             lease_us: Some(granted_us(&self.limits)),
             drift_ppm: self.limits.drift_ppm,
-            formats: self.upgrade().allowed().0.into(),
+            formats: self.allowed_formats().0.into(),
+            // Only the previous release reads these.
             others: memory.formats().iter().map(other).collect(),
             receipt: Some(0),
         }
@@ -187,6 +193,11 @@ impl Network {
 
     pub(crate) fn upgrade(&self) -> Upgrade {
         *self.upgrade.lock()
+    }
+
+    /// The newest formats that this node lets its cluster use.
+    pub(crate) fn allowed_formats(&self) -> Formats {
+        self.upgrade().allowed(self.myself.previous_formats)
     }
 
     /// Adds to the state of the upgrade, and wakes the node if it has to save anything.
@@ -198,23 +209,37 @@ impl Network {
         }
     }
 
-    /// Learns the state of the upgrade from a peer of this cluster. Fails if the peer can't read the formats in use. It
-    /// would skip their entries, and so ruin its data directory.
-    pub(crate) fn check_release(&self, hello: &v1::PeerHello, metadata: &MetadataMap) -> Result<(), String> {
-        let upgrade = Upgrade::read_from(metadata);
-        if let Some(upgrade) = &upgrade {
-            self.learn_upgrade(upgrade);
-        }
-        let readable = upgrade.map_or(hello.formats, |upgrade| upgrade.readable.0.into());
-        let own = self.upgrade();
-        if own.is_unmarked() || readable >= own.in_use.0.into() {
+    /// Fails if a node runs a release before the previous one. Logs the first such refusal.
+    pub(crate) fn check_age(&self, hello: &v1::PeerHello, metadata: &MetadataMap) -> Result<(), String> {
+        let peer = NodeId(hello.node);
+        if readable_formats(hello, metadata) >= self.myself.previous_formats {
+            self.too_old.lock().remove(&peer);
             return Ok(());
         }
-        Err(format!(
-            "{} runs a release that can't read the cluster's {}: upgrade it",
-            NodeId(hello.node),
-            own.in_use
-        ))
+        let reason = format!(
+            "{peer} runs a release before {PREVIOUS_RELEASE}, which can't work with that of {me}: run {PREVIOUS_RELEASE} \
+             on all nodes first, or stop all nodes and upgrade them together",
+            me = self.myself.node
+        );
+        if self.too_old.lock().insert(peer) {
+            tracing::error!(%peer, %reason, "refused a peer");
+        }
+        Err(reason)
+    }
+
+    /// Learns the state of the upgrade from a peer of this cluster. Fails if its release is too old, or can't read the
+    /// formats in use. It would skip their entries, and so ruin its data directory.
+    pub(crate) fn check_release(&self, hello: &v1::PeerHello, metadata: &MetadataMap) -> Result<(), String> {
+        self.check_age(hello, metadata)?;
+        if let Some(upgrade) = Upgrade::read_from(metadata) {
+            self.learn_upgrade(&upgrade);
+        }
+        let in_use = self.upgrade().in_use;
+        if readable_formats(hello, metadata) < in_use {
+            let peer = NodeId(hello.node);
+            return Err(format!("{peer} runs a release that can't read the cluster's {in_use}: upgrade it"));
+        }
+        Ok(())
     }
 
     /// The log entry formats that a peer can read. Only the oldest ones if it hasn't sent its formats.
@@ -227,22 +252,6 @@ impl Network {
         let formats = Formats(u8::try_from(formats).unwrap_or(u8::MAX));
         if self.memory.lock().set_formats(node, formats) {
             tracing::info!(%node, formats = formats.0, "the peer reported the log formats that it can read");
-        }
-    }
-
-    /// Whether a node or one of its peers has said which formats it can read.
-    pub(crate) fn knows_formats(&self, node: NodeId) -> bool {
-        self.memory.lock().formats().contains_key(&node)
-    }
-
-    /// Adopts a peer's report of the formats of nodes that have never connected here. Otherwise a new node would refuse
-    /// new kinds of entries for as long as one of them is down.
-    pub(crate) fn adopt_formats_of_others(&self, hello: &v1::PeerHello) {
-        for other in &hello.others {
-            let node = NodeId(other.node);
-            if node != self.myself.node && self.incarnation_of(node).is_some() && !self.knows_formats(node) {
-                self.record_formats(node, other.formats);
-            }
         }
     }
 
@@ -302,7 +311,7 @@ impl Network {
         if hello.cluster.as_ref() != cluster.to_be_bytes() {
             return Err(format!("{node} belongs to another cluster"));
         }
-        if hello.to != 0 && hello.to != me.0 {
+        if hello.to != me.0 {
             return Err(format!("this is {me}, not {}", NodeId(hello.to)));
         }
         if node == me {
@@ -351,9 +360,7 @@ impl Network {
             let ours_ms = lease_us / 1000;
             tracing::warn!(%peer, theirs_ms, ours_ms, "timing.lease differs between nodes: the shorter one applies");
         }
-        if hello.to == self.myself.node.0 {
-            self.check_own_start(hello);
-        }
+        self.check_own_start(hello);
     }
 
     /// Checks what the peer remembers about this node. `hello` must be addressed to this node. If the peer
@@ -399,6 +406,12 @@ impl Network {
     }
 }
 
+/// The newest formats that the sender of a hello can read. The hello itself names only those that its hold allows.
+fn readable_formats(hello: &v1::PeerHello, metadata: &MetadataMap) -> Formats {
+    let allowed = Formats(u8::try_from(hello.formats).unwrap_or(u8::MAX));
+    Upgrade::read_from(metadata).map_or(allowed, |upgrade| upgrade.readable)
+}
+
 /// Decodes the votes of one replica.
 pub(crate) fn decode_promise(heard: &v1::HeardPromise) -> (GroupInstance, DurableVotes) {
     let instance = (GroupId(heard.group), Generation(heard.generation));
@@ -425,13 +438,10 @@ pub(crate) fn granted_us(limits: &Limits) -> u64 {
 }
 
 /// How long the peer's acknowledgement counts for a lease of this node, in µs. The shorter lease of the two
-/// nodes counts. Releases that don't send their lease are assumed to use the defaults.
+/// nodes counts.
 fn held_us(own: &Limits, hello: &v1::PeerHello) -> u64 {
-    let (lease_us, drift_ppm) = match hello.lease_us {
-        Some(lease_us) => (lease_us, hello.drift_ppm.min(1_000_000)),
-        None => (Limits::default().lease_us, Limits::default().drift_ppm),
-    };
-    let lease_us = granted_us(own).min(lease_us);
+    let lease_us = granted_us(own).min(hello.lease_us.unwrap_or(0));
+    let drift_ppm = hello.drift_ppm.min(1_000_000);
     Limits { lease_us, drift_ppm: own.drift_ppm.max(drift_ppm), ..Limits::default() }.lease_held_us()
 }
 
@@ -521,7 +531,7 @@ impl Rooms {
         v1::PeerRoom { memory: (memory != UNLIMITED).then_some(memory), disk_full, headroom: self.headroom() }
     }
 
-    /// Records the free space of a peer. `None` comes from releases that don't report it.
+    /// Records the free space of a peer. With `None`, it is unknown.
     pub(crate) fn record(&self, peer: NodeId, room: Option<v1::PeerRoom>) {
         let mut peers = self.peers.lock();
         match room {
@@ -557,6 +567,7 @@ impl Rooms {
 mod tests {
     use super::*;
     use crate::hostile::network;
+    use crate::upgrade::Hold;
 
     /// A hello from node 2 to node 1.
     fn hello(boot: u64, start: u64) -> v1::PeerHello {
@@ -579,11 +590,6 @@ mod tests {
             network.admit(&for_node_3, &MetadataMap::new()).unwrap_err().to_string(),
             "this is n1, not n3"
         );
-        // Older releases don't name the receiver. Their messages are accepted, but what they remember about
-        // this node is ignored.
-        let older = v1::PeerHello { to: 0, start: 0, heard_boot: 99, ..hello(5, 0) };
-        assert_eq!(network.admit(&older, &MetadataMap::new()).unwrap(), NodeId(2));
-        network.greeted(&older);
         assert_eq!(proof(&network), None);
     }
 
@@ -622,16 +628,26 @@ mod tests {
     }
 
     #[test]
-    fn a_nodes_own_formats_override_reports_of_others() {
+    fn a_peer_before_the_previous_release_is_refused_with_advice_and_changes_nothing() {
         let network = network();
-        let others = [2, 99].map(|node| v1::PeerFormats { node, formats: 4 }).to_vec();
-        let hello = v1::PeerHello { others, ..v1::PeerHello::default() };
-        network.adopt_formats_of_others(&hello);
-        assert_eq!(network.formats_of(NodeId(2)), Formats(4));
-        assert!(!network.knows_formats(NodeId(99)), "it isn't a node of this cluster");
-        network.record_formats(NodeId(2), 0);
-        network.adopt_formats_of_others(&hello);
-        assert_eq!(network.formats_of(NodeId(2)), Formats::BASE);
+        let before = network.upgrade();
+        let held = |readable| {
+            let mut metadata = MetadataMap::new();
+            let hold = Hold { number: 1, is_held: true };
+            Upgrade { readable, in_use: Formats::BUNDLES, hold }.write_to(&mut metadata);
+            metadata
+        };
+        // A hold lowers the formats in the hello. Releases with formats 10 and less send no metadata.
+        let hello = v1::PeerHello { formats: Formats::BUNDLES.0.into(), ..hello(5, 55) };
+        for metadata in [MetadataMap::new(), held(Formats::ROOM)] {
+            assert_eq!(
+                network.admit(&hello, &metadata).unwrap_err().to_string(),
+                "n2 runs a release before 0.6.0, which can't work with that of n1: run 0.6.0 on all nodes first, or stop \
+                 all nodes and upgrade them together"
+            );
+        }
+        assert_eq!(network.upgrade(), before);
+        assert_eq!(network.admit(&hello, &held(Formats::PREVIOUS)).unwrap(), NodeId(2));
     }
 
     #[test]
@@ -642,7 +658,6 @@ mod tests {
         let of = |lease_us| Limits { lease_us, ..Limits::default() }.lease_held_us();
         assert_eq!(held(Some(300_000)), of(300_000));
         assert_eq!(held(Some(9_000_000)), of(5_000_000));
-        assert_eq!(held(None), of(300_000), "an older release is taken for one with the default");
         assert_eq!(held(Some(0)), 0, "no lease is granted there");
         assert_eq!(held_us(&Limits { leases: false, ..own.clone() }, &v1::PeerHello::default()), 0);
     }
@@ -668,6 +683,6 @@ mod tests {
         rooms.forget(NodeId(3));
         assert_eq!(rooms.least(|_| true), 100, "node 3 is gone");
         rooms.record(NodeId(2), None);
-        assert_eq!((rooms.least(|_| true), rooms.full_disks(|_| true)), (UNLIMITED, 0), "an older release");
+        assert_eq!((rooms.least(|_| true), rooms.full_disks(|_| true)), (UNLIMITED, 0));
     }
 }

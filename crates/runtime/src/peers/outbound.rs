@@ -18,7 +18,7 @@ use paxos::ids::{GroupId, NodeId};
 use tokio::time::{Instant, timeout};
 use tokio_stream::Stream;
 use tonic::transport::Endpoint;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response};
 use wire::channel::Channel;
 use wire::v1;
 use wire::v1::peer_client::PeerClient;
@@ -45,7 +45,6 @@ impl Link {
         for (outbox, warns) in [(&self.control, true), (&self.bulk, false)] {
             network.env.spawn(keep_sending(network.clone(), self.peer, outbox.clone(), warns));
         }
-        network.env.spawn(learn_formats(network.clone(), self.peer, self.control.clone()));
     }
 
     /// Whether the peer receives messages now, as far as this node knows.
@@ -221,8 +220,6 @@ pub(crate) const IDENTIFY_FIRST: Duration = Duration::from_secs(1);
 pub(crate) const IDENTIFY_LAST: Duration = Duration::from_secs(8);
 const RETRY_FIRST: Duration = Duration::from_millis(10);
 const RETRY_LAST: Duration = Duration::from_millis(200);
-/// Pause between two questions about the formats of a peer that has never connected.
-const ASK_OTHERS: Duration = Duration::from_millis(500);
 /// A warning is logged when a peer has been unreachable for this time.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 
@@ -283,7 +280,6 @@ pub(crate) async fn identify(
 pub(crate) struct Found {
     pub(crate) client: PeerClient<Channel>,
     boot: u64,
-    sends_receipts: bool,
 }
 
 /// Connects to `peer` at the first address where it answers. Otherwise returns the errors of all addresses.
@@ -317,27 +313,7 @@ fn confirm(
     network.check_release(hello, response.metadata())?;
     // The formats must be known before messages are sent.
     network.record_formats(peer, hello.formats);
-    network.adopt_formats_of_others(hello);
-    Ok(Found { client, boot: hello.boot, sends_receipts: hello.receipt.is_some() })
-}
-
-/// Asks the other nodes in turn which formats `peer` can read, as long as neither it nor one of them has said so.
-async fn learn_formats(network: Arc<Network>, peer: NodeId, outbox: Arc<Outbox>) {
-    let mut others = Vec::new();
-    loop {
-        tokio::time::sleep(ASK_OTHERS).await;
-        if outbox.is_closed() || network.knows_formats(peer) {
-            return;
-        }
-        if others.is_empty() {
-            others = network.addresses.nodes();
-            others.retain(|other| network.knows_formats(*other));
-        }
-        if let Some(other) = others.pop() {
-            // The answer names all formats that this node knows.
-            let _maybe_down = find(&network, other, IDENTIFY_FIRST).await;
-        }
-    }
+    Ok(Found { client, boot: hello.boot })
 }
 
 /// Keeps one stream to `peer` open until the outbox is closed.
@@ -379,9 +355,9 @@ async fn keep_sending(network: Arc<Network>, peer: NodeId, outbox: Arc<Outbox>, 
 }
 
 async fn send(network: &Network, peer: NodeId, found: Found, outbox: &Arc<Outbox>) -> Result<(), String> {
-    let Found { mut client, boot, sends_receipts } = found;
+    let Found { mut client, boot } = found;
     let stream = outbox.set_connected(true);
-    outbox.state.lock().in_transit = InTransit::new(sends_receipts);
+    outbox.state.lock().in_transit = InTransit::default();
     let holds = network.held.lock().iter().map(encode_promise).collect();
     let mut upgrade_changed = std::pin::pin!(network.upgrade_changed.notified());
     let first = v1::PeerFrame { hello: Some(network.hello(Some(peer))), holds, ..v1::PeerFrame::default() };
@@ -389,7 +365,7 @@ async fn send(network: &Network, peer: NodeId, found: Found, outbox: &Arc<Outbox
     let mut request = Request::new(frames);
     network.upgrade().write_to(request.metadata_mut());
     let answers = client.connect(request).await;
-    let mut answers = answers.map_err(|status| refused(network, peer, &status))?.into_inner();
+    let mut answers = answers.map_err(|status| status.message().to_string())?.into_inner();
     loop {
         let answer = tokio::select! {
             biased;
@@ -416,18 +392,6 @@ async fn starts_again(network: &Network, peer: NodeId, boot: u64) {
         // The sender exists as long as `network`.
         let _always = greetings.changed().await;
     }
-}
-
-/// The reason why a peer rejected this node's stream. Peers with an older release, whose hello doesn't name a
-/// receiver, report only here that they know a later start of this node.
-fn refused(network: &Network, peer: NodeId, status: &Status) -> String {
-    let me = network.myself.node;
-    let boot = network.myself.start.boot;
-    let says = format!("{me} says boot {boot}, but boot ");
-    if status.code() == Code::FailedPrecondition && status.message().starts_with(&says) {
-        network.report_copy(&format!("{peer} heard of a later start of this node: {}", status.message()));
-    }
-    status.message().to_string()
 }
 
 /// Maximum length of an address from a peer, in bytes. A host name has at most 253.
@@ -509,8 +473,8 @@ mod tests {
     use tokio::net::TcpListener;
     use tokio::sync::mpsc;
     use tokio_stream::wrappers::TcpListenerStream;
-    use tonic::Streaming;
     use tonic::transport::Server;
+    use tonic::{Status, Streaming};
     use wire::v1::peer_server::{Peer, PeerServer};
 
     use super::*;
@@ -518,7 +482,7 @@ mod tests {
     const NODE: NodeId = NodeId(2);
 
     #[tokio::test(start_paused = true)]
-    async fn without_receipts_a_large_message_is_repeated_when_it_should_have_arrived() {
+    async fn a_large_message_is_repeated_only_when_the_peer_has_had_time_to_answer() {
         let outbox = Outbox::default();
         let push = |slot| {
             let id =
@@ -532,6 +496,7 @@ mod tests {
         tokio::time::advance(Duration::from_secs(60)).await;
         assert_eq!([push(1), push(2)], [1, 2]);
         assert!(outbox.poll_frame(stream, &mut Context::from_waker(Waker::noop())).is_ready());
+        outbox.state.lock().in_transit.on_receipt(2);
         tokio::time::advance(Duration::from_millis(999)).await;
         assert_eq!(push(1), 0);
         tokio::time::advance(Duration::from_millis(1)).await;

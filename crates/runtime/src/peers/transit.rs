@@ -57,8 +57,6 @@ pub(super) struct InTransit {
     /// Number of messages that have left it.
     sent: u64,
     wants_receipt: bool,
-    /// Whether the peer's release sends receipts. If not, a message counts as arrived when it has left the outbox.
-    gets_receipts: bool,
 }
 
 enum Stage {
@@ -67,10 +65,6 @@ enum Stage {
 }
 
 impl InTransit {
-    pub(super) fn new(gets_receipts: bool) -> InTransit {
-        InTransit { gets_receipts, ..InTransit::default() }
-    }
-
     /// Records a message that is about to be queued. Returns false if it is a useless copy.
     pub(super) fn insert(&mut self, id: Option<MessageId>, bytes: usize) -> bool {
         if let Some(id) = id {
@@ -124,10 +118,7 @@ impl InTransit {
         let is_due = self.sent % RECEIPT_INTERVAL + messages as u64 >= RECEIPT_INTERVAL;
         self.sent += messages as u64;
         let is_wanted = std::mem::take(&mut self.wants_receipt) || is_due;
-        if is_wanted && !self.gets_receipts {
-            self.on_receipt(self.sent);
-        }
-        if is_wanted && self.gets_receipts { self.sent } else { 0 }
+        if is_wanted { self.sent } else { 0 }
     }
 
     /// Records that this number of messages has arrived.
@@ -151,7 +142,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_response_is_dropped_while_an_earlier_one_brings_its_first_entry() {
-        let mut transit = InTransit::new(true);
+        let mut transit = InTransit::default();
         let send = |transit: &mut InTransit, from: u64, end: u64| {
             let id = MessageId::CatchUp { instance: crate::record::NODE, from: Slot(from), end: Slot(end) };
             transit.insert(Some(id), BYTES_MIN)

@@ -38,21 +38,32 @@ impl Sink<Journal> for Answers {
     }
 }
 
+/// The formats of a release.
+#[derive(Clone, Copy)]
+pub(crate) struct Release {
+    pub(crate) previous: Formats,
+    pub(crate) newest: Formats,
+}
+
+pub(crate) const THIS_RELEASE: Release = Release { previous: Formats::PREVIOUS, newest: Formats::NEWEST };
+
 pub(crate) struct Cluster {
     root: tempfile::TempDir,
     world: Option<World>,
     pub(crate) nodes: Vec<NodeAddress>,
     pub(crate) handles: Vec<Option<Handle<Journal>>>,
     bounds: Bounds,
-    /// The formats that nodes announce as readable, from their next start on.
-    pub(crate) formats: Formats,
+    /// The release of nodes, from their next start on.
+    pub(crate) release: Release,
+    /// The formats that the state machines read, from their next start on.
+    pub(crate) machine_formats: Formats,
     /// The limits of nodes, from their next start on.
     pub(crate) limits: Limits,
 }
 
 impl Cluster {
     pub(crate) async fn start(bounds: Bounds) -> Cluster {
-        Cluster::start_in(None, bounds).await
+        Cluster::start_in(None, bounds, THIS_RELEASE).await
     }
 
     /// Starts the nodes on simulated machines, and pauses the clock of the runtime.
@@ -61,11 +72,19 @@ impl Cluster {
     }
 
     pub(crate) async fn simulated_with(options: WorldOptions, bounds: Bounds) -> Cluster {
-        let world = World::new(options).await.unwrap();
-        Cluster::start_in(Some(world), Bounds { segment_bytes: 64 << 10, ..bounds }).await
+        Cluster::start_in(Some(World::new(options).await.unwrap()), bounds, THIS_RELEASE).await
     }
 
-    async fn start_in(world: Option<World>, bounds: Bounds) -> Cluster {
+    /// Like [`Cluster::simulated`], with nodes of another release.
+    pub(crate) async fn simulated_of(release: Release) -> Cluster {
+        let world = World::new(WorldOptions::new(1)).await.unwrap();
+        Cluster::start_in(Some(world), Bounds::default(), release).await
+    }
+
+    async fn start_in(world: Option<World>, mut bounds: Bounds, release: Release) -> Cluster {
+        if world.is_some() {
+            bounds.segment_bytes = 64 << 10;
+        }
         let root = tempfile::tempdir().unwrap();
         let mut cluster = Cluster {
             root,
@@ -73,7 +92,8 @@ impl Cluster {
             nodes: Vec::new(),
             handles: Vec::new(),
             bounds,
-            formats: Formats::NEWEST,
+            release,
+            machine_formats: Formats::NEWEST,
             limits: Limits { keep_bytes_min: 1 << 10, keep_bytes_max: 64 << 10, ..Limits::default() },
         };
         for _ in 1..=FOUNDERS {
@@ -113,7 +133,8 @@ impl Cluster {
             genesis: if id <= FOUNDERS { b"config".to_vec() } else { Vec::new() },
             limits: self.limits.clone(),
             bounds: self.bounds.clone(),
-            formats: self.formats,
+            formats: self.release.newest,
+            previous_formats: self.release.previous,
             holds_upgrade: false,
             env: self.machine(id).map_or_else(Env::default, |machine| machine.boot()),
         }
@@ -121,7 +142,7 @@ impl Cluster {
 
     pub(crate) async fn start_node(&mut self, id: u32) {
         let options = self.boot(id);
-        let formats = self.formats;
+        let formats = self.machine_formats;
         let machine = move |birth: &GroupInit<'_>| {
             assert_eq!((birth.config, birth.founders.len()), (&b"config"[..], FOUNDERS as usize));
             Journal::reading(formats).on_node(id)

@@ -3,10 +3,9 @@
 
 use std::time::Duration;
 
-use paxos::ids::{Generation, NodeId, Slot};
+use paxos::ids::{Generation, NodeId};
 use paxos::io::MembersProgress;
 use paxos::quorum::DesiredMembers;
-use paxos::rsm::formats::Formats;
 use runtime::api::{Health, ReadConsistency};
 use runtime::hosting::{Dismissal, HostError, JoinSpec, MembersError, MembersReport, Peer};
 use runtime::options::Bounds;
@@ -182,34 +181,5 @@ async fn a_group_of_one_grows_while_it_is_written_to() {
     tokio::join!(writes, cluster.change_members(2, &members));
     cluster.settle().await;
     assert_eq!(cluster.read(ReadConsistency::Quorum).await, (1..=100).collect::<Vec<_>>());
-    cluster.finish().await;
-}
-
-#[tokio::test]
-async fn a_node_that_is_too_old_is_named() {
-    let mut cluster = Cluster::simulated(Bounds::default()).await;
-    cluster.write(1, 10).await;
-    let old = cluster.leader().await % 3 + 1;
-    cluster.formats = Formats::EXPIRY;
-    cluster.stop_node(old).await;
-    cluster.start_node(old).await;
-    // Until it has connected, the others remember the formats of its last start.
-    let knows = |node: u32| node == old || cluster.handle(node).formats_of(NodeId(old)) == Formats::EXPIRY;
-    cluster.until("the old node doesn't connect", async || (1..=3).all(knows)).await;
-    cluster.settle().await;
-    let desired = cluster.desired(1, &[1, 2, 3]);
-    let refused = async || {
-        cluster.step_members(Some(desired.clone())).await == Err(MembersError::OldRelease(NodeId(old)))
-    };
-    cluster.until("the old node isn't named", refused).await;
-    let present = cluster.step_members(None).await.unwrap().membership;
-    assert_eq!(present.since, Slot(0), "nothing was changed");
-
-    // An old node can be replaced when it is gone.
-    cluster.stop_node(old).await;
-    cluster.formats = Formats::NEWEST;
-    cluster.add_guest().await;
-    let members: Vec<u32> = (1..=4).filter(|node| *node != old).collect();
-    cluster.change_members(1, &members).await;
     cluster.finish().await;
 }

@@ -1,29 +1,35 @@
-//! Tests of a cluster with nodes of two releases: an entry of a new kind is proposed only when every node can
-//! read it, and a node that meets one anyway passes its state to nobody.
+//! Tests of a cluster with nodes of two releases. New formats begin only when every node allows them, a node that is too
+//! old is refused, and a node that meets an entry which it can't read passes its state to nobody.
 
 use std::time::Duration;
 
 use paxos::ids::{NodeId, Slot};
 use paxos::rsm::formats::Formats;
-use runtime::api::{Call, CallResult, RefusedReason, WriteFlags};
+use runtime::api::{Call, CallResult, ReadConsistency, RefusedReason, WriteFlags};
 use runtime::options::Bounds;
-use runtime::upgrade::Hold;
+use runtime::upgrade::{Hold, Upgrade};
+use tokio::time::sleep;
 use wire::v1::peer_client::PeerClient;
-use wire::v1::{IdentifyRequest, SnapshotRequest};
+use wire::v1::{IdentifyRequest, PeerHello, SnapshotRequest};
 
-use crate::cluster::{Cluster, GROUP, ask};
+use crate::cluster::{Cluster, GROUP, Release, THIS_RELEASE, ask};
 use crate::journal::{NEW, id_of, write};
 
-/// Writes a request that releases with the oldest formats can't read.
-async fn write_new(cluster: &Cluster, number: u64) -> Result<(), RefusedReason> {
-    write_with(cluster, number, Formats::NUMBERS).await
-}
+const OLD_FORMATS: Formats = Formats(Formats::NEWEST.0 - 1);
+/// Two consecutive releases, of which the second adds formats.
+const OLD: Release = Release { previous: OLD_FORMATS, newest: OLD_FORMATS };
+const NEXT: Release = Release { previous: OLD_FORMATS, newest: Formats::NEWEST };
+/// A release that can't be a peer of this one.
+const TOO_OLD: Release = Release { previous: Formats::BUNDLES, newest: Formats::BUNDLES };
+/// Long enough for all links to connect, and for a node to catch up.
+const WAIT: Duration = Duration::from_secs(5);
 
-async fn write_with(cluster: &Cluster, number: u64, formats: Formats) -> Result<(), RefusedReason> {
+/// Writes a request that needs the newest formats.
+async fn write_new(cluster: &Cluster, number: u64) -> Result<(), RefusedReason> {
     let leader = cluster.leader().await;
     let id = id_of(number);
     let request = number.to_le_bytes().to_vec().into();
-    let flags = WriteFlags { formats, ..WriteFlags::default() };
+    let flags = WriteFlags { formats: Formats::NEWEST, ..WriteFlags::default() };
     match ask(cluster.handle(leader), GROUP, Call::Write { id, request, sent_at: 0, flags }).await {
         CallResult::Reply(_) => Ok(()),
         CallResult::Refused(refused) => Err(refused.reason),
@@ -31,67 +37,107 @@ async fn write_with(cluster: &Cluster, number: u64, formats: Formats) -> Result<
     }
 }
 
-/// Versions of the batches in the leader's log.
-async fn batch_versions(cluster: &Cluster) -> Vec<u8> {
+/// The formats of the batches in the leader's log.
+async fn batch_formats(cluster: &Cluster) -> Vec<Formats> {
     let handle = cluster.handle(cluster.leader().await);
     let view = handle.log(GROUP, Slot(0), Slot(100), true).await.unwrap();
-    view.slots.iter().filter_map(|slot| slot.batch.as_ref()).map(|batch| batch[0]).collect()
+    view.slots.iter().filter_map(|slot| slot.batch.as_ref()).map(|batch| Formats::needed_by(batch)).collect()
+}
+
+async fn restart(cluster: &mut Cluster, node: u32, release: Release) {
+    cluster.release = release;
+    cluster.stop_node(node).await;
+    cluster.start_node(node).await;
+    sleep(WAIT).await;
+}
+
+/// Starts a cluster of the old release, and upgrades all nodes but a follower. Returns that node, too.
+async fn cluster_with_one_old_node() -> (Cluster, u32) {
+    let mut cluster = Cluster::simulated_of(OLD).await;
+    cluster.write(1, 10).await;
+    for node in [1, 2] {
+        restart(&mut cluster, node, NEXT).await;
+    }
+    // A node that stops hands its leadership over.
+    restart(&mut cluster, 3, OLD).await;
+    assert_ne!(cluster.leader().await, 3);
+    (cluster, 3)
 }
 
 #[tokio::test]
-async fn an_old_node_does_not_block_formats_that_are_in_use() {
-    let mut cluster = Cluster::simulated(Bounds::default()).await;
-    let old = cluster.leader().await % 3 + 1;
-    cluster.formats = Formats::BASE;
-    cluster.stop_node(old).await;
-    cluster.start_node(old).await;
+async fn the_first_batch_of_a_new_cluster_has_the_newest_formats() {
+    let cluster = Cluster::simulated(Bounds::default()).await;
     cluster.write(1, 10).await;
-    cluster.settle().await;
-    cluster.stop_node(old).await;
-    assert_eq!(write_new(&cluster, 2).await, Err(RefusedReason::OldRelease(NodeId(old))));
-    let id = id_of(3);
-    let request = 3_u64.to_le_bytes().to_vec().into();
-    let flags = WriteFlags { formats: Formats::NUMBERS, formats_in_use: true, ..WriteFlags::default() };
-    let result =
-        ask(cluster.handle(cluster.leader().await), GROUP, Call::Write { id, request, sent_at: 0, flags })
-            .await;
-    assert!(matches!(result, CallResult::Reply(_)));
+    assert_eq!(batch_formats(&cluster).await, [Formats::NEWEST]);
     cluster.finish().await;
 }
 
 #[tokio::test]
-async fn a_new_kind_of_entry_waits_for_the_last_node_of_an_old_release() {
-    let mut cluster = Cluster::simulated(Bounds::default()).await;
-    cluster.write(1, 10).await;
-    let old = cluster.leader().await % 3 + 1;
-    cluster.formats = Formats::BASE;
+async fn new_formats_wait_for_the_last_node_of_the_previous_release() {
+    let (mut cluster, old) = cluster_with_one_old_node().await;
+    let refusal = Err(RefusedReason::OldRelease(NodeId(old)));
+    assert_eq!(write_new(&cluster, 2).await, refusal);
+    // While the node is down, its last announced formats still count.
     cluster.stop_node(old).await;
-    cluster.start_node(old).await;
-    // The leader sends entries to a node only after it knows which formats the node can read.
-    cluster.write(6, 10).await;
-    cluster.settle().await;
-    let refused = async || write_new(&cluster, 2).await == Err(RefusedReason::OldRelease(NodeId(old)));
-    cluster.until("the old node isn't named", refused).await;
-    // While the node is down, its last announced formats still count, even after a restart of the nodes that
-    // received them.
-    cluster.stop_node(old).await;
-    assert_eq!(write_new(&cluster, 3).await, Err(RefusedReason::OldRelease(NodeId(old))));
-    assert!(batch_versions(&cluster).await.iter().all(|version| *version == 1), "readable by all releases");
+    assert_eq!(write_new(&cluster, 2).await, refusal);
+    cluster.write(3, 10).await;
+    assert_eq!(batch_formats(&cluster).await.iter().max(), Some(&OLD_FORMATS));
 
-    cluster.formats = Formats::NEWEST;
+    cluster.release = NEXT;
     cluster.start_node(old).await;
-    cluster.until("the new entry isn't taken", async || write_new(&cluster, 4).await == Ok(())).await;
-    cluster.write(5, 10).await;
-    let versions = batch_versions(&cluster).await;
-    assert!(versions.ends_with(&[3, 1]), "only the batch that holds it is new: {versions:?}");
+    sleep(WAIT).await;
+    cluster.write(4, 10).await;
+    assert_eq!(batch_formats(&cluster).await.last(), Some(&Formats::NEWEST), "any write begins them");
+    assert_eq!(write_new(&cluster, 5).await, Ok(()));
     cluster.settle().await;
     cluster.finish().await;
 }
 
-/// Restarts a node with an old release, and writes a request that it can't read. Returns when it has stopped voting.
+#[tokio::test]
+async fn a_node_that_skips_a_release_gets_no_entries_and_can_go_back() {
+    let mut cluster = Cluster::simulated_of(TOO_OLD).await;
+    cluster.write(1, 10).await;
+    cluster.settle().await;
+    restart(&mut cluster, 3, THIS_RELEASE).await;
+    let applied_end = cluster.replica(3, GROUP).await.unwrap().applied_end;
+    cluster.write(2, 10).await;
+    sleep(WAIT).await;
+    assert_eq!(cluster.replica(3, GROUP).await.unwrap().applied_end, applied_end);
+    assert_eq!(cluster.handle(3).upgrade().in_use, TOO_OLD.newest, "the directory has no mark");
+
+    restart(&mut cluster, 3, TOO_OLD).await;
+    cluster.settle().await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn an_old_vote_that_is_chosen_after_the_upgrade_keeps_its_formats() {
+    let mut cluster = Cluster::simulated_of(TOO_OLD).await;
+    cluster.write(1, 10).await;
+    cluster.settle().await;
+    let leader = cluster.leader().await;
+    let followers = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    for node in followers {
+        cluster.crash_node(node);
+    }
+    let result = ask(cluster.handle(leader), GROUP, write(2, &[])).await;
+    assert!(matches!(result, CallResult::Refused(refused) if refused.outcome_unknown));
+    cluster.crash_node(leader);
+
+    // The only quorum includes the node with the vote.
+    cluster.release = THIS_RELEASE;
+    cluster.start_node(leader).await;
+    cluster.start_node(followers[0]).await;
+    cluster.write(3, 10).await;
+    assert_eq!(cluster.read(ReadConsistency::Quorum).await, [1, 2, 3]);
+    assert_eq!(batch_formats(&cluster).await, [TOO_OLD.newest, TOO_OLD.newest, Formats::NEWEST]);
+    cluster.finish().await;
+}
+
+/// Restarts a node with an old state machine, and writes a request that it can't read. Returns when it has stopped voting.
 async fn stop_at_new_entry(cluster: &mut Cluster, old: u32, bytes: usize) {
     cluster.write(1, 10).await;
-    cluster.formats = Formats::BASE;
+    cluster.machine_formats = Formats::BASE;
     cluster.stop_node(old).await;
     cluster.start_node(old).await;
     cluster.settle().await;
@@ -113,11 +159,11 @@ async fn a_node_that_cant_read_an_entry_keeps_its_log_for_a_newer_release() {
     let old = cluster.leader().await % 3 + 1;
     // The entry makes a checkpoint due.
     stop_at_new_entry(&mut cluster, old, 200 << 10).await;
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    sleep(WAIT).await;
     let stopped = cluster.replica(old, GROUP).await.unwrap();
     assert!(stopped.checkpoint_end < stopped.applied_end, "the checkpoint lacks the entry: {stopped:?}");
 
-    cluster.formats = Formats::NEWEST;
+    cluster.machine_formats = Formats::NEWEST;
     cluster.stop_node(old).await;
     cluster.start_node(old).await;
     cluster.write(3, 10).await;
@@ -128,7 +174,7 @@ async fn a_node_that_cant_read_an_entry_keeps_its_log_for_a_newer_release() {
 #[tokio::test]
 async fn a_leader_that_cant_read_an_entry_doesnt_answer_it() {
     let mut cluster = Cluster::simulated(Bounds::default()).await;
-    cluster.formats = Formats::BASE;
+    cluster.machine_formats = Formats::BASE;
     cluster.restart_all().await;
     cluster.write(1, 10).await;
     let result = ask(cluster.handle(cluster.leader().await), GROUP, write(2, &[NEW])).await;
@@ -146,69 +192,70 @@ async fn a_node_that_cant_read_an_entry_sends_no_snapshot() {
         PeerClient::new(endpoint.unwrap().connect_lazy())
     };
     let hello = peer(3).identify(IdentifyRequest {}).await.unwrap().into_inner();
-    let request = SnapshotRequest { hello: Some(hello), group: GROUP.0, generation: 1, at_least: 0 };
+    let request = |to| SnapshotRequest {
+        hello: Some(PeerHello { to, ..hello.clone() }),
+        group: GROUP.0,
+        generation: 1,
+        at_least: 0,
+    };
     // A healthy node refuses, too, until it has compared its state with those of its peers.
-    let is_supplied = async || peer(2).snapshot(request.clone()).await.is_ok();
+    let is_supplied = async || peer(2).snapshot(request(2)).await.is_ok();
     cluster.until("a healthy node sends no snapshot", is_supplied).await;
-    let refusal = peer(1).snapshot(request).await.unwrap_err();
+    let refusal = peer(1).snapshot(request(1)).await.unwrap_err();
     assert!(refusal.message().starts_with("no state of g1"), "{refusal}");
     cluster.finish().await;
 }
 
-async fn until_all(cluster: &Cluster, what: &str, holds: impl Fn(runtime::upgrade::Upgrade) -> bool) {
+async fn until_all(cluster: &Cluster, what: &str, holds: impl Fn(Upgrade) -> bool) {
     cluster.until(what, async || cluster.handles.iter().flatten().all(|node| holds(node.upgrade()))).await;
 }
 
 #[tokio::test]
 async fn a_hold_at_one_node_spreads_and_survives_power_failures_until_any_node_ends_it() {
-    let mut cluster = Cluster::simulated(Bounds::default()).await;
+    let mut cluster = Cluster::simulated_of(OLD).await;
     cluster.write(1, 10).await;
     cluster.stop_node(3).await;
     cluster.handle(1).set_hold(Hold { number: 1, is_held: true }).await.unwrap();
     cluster.crash_node(1);
     cluster.crash_node(2);
+    cluster.release = NEXT;
     for id in 1..=3 {
         cluster.start_node(id).await;
     }
     until_all(&cluster, "a node has no hold", |upgrade| upgrade.hold.is_held).await;
     cluster.write(2, 10).await;
-    assert!(matches!(write_with(&cluster, 3, Formats::NEWEST).await, Err(RefusedReason::OldRelease(_))));
-    assert_eq!(write_with(&cluster, 4, Formats::BUNDLES).await, Ok(()));
-    until_all(&cluster, "a node is marked", |upgrade| upgrade.is_unmarked()).await;
+    assert!(matches!(write_new(&cluster, 3).await, Err(RefusedReason::OldRelease(_))));
+    until_all(&cluster, "a node has new formats", |upgrade| upgrade.in_use == OLD_FORMATS).await;
 
     cluster.handle(3).set_hold(Hold { number: 2, is_held: false }).await.unwrap();
-    cluster.until("the hold stays", async || write_with(&cluster, 3, Formats::NEWEST).await == Ok(())).await;
+    cluster.until("the hold stays", async || write_new(&cluster, 3).await == Ok(())).await;
     cluster.settle().await;
     for id in 1..=3 {
         cluster.crash_node(id);
     }
     for id in 1..=3 {
         cluster.start_node(id).await;
-        assert!(!cluster.handle(id).upgrade().is_unmarked(), "n{id} isn't marked");
+        assert_eq!(cluster.handle(id).upgrade().in_use, Formats::NEWEST, "n{id} isn't marked");
     }
     cluster.finish().await;
 }
 
 #[tokio::test]
 async fn a_node_that_goes_back_after_it_has_missed_new_formats_gets_no_entries() {
-    let mut cluster = Cluster::simulated(Bounds::default()).await;
-    cluster.write(1, 10).await;
-    cluster.settle().await;
-    let old = cluster.leader().await % 3 + 1;
+    let (mut cluster, old) = cluster_with_one_old_node().await;
+    restart(&mut cluster, old, NEXT).await;
     let applied_end = cluster.replica(old, GROUP).await.unwrap().applied_end;
     cluster.stop_node(old).await;
-    assert_eq!(write_with(&cluster, 2, Formats::NEWEST).await, Ok(()));
+    assert_eq!(write_new(&cluster, 2).await, Ok(()));
 
-    cluster.formats = Formats::BUNDLES;
+    cluster.release = OLD;
     cluster.start_node(old).await;
-    tokio::time::sleep(Duration::from_secs(5)).await;
-    assert_eq!(write_with(&cluster, 3, Formats::NEWEST).await, Ok(()));
+    sleep(WAIT).await;
+    assert_eq!(write_new(&cluster, 3).await, Ok(()));
     assert!(cluster.replica(old, GROUP).await.unwrap().applied_end <= applied_end);
-    assert!(cluster.handle(old).upgrade().is_unmarked());
+    assert_eq!(cluster.handle(old).upgrade().in_use, OLD_FORMATS);
 
-    cluster.formats = Formats::NEWEST;
-    cluster.stop_node(old).await;
-    cluster.start_node(old).await;
+    restart(&mut cluster, old, NEXT).await;
     cluster.settle().await;
     cluster.finish().await;
 }

@@ -168,7 +168,7 @@ impl Group {
         batch.need(formats);
         // Only scripts about an upgrade have groups without bundles.
         if self.store.has_bundles() {
-            batch.need(self.store.rules());
+            batch.need(Formats::NEWEST);
         }
         let has_begun = self.clock.last(self.ballot).is_some();
         if has_begun || formats >= Formats::EXPIRY || self.store.counts_time() {

@@ -127,9 +127,6 @@ async fn step_members(router: &Router, goal: DesiredMembers) -> Option<String> {
     let number = goal.number();
     let report = match cluster.replica.handle.change_members(GROUP, Some(goal)).await {
         Ok(report) => report,
-        Err(MembersError::OldRelease(node)) => {
-            return Some(format!("waiting for node {} to connect", node.0));
-        }
         Err(MembersError::NotLeader(_)) => return None,
     };
     cluster.learn_membership(report.membership.clone());

@@ -349,13 +349,6 @@ async fn a_full_cluster_grows_to_nine_nodes_and_shrinks_again() {
     }
 }
 
-async fn set_hold(cluster: &TestCluster, held: bool, decision: u64) -> v2::Upgrade {
-    let mut admin = v2::admin_client::AdminClient::new(channel(cluster, 1).await);
-    let upgrade = admin.set_hold(v2::SetHoldRequest { held, decision }).await.unwrap().into_inner();
-    sleep(SECOND).await;
-    upgrade
-}
-
 async fn shrink_to_three(master: &Shardmaster) -> Result<(), Error> {
     for group in 0..=1 {
         master.change_members(group, &[], &[1, 2, 5, 6, 8, 9], false).await?;
@@ -365,11 +358,10 @@ async fn shrink_to_three(master: &Shardmaster) -> Result<(), Error> {
 
 #[tokio::test]
 #[ignore = "slow: removes twelve replicas"]
-async fn nine_founders_shrink_although_one_is_dead_but_not_under_a_hold() {
+async fn nine_founders_shrink_although_one_is_dead() {
     let cluster = simulated().replicas(9).groups(1).spares(1).start().await.unwrap();
     let options = ClientOptions { timeout: 60 * SECOND, ..ClientOptions::default() };
     let master = cluster.client_with(options).await.unwrap().shardmaster();
-    set_hold(&cluster, true, 1).await;
     let refusal = master.replace_node(9, OUTSIDER, false).await.unwrap_err();
     assert_eq!(refusal.kind, ErrorKind::Precondition);
     assert!(refusal.message.contains("must first shrink"), "{refusal}");
@@ -379,13 +371,7 @@ async fn nine_founders_shrink_although_one_is_dead_but_not_under_a_hold() {
 
     let _dead = cluster.crash(9).await.unwrap();
     shrink_to_three(&master).await.unwrap();
-    sleep(3 * SECOND).await;
-    assert_eq!(members(&master).await, "123456789* 123456789*");
-    let progress = master.members().await.unwrap().groups.remove(1).progress;
-    assert!(progress.contains("kvctl upgrade finish"), "{progress}");
-    assert!(set_hold(&cluster, false, 2).await.formats_in_use < 12);
     work_until(&cluster, &master, "347 347").await;
-    assert_eq!(set_hold(&cluster, true, 3).await.formats_in_use, 12);
     for node in [3, 4, 7] {
         cluster.restart(node).await.unwrap();
     }

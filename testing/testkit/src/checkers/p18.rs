@@ -6,11 +6,10 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use kvstore::store::Store;
-use paxos::ids::{Ballot, NodeId, Slot};
+use paxos::ids::NodeId;
 use paxos::invariants::Violation;
 use paxos::io::Input;
 use paxos::message::Message;
-use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 use shardmaster::ids::GroupRef;
 
@@ -40,29 +39,6 @@ pub struct P18 {
     far_behind: BTreeSet<NodeId>,
     /// Whether the leadership was transferred. The entries that were on their way then travel again.
     has_transfer: bool,
-    /// The newest formats that were proposed. When a cluster begins to use newer ones, its nodes connect again.
-    formats: Formats,
-    second_copies: SecondCopies,
-}
-
-/// The Accepts that were in flight when the nodes connected again. The old and the new connection may each deliver them.
-#[derive(Default)]
-struct SecondCopies {
-    in_flight: BTreeSet<(GroupRef, Ballot, Slot)>,
-    /// For each of these Accepts that a replica has received, the size of its second copy, or 0.
-    sizes: BTreeMap<(At, Ballot, Slot), u64>,
-}
-
-impl SecondCopies {
-    fn on_accept(&mut self, at: At, ballot: Ballot, slot: Slot, bytes: u64) {
-        if self.in_flight.contains(&(at.group, ballot, slot)) {
-            self.sizes.entry((at, ballot, slot)).and_modify(|size| *size = bytes).or_insert(0);
-        }
-    }
-
-    fn bytes_of(&self, node: NodeId) -> u64 {
-        self.sizes.iter().filter(|((at, ..), _)| at.node == node).map(|(_, size)| size).sum()
-    }
 }
 
 impl P18 {
@@ -74,9 +50,6 @@ impl P18 {
             snapshots: BTreeMap::new(),
             far_behind: BTreeSet::new(),
             has_transfer: false,
-            // A new cluster uses these formats from its start.
-            formats: Formats::BUNDLES,
-            second_copies: SecondCopies::default(),
         }
     }
 
@@ -92,8 +65,7 @@ impl P18 {
             snapshot_time += self.resources.transfer_time(snapshot_bytes);
             let copies = if self.has_transfer || self.far_behind.contains(node) { 2 } else { 1 };
             let needed = copies * puts * bytes + snapshot_bytes;
-            let received = received.saturating_sub(self.second_copies.bytes_of(*node));
-            if received as f64 > BYTES_FACTOR_MAX * needed as f64 + background {
+            if *received as f64 > BYTES_FACTOR_MAX * needed as f64 + background {
                 return Some(format!("{node} has received {received} bytes, and needed {needed}"));
             }
         }
@@ -129,18 +101,7 @@ impl Checker for P18 {
             Observation::Stepped { at, input: Input::Installed(..), .. } => {
                 *self.snapshots.entry(at).or_default() += 1
             }
-            Observation::Stepped { at, input: Input::Propose(batch), replica, .. }
-                if Formats::needed_by(&batch.0) > self.formats =>
-            {
-                self.formats = Formats::needed_by(&batch.0);
-                let slots = replica.chosen_end().0..replica.next_slot().unwrap_or_default().0;
-                let accepts = slots.map(|slot| (at.group, replica.promised(), Slot(slot)));
-                self.second_copies.in_flight.extend(accepts);
-            }
             Observation::Stepped { at, input: Input::Receive(envelope), replica, .. } => {
-                if let Message::Accept { ballot, slot, ref entry, .. } = envelope.message {
-                    self.second_copies.on_accept(at, ballot, slot, entry.bytes());
-                }
                 self.has_transfer |= matches!(envelope.message, Message::Transfer { .. });
                 if let Message::Accept { slot, chosen_end, .. } = envelope.message
                     && replica.chosen_end() < chosen_end
@@ -158,7 +119,6 @@ impl Checker for P18 {
                 self.snapshots.clear();
                 self.far_behind.clear();
                 self.has_transfer = false;
-                self.second_copies = SecondCopies::default();
             }
             Observation::LoadEnded(cost) => {
                 if let Some(waste) = self.find_waste(cost) {
@@ -173,8 +133,6 @@ impl Checker for P18 {
 
 #[cfg(test)]
 mod tests {
-    use paxos::ids::{Generation, GroupId};
-
     use super::*;
     use crate::checkers::fixture::property;
     use crate::plan::Speeds;
@@ -194,23 +152,5 @@ mod tests {
     fn too_many_bytes_a_slow_load_and_a_slow_recovery_are_noticed() {
         assert_eq!(check(13, 15, 1), None);
         assert_eq!([check(20, 15, 1), check(13, 30, 1), check(13, 15, 3)], [Some("P18"); 3]);
-    }
-
-    #[test]
-    fn only_the_second_copy_of_an_accept_in_flight_is_excused() {
-        let group = GroupRef { group: GroupId(1), generation: Generation(1) };
-        let at = At { node: NodeId(1), group };
-        let ballot = Ballot::ZERO;
-        let other_ballot = Ballot { node: NodeId(2), ..ballot };
-        let mut copies = SecondCopies::default();
-        copies.in_flight.insert((group, ballot, Slot(5)));
-        let excused = [(); 3].map(|()| {
-            copies.on_accept(at, ballot, Slot(5), 100);
-            copies.on_accept(at, ballot, Slot(6), 20);
-            copies.on_accept(at, other_ballot, Slot(5), 3);
-            copies.bytes_of(at.node)
-        });
-        assert_eq!(excused, [0, 100, 100]);
-        assert_eq!(copies.bytes_of(NodeId(2)), 0);
     }
 }

@@ -37,9 +37,6 @@ pub(super) async fn work(cluster: Arc<Cluster>, plan: Plan) {
     let Ok(client) = cluster.client_within(TIMEOUT + cluster.grace).await else { return };
     let deadline = Instant::now() + Duration::from_millis(plan.calm_ms) + TIMEOUT + cluster.grace;
     while let Err(error) = transact(&cluster, &client, &plan, delete_all()).await {
-        if plan.is_held && error.is_old_release() {
-            return;
-        }
         if Instant::now() > deadline {
             return cluster.violated("P10", format!("a large transaction fails without a fault: {error}"));
         }

@@ -1,9 +1,8 @@
-//! Holds the formats of a new cluster before the faults. Afterwards, no node may have begun newer ones (P21).
+//! Starts a hold before the faults. Afterwards, every node must still have it, and must be able to go back (P21).
 
 use std::time::Duration;
 
 use client::Access;
-use paxos::rsm::formats::Formats;
 use tokio::time::{Instant, sleep};
 use wire::v2::admin_client::AdminClient;
 use wire::v2::{SetHoldRequest, StatusRequest, Upgrade};
@@ -32,9 +31,7 @@ pub(super) async fn hold(access: &Access, endpoints: &[String], within: Duration
 pub(super) async fn breaches(access: &Access, endpoints: &[String]) -> Vec<String> {
     let mut breaches = Vec::new();
     for (endpoint, state) in states(access, endpoints).await {
-        // `can_go_back` alone shows nothing if the previous release reads the newest formats.
-        let is_unmarked = state.formats_in_use == u32::from(Formats::BUNDLES.0);
-        if !(state.held && state.can_go_back && is_unmarked) {
+        if !(state.held && state.can_go_back) {
             breaches.push(format!("under a hold, {endpoint} has {state:?}"));
         }
     }

@@ -134,7 +134,6 @@ fn a_plan_with_switchovers_decides_its_run() {
     }
 }
 
-/// All streams between the nodes begin again when the new formats do.
 #[test]
 #[ignore = "slow: simulates several clusters"]
 fn a_plan_with_a_full_store_decides_its_run() {

@@ -103,7 +103,7 @@ fn a_full_disk_refuses_writes_until_space_is_free() {
     let leader = nodes.await_leader(1);
     nodes.kill(&[leader]);
     until("another leader, on full disks", TIMEOUT, || nodes.leader(1).filter(|now| *now != leader));
-    // The mark of new formats has freed the block of the old identity file.
+    // The node may have freed a block since the disk was filled.
     ballast.push(Ballast::leave(&nodes, leader, 0));
     // The restarted node can't even store its incremented start counter. It ends with an error message.
     nodes.start_node(leader);

@@ -81,7 +81,6 @@ struct ClusterStatus {
     drained: Option<BTreeSet<u32>>,
     /// `None` if the shardmaster can't answer at the moment.
     members: Option<MembersResponse>,
-    is_demo: bool,
 }
 
 impl ClusterStatus {
@@ -124,8 +123,7 @@ impl ClusterStatus {
         }
         let drained = registered.map(|all| all.iter().filter(|it| it.drained).map(|it| it.node).collect());
         let details = details.into_iter().map(|answer| answer.ok().flatten()).collect();
-        let is_demo = context.speaks_to_demo();
-        Ok(ClusterStatus { nodes, answers, details, routing, migrations, faults, drained, members, is_demo })
+        Ok(ClusterStatus { nodes, answers, details, routing, migrations, faults, drained, members })
     }
 
     fn releases(&self) -> Releases {
@@ -323,7 +321,6 @@ mod tests {
             faults: vec![None; 3],
             drained: Some(BTreeSet::new()),
             members: None,
-            is_demo: false,
         }
     }
 

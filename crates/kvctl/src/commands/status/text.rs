@@ -62,8 +62,10 @@ impl ClusterStatus {
             }
             None => {}
         }
-        // The way back would only puzzle the user of a demo. `upgrade status` still shows it.
-        if let Some(way_back) = self.releases().way_back().filter(|_| !self.is_demo) {
+        // A hold is easy to forget. Otherwise only `upgrade status` shows the way back.
+        let releases = self.releases();
+        let is_held = releases.upgrade.as_ref().is_some_and(|upgrade| upgrade.held);
+        if let Some(way_back) = releases.way_back().filter(|_| is_held) {
             let _ = writeln!(text, "\n{way_back}");
         }
         let outages = self.outages();
@@ -168,13 +170,15 @@ mod tests {
     use super::super::tests::picture;
 
     #[test]
-    fn a_demo_names_no_earlier_release() {
-        let mut picture = picture();
-        let upgrade = wire::v2::Upgrade { previous_release: "0.4.0".to_owned(), ..Default::default() };
-        picture.details[0] = Some(wire::v2::StatusResponse { upgrade: Some(upgrade), ..Default::default() });
-        assert!(picture.text().contains("go back to 0.4.0"));
-        picture.is_demo = true;
-        assert!(!picture.text().contains("go back"));
+    fn only_a_held_cluster_names_the_previous_release() {
+        for held in [false, true] {
+            let mut picture = picture();
+            let upgrade =
+                wire::v2::Upgrade { previous_release: "0.6.0".to_owned(), held, ..Default::default() };
+            picture.details[0] =
+                Some(wire::v2::StatusResponse { upgrade: Some(upgrade), ..Default::default() });
+            assert_eq!(picture.text().contains("go back to 0.6.0"), held);
+        }
     }
 
     #[test]

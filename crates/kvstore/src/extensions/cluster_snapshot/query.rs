@@ -37,7 +37,7 @@ pub enum ClusterSnapshotQuery {
         /// The last client seen.
         after: Option<ClientId>,
     },
-    /// A read of a mirror. Releases before 0.3.0 refuse it.
+    /// A read of a mirror.
     Mirror(MirrorQuery),
 }
 

@@ -99,7 +99,7 @@ fn act(copy: &mut ShardCopy, ballot: u64, action: Action, led_ms: u64, step: &mu
         Action::Depose(era) => roles::depose(copy, &mut state, era, step),
         Action::Stage(_) | Action::Install(_) | Action::Change(..) => {}
     }
-    // A shard that refuses its first pairing stays readable for older releases.
+    // A shard that refuses its first pairing keeps its state hash, as in old logs (P5).
     if state.version > 0 {
         copy.mirror = Some(Mirrored::new(copy.shard.id(), state, staged));
     }

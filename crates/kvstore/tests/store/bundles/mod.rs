@@ -139,6 +139,31 @@ impl Cluster {
 }
 
 #[test]
+fn the_first_request_of_a_group_starts_bundles() {
+    let mut cluster = Cluster::without_bundles(&Limits::default());
+    let first = cluster.groups[0].store.first_request().unwrap();
+    cluster.log(0, &[first, entry(1, count(0, 2)), entry(2, count(0, 2))]);
+    assert_eq!(cluster.sizes(), [2]);
+    assert_eq!(cluster.groups[0].store.first_request(), None);
+}
+
+/// A leader of the previous release may not have started bundles when joined commands arrive.
+#[test]
+fn groups_without_bundles_take_joined_commands() {
+    for has_bundles in [false, true] {
+        let mut cluster = Cluster::without_bundles(&Limits::default());
+        if has_bundles {
+            cluster.log(0, &[between_groups(GroupCommand::StartBundles)]);
+        }
+        cluster
+            .submit(1..3, |client| txn([0, 2, 3].map(|shard| incr(&key(shard, 0), client as i64)).to_vec()));
+        cluster.settle();
+        assert_eq!([0, 2, 3].map(|shard| cluster.value(shard).unwrap()), ["3"; 3]);
+        assert!(!cluster.groups[1].store.has_bundles());
+    }
+}
+
+#[test]
 fn a_single_transaction_sends_the_same_messages_with_and_without_bundles() {
     let [with, without] = [Cluster::new, Cluster::without_bundles].map(|new| {
         let mut cluster = new(&Limits::default());

@@ -364,6 +364,7 @@ fn options(setup: Setup, machine: &Machine) -> NodeOptions {
         limits: limits(setup.keep_bytes),
         bounds: Bounds { segment_bytes, checkpoint_log_bytes, spool_bytes, ..Bounds::default() },
         formats: Formats::NEWEST,
+        previous_formats: Formats::PREVIOUS,
         holds_upgrade: false,
         env: machine.env(),
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use paxos::ids::{Generation, GroupId, Incarnation, NodeId, Slot};
 use paxos::quorum::DesiredMembers;
-use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 use tokio::sync::{Notify, oneshot};
 use wire::ordered_watch;
@@ -347,11 +346,6 @@ impl<S: StateMachine> Handle<S> {
     /// `None` if no address is known.
     pub fn address_of(&self, peer: NodeId) -> Option<String> {
         self.shared.network.addresses.of(peer).into_iter().next()
-    }
-
-    /// The log entry formats that `peer` can read. Only the oldest ones if it has never connected.
-    pub fn formats_of(&self, peer: NodeId) -> Formats {
-        self.shared.network.formats_of(peer)
     }
 
     /// The state of the cluster's upgrade, as far as this node knows.

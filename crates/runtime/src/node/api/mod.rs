@@ -63,17 +63,12 @@ pub enum Call<S: StateMachine> {
 pub struct WriteFlags {
     /// The log entry formats that every node of the cluster must be able to read.
     pub formats: Formats,
-    /// Whether the cluster already depends on these formats. A new node whose formats are unknown then doesn't block
-    /// the request.
-    pub formats_in_use: bool,
     /// Whether the request may grow the state. Such requests are rejected when memory or disk are full.
     /// Requests that free space, and requests between groups, are still accepted.
     pub grows: bool,
     /// Maximum growth of the state by the request, in bytes, if `apply` can check the real growth against the room in a
     /// batch. Otherwise 0, and the leader charges the size of the request.
     pub growth_max: u64,
-    /// Whether the request copies values, so that its size says nothing about its growth.
-    pub copies: bool,
     /// Whether the request deletes a key, so it may free space although it [`grows`](WriteFlags::grows).
     pub deletes: bool,
     /// Whether the leader must estimate the work even if the state has no large value: the request may create one, or
@@ -85,8 +80,6 @@ pub struct WriteFlags {
     pub is_slow: bool,
     /// Whether the request stages data that replaces the state later. It doesn't need room beside that state.
     pub is_staged: bool,
-    /// The node that the request replaces by another one, if it does.
-    pub replaces: Option<NodeId>,
     /// The lane in the leader's queue. Lane 0 goes first, and the others share the rest of each batch equally.
     pub lane: u16,
     /// Whether the leader may drop the request from its queue when it has expired, or under overload. Requests between
@@ -156,7 +149,7 @@ pub enum RefusedReason {
     StateFull,
     /// The request is too large for a batch.
     TooLarge,
-    /// This node runs a release that can't read the request.
+    /// This node has a hold, or isn't known to read the formats of the request.
     OldRelease(NodeId),
     /// The node is stopping, or doesn't vote any more. Its status shows the reason.
     Stopping,

@@ -115,7 +115,7 @@ pub struct ReplicaStatus {
     pub log_bytes: u64,
     /// Size of the state, in bytes.
     pub state_bytes: u64,
-    /// The part of it that can be dropped, in bytes. 0 while a node runs a release that can't do that.
+    /// The part of it that can be dropped, in bytes.
     pub reclaimable_bytes: u64,
     /// Room for the state until a voter reaches its memory limit, in bytes; `None` if no voter
     /// has a limit.

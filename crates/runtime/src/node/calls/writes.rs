@@ -38,8 +38,6 @@ pub(crate) struct Writer<S: StateMachine> {
     caller: Caller<S>,
     write: Fingerprint,
     pub(crate) queued_at: MonotonicTime,
-    /// Maximum growth of the state by this write, in bytes.
-    pub(crate) growth_max: u64,
     /// The values that this write may make large.
     enlarged: Vec<ValueUse>,
 }
@@ -64,8 +62,6 @@ pub(crate) struct Writes<S: StateMachine> {
     retries: Retries<Caller<S>>,
     /// Batches that this replica proposed and that aren't applied yet.
     proposed: BTreeMap<Slot, Proposal>,
-    /// The sum of [`Writer::growth_max`] over all writes.
-    growth_max: u64,
     growing: GrowingValues,
     /// The writes that were refused as busy, and the time at which they stop being recent.
     refusals: (Refusals, MonotonicTime),
@@ -80,7 +76,6 @@ impl<S: StateMachine> Writes<S> {
             withheld: VecDeque::new(),
             retries: Retries::default(),
             proposed: BTreeMap::new(),
-            growth_max: 0,
             growing: GrowingValues::default(),
             refusals: Default::default(),
         }
@@ -90,17 +85,13 @@ impl<S: StateMachine> Writes<S> {
     pub(crate) fn begin(
         &mut self,
         request: &[u8],
-        growth_max: u64,
         caller: Caller<S>,
         now: MonotonicTime,
         time: LogTime,
     ) -> Option<Writer<S>> {
         let write = Fingerprint::of(request);
         match self.retries.begin(write, caller) {
-            Attempt::First(caller) => {
-                self.growth_max += growth_max;
-                Some(Writer { caller, write, queued_at: now, growth_max, enlarged: Vec::new() })
-            }
+            Attempt::First(caller) => Some(Writer { caller, write, queued_at: now, enlarged: Vec::new() }),
             Attempt::Retry { displaced } => {
                 if let Some(older) = displaced {
                     older.refuse(Refused::unknown_outcome(RefusedReason::Busy, None), time);
@@ -225,8 +216,6 @@ impl<S: StateMachine> Writes<S> {
 
     /// Forgets a write, and returns the callers of its retries.
     fn finish(&mut self, writer: &Writer<S>) -> VecDeque<Caller<S>> {
-        debug_assert!(writer.growth_max <= self.growth_max, "each write ends once");
-        self.growth_max -= writer.growth_max;
         self.growing.end(&writer.enlarged);
         self.retries.finish(writer.write)
     }
@@ -238,7 +227,6 @@ impl<S: StateMachine> Writes<S> {
         }
         self.refuse_proposed(reason, leader, time);
         debug_assert!(self.retries.is_empty(), "a retry is answered together with its first attempt");
-        debug_assert_eq!(self.growth_max, 0, "an answered write reserves no room");
         debug_assert!(self.growing.is_empty(), "an answered write enlarges no value");
     }
 
@@ -261,11 +249,6 @@ impl<S: StateMachine> Writes<S> {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty() && self.waiters.is_empty() && self.withheld.is_empty()
-    }
-
-    /// Maximum growth of the state by all unanswered writes, in bytes.
-    pub(crate) fn growth_max(&self) -> u64 {
-        self.growth_max
     }
 
     /// Size of the requests that were accepted and aren't applied yet, in bytes.

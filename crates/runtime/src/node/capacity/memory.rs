@@ -6,13 +6,11 @@
 //! A *clone* is a copy-on-write copy of a state, for a checkpoint, a snapshot or a backup. Clones and kept entries need
 //! memory only for a while. They reduce the *headroom*, and writes slow down when that is scarce.
 
-use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 
 use crate::node::api::{RefusedReason, WriteFlags};
 use crate::node::capacity::level::Level;
 use crate::node::group_replica::GroupReplica;
-use crate::node::links::Links;
 use crate::options::Bounds;
 
 /// From this percentage of the memory limit on, the node logs a warning. The operator then still has time to act.
@@ -55,7 +53,6 @@ impl MemoryUse {
     pub(super) fn measure<S: StateMachine>(
         &mut self,
         replicas: &[GroupReplica<S>],
-        links: &Links,
         memory_bytes: u64,
         reserved: u64,
     ) {
@@ -66,7 +63,7 @@ impl MemoryUse {
         let mut entries = 0;
         for hosted in replicas {
             total += hosted.catch_up.own.unloaded.unwrap_or_else(|| hosted.machine.state_bytes());
-            reclaimable += reclaimable_bytes(&hosted.machine, links);
+            reclaimable += hosted.machine.reclaimable_bytes();
             in_progress += hosted.machine.in_progress_bytes();
             unapplied += hosted.writes.pending_bytes();
             entries += hosted.replica.log().bytes();
@@ -168,13 +165,6 @@ fn next_level(level: Level, state_bytes: u64, limit: u64) -> Level {
         let threshold = if level == Level::Full { FULL_PERCENT } else { LOW_PERCENT };
         percent >= u128::from(if is_there { threshold - HYSTERESIS_PERCENT } else { threshold })
     })
-}
-
-/// Size of the part of a state that can be dropped, in bytes. While a node can't read the log entries that drop it,
-/// it counts as data.
-pub(crate) fn reclaimable_bytes(machine: &impl StateMachine, links: &Links) -> u64 {
-    let bytes = machine.reclaimable_bytes();
-    if bytes > 0 && links.peer_below(Formats::CHANGELOG_TRIMS, None).is_some() { 0 } else { bytes }
 }
 
 #[cfg(test)]

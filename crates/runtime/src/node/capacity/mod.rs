@@ -25,14 +25,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::disk::{FETCH_US, LogSpace, RESERVE_REQUEST_BYTES};
 pub(crate) use self::disk::{Remedy, Volume};
-pub(crate) use self::memory::reclaimable_bytes;
 use self::memory::{LOW_PERCENT, MemoryUse};
 use crate::fs::Space;
 use crate::log::{self, Log, SegmentNo};
 use crate::node::api::{Health, RefusedReason, WriteFlags};
 use crate::node::catch_up::Blockage;
 use crate::node::group_replica::GroupReplica;
-use crate::node::links::Links;
 use crate::options::NodeOptions;
 use crate::peers::{Network, UNLIMITED};
 
@@ -95,15 +93,10 @@ impl Capacity {
     }
 
     /// Measures the states at the beginning of a turn. `reserved` bytes of memory must stay free.
-    pub(super) fn measure_states<S: StateMachine>(
-        &mut self,
-        replicas: &[GroupReplica<S>],
-        links: &Links,
-        reserved: u64,
-    ) {
+    pub(super) fn measure_states<S: StateMachine>(&mut self, replicas: &[GroupReplica<S>], reserved: u64) {
         self.of_voters.clear();
         self.of_voters.resize(replicas.len(), None);
-        self.memory.measure(replicas, links, self.options.bounds.memory_bytes, reserved);
+        self.memory.measure(replicas, self.options.bounds.memory_bytes, reserved);
     }
 
     /// Compares the states with their allocated memory. This takes too long for every turn.

@@ -30,12 +30,9 @@ use crate::options::REQUEST_BYTES_MAX;
 impl<S: StateMachine> Node<S> {
     /// Queues a write at the leader, answers it, or refuses it.
     pub(super) fn take_write(&mut self, index: usize, write: Queued<Caller<S>>, now: MonotonicTime) {
-        let Queued { id, request, sent_at, mut flags, caller } = write;
-        // The mark is only a hint, so it doesn't begin new formats.
-        flags.is_slow &= flags.formats.max(self.identity.formats()) >= Formats::SLOW_BATCHES;
-        let growth_max = self.expect_growth(&mut flags);
+        let Queued { id, request, sent_at, flags, caller } = write;
         // A retry of an unanswered write joins its first attempt, and a known reply is sent at once. Both end here.
-        let Some(caller) = self.hosted[index].begin_write(&request, growth_max, caller, now) else { return };
+        let Some(caller) = self.hosted[index].begin_write(&request, caller, now) else { return };
         let mut write = Queued { id, request, sent_at, flags, caller };
         let hosted = &mut self.hosted[index];
         hosted.writes.estimate_work(&mut write, &hosted.machine);
@@ -59,17 +56,7 @@ impl<S: StateMachine> Node<S> {
         let hosted = &mut self.hosted[index];
         hosted.overload.admit(write, hosted.writes.queue.len(), now)?;
         self.take_room(index, write)?;
-        self.check_formats(write.flags)
-    }
-
-    /// Checks that all nodes can read a request.
-    fn check_formats(&self, flags: WriteFlags) -> Result<(), RefusedReason> {
-        if !flags.formats_in_use
-            && let Some(node) = self.links.peer_below(flags.formats, flags.replaces)
-        {
-            return Err(RefusedReason::OldRelease(node));
-        }
-        Ok(())
+        self.links.blocker_of(write.flags.formats).map_or(Ok(()), |node| Err(RefusedReason::OldRelease(node)))
     }
 
     /// Adds a write to the queue. In a full queue, it displaces writes of a longer lane, or is refused itself.
@@ -168,21 +155,18 @@ impl<S: StateMachine> Node<S> {
     /// Proposes a batch of about `bytes_max` bytes or less. The batch is empty if the queue is.
     pub(super) fn propose_batch(&mut self, index: usize, bytes_max: usize, now: MonotonicTime) {
         let time = self.log_time();
-        // Mark the directory before the log gets new formats (P21). If that fails, the batch goes without the writes
-        // that need them.
-        if let Err(error) = self.mark(self.hosted[index].writes.queue.formats()) {
+        // Time, formats and room travel in the batch, so that all replicas apply it with the same values (P5).
+        let formats = self.formats_for_batch(index);
+        // The directory is marked before the log gets new formats (P21).
+        if let Err(error) = self.mark(formats) {
             tracing::warn!(target: "runtime::node", %error, "failed to mark the data directory for new formats");
-            let marked = self.identity.formats();
-            self.refuse_queued(index, RefusedReason::DiskFull, |flags| flags.formats > marked);
+            return self.refuse_queued(index, RefusedReason::DiskFull, |_| true);
         }
-        // Time, rules and room travel in the batch, so that all replicas apply it with the same values (P5).
-        let rules = self.rules_for_batch(index).max(self.formats_for_shrinking(index));
         let room = self.room_for_batch(index);
-        let rules = rules.max(self.formats_for_room(room));
         let hosted = &mut self.hosted[index];
         let bytes_max = bytes_max.min(hosted.overload.batch_bytes());
         let bytes_max = bytes_max.min(room.as_ref().map_or(usize::MAX, growth::batch_bytes));
-        let header = BatchHeader { time, rules, room };
+        let header = BatchHeader { time, formats, room };
         let Some((batch, requests)) = hosted.next_batch(bytes_max, &self.options.bounds, header, now) else {
             return;
         };
@@ -193,14 +177,15 @@ impl<S: StateMachine> Node<S> {
         self.step(index, Input::Propose(batch));
     }
 
-    /// An oversized group can shrink once it has applied a batch with these formats.
-    fn formats_for_shrinking(&self, index: usize) -> Formats {
-        let is_in_use = self.identity.formats() >= Formats::SHRINKING;
-        if is_in_use && self.hosted[index].replica.membership().is_oversized() {
-            Formats::SHRINKING
-        } else {
-            Formats::BASE
+    /// The newest formats that the cluster may use, so that the batch follows the newest rules.
+    fn formats_for_batch(&self, index: usize) -> Formats {
+        let newest = self.options.formats;
+        if self.links.blocker_of(newest).is_none() {
+            return newest;
         }
+        // A queued write may have been admitted before a hold.
+        let queued = self.hosted[index].writes.queue.formats();
+        self.options.previous_formats.max(self.identity.formats()).max(queued)
     }
 
     /// The timestamp of the next batch of any group. All groups use the highest log time, because clients
