@@ -271,7 +271,7 @@ fn shardmaster() -> Vec<Call> {
         call("/synod.v1.Shardmaster/ReplaceNode", vec![replace.encode_to_vec()]),
         call(
             "/synod.v1.Shardmaster/RemoveNode",
-            vec![v1::RemoveNodeRequest { node: 3, dry_run: true }.encode_to_vec()],
+            vec![v1::RemoveNodeRequest { node: 3, dry_run: true, removed_with: vec![2] }.encode_to_vec()],
         ),
         call("/synod.v1.Shardmaster/Pin", vec![v1::PinRequest { group: 1, pinned: true }.encode_to_vec()]),
         call(

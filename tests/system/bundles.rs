@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use client::v1::Tenant;
 use client::{
     Client, Consistency, Error, Transaction, TxnError, TxnReply, TxnResult, WatchOptions, WatchedKeys,
 };
@@ -14,6 +13,7 @@ use tests::key_of_group;
 use tests::nodes::TIMEOUT;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
+use wire::v1::Tenant;
 
 /// The default of `timing.prepare`.
 const PREPARE: Duration = Duration::from_secs(2);

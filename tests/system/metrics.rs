@@ -1,9 +1,10 @@
 //! Tests the metrics and spans of real processes. tests/monitoring has the tests with Prometheus and `kvmon`.
 
-use client::v1::kv_client::KvClient;
-use client::{Access, Client, ClientOptions, TraceParent, v1};
+use client::{Access, Client, ClientOptions, TraceParent};
 use tests::kvctl;
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
+use wire::v1;
+use wire::v1::kv_client::KvClient;
 
 /// Adds up a series over these nodes.
 fn total(nodes: &Nodes, ids: &[u32], series: &str) -> u64 {

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use client::Consistency::Linearizable;
-use client::{KeyExpiry, KeyState, Transaction, v1};
+use client::{KeyExpiry, KeyState, Transaction};
 use tests::cluster::{connect, simulated};
 use tests::key_of_group;
 use tests::nodes::TIMEOUT;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
+use wire::v1;
 use wire::v1::kv_client::KvClient;
 
 const HOUR: Duration = Duration::from_secs(3600);

@@ -168,6 +168,8 @@ async fn a_tenant_in_one_shard_gets_its_whole_limit_and_keeps_its_data_under_a_l
         ("QUOTA_EXCEEDED", Outcome::NotExecuted, false)
     );
     assert_eq!(error.message, "tenant \"shop\" has reached its limit of 10 keys");
+    let limit = Some(client::StorageLimit::Keys);
+    assert_eq!(error.cause, Some(client::Cause::QuotaExceeded { tenant: "shop".to_owned(), limit }));
     client.put(b"shop/{tag}0", b"longer").await.unwrap();
     // Some of these are coordinated by another group, which learns from the votes that the keys exist.
     for home in ["a", "b", "c", "d"] {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use client::{
     ClaimOptions, Client, Condition, Consistency, ErrorKind, KeyExpiry, Relation, ScanOptions,
-    SnapshotOptions, Transaction, Watch, WatchKind, WatchOptions, WatchedKeys, v1,
+    SnapshotOptions, Transaction, Watch, WatchKind, WatchOptions, WatchedKeys,
 };
 use kvstore::genesis::Genesis;
 use lzma_rust2::XzReader;
@@ -25,6 +25,7 @@ use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::released::{self, Profile};
 use tests::work::{Load, Running, Worker, connect, runtime};
 use tests::{key_of_group, kvctl, kvctl_alone};
+use wire::v1;
 
 /// The log of a group: its id, its generation, and all entries with the state hash after each one.
 type Log = (u32, u64, Vec<(Vec<u8>, u128)>);
@@ -271,8 +272,7 @@ async fn transfer_or_audit(mut worker: Worker, accounts: [[Vec<u8>; 3]; 2]) {
 async fn has_bundle(endpoints: &[String]) -> bool {
     for address in endpoints {
         let mut admin = client::admin(address, TIMEOUT, &client::Access::default()).await.unwrap();
-        let listed =
-            admin.transactions(client::v1::TransactionsRequest::default()).await.unwrap().into_inner();
+        let listed = admin.transactions(wire::v1::TransactionsRequest::default()).await.unwrap().into_inner();
         if listed.transactions.iter().any(|txn| txn.members > 1) {
             return true;
         }

@@ -23,8 +23,6 @@ pub const BATCH_KEYS_MAX: usize = BASE_TXN_KEYS_MAX as usize;
 pub const BATCH_BYTES_MAX: usize = 32 << 10;
 /// Default maximum number of keys in flight.
 pub const IN_FLIGHT_KEYS: u16 = 4096;
-/// Maximum number of keys in flight if a node doesn't report its other clients.
-const OLD_NODE_KEYS: usize = 256;
 /// Number of bytes that count as one key. So at most 8 MiB and one more batch are in flight.
 const KEY_BYTES: usize = 2 << 10;
 
@@ -134,9 +132,6 @@ impl<T: 'static> Pipeline<T> {
         if seen.throttled > self.seen.throttled {
             self.was_throttled = true;
             self.pacer.back_off(now, rand::random());
-        }
-        if seen.has_old_node {
-            self.keys_max = self.keys_max.min(OLD_NODE_KEYS);
         }
         self.seen = seen;
         self.pacer.on_reply(size.batches(), sent, now, rand::random());

@@ -81,7 +81,7 @@ impl Shared {
         self.with(|engine| match (engine.cluster.rejection(), engine.cluster.why_turned_away()) {
             (Some(why), _) => {
                 let message = format!("{why}; only the secondary of a mirror accepts this client");
-                Error { kind: ErrorKind::NotAuthenticated, message, ..error }
+                Error::new(ErrorKind::NotAuthenticated, error.outcome, message)
             }
             (None, Some(why)) => Error { message: format!("{}; {why}", error.message), ..error },
             (None, None) => error,

@@ -495,8 +495,7 @@ impl Client {
     /// A node serves no other request while it applies a transaction. With 100,000 keys that takes some tenths of a second.
     ///
     /// # Errors
-    /// The same as [`Client::transact_with`]. One for which [`Error::is_old_release`] if the transaction exceeds the usual
-    /// limits while a node runs a release before 0.5.0.
+    /// The same as [`Client::transact_with`].
     pub async fn transact_large(
         &self,
         expiries: impl IntoIterator<Item = KeyExpiry>,
@@ -528,7 +527,6 @@ impl Client {
             Ok(Reply::Txn(reply)) => Ok(*reply),
             Ok(Reply::TxnFailed { op, error }) => Err(transaction::failed(txn, op, error)),
             Ok(_) => Err(Error { outcome: Outcome::Unknown, ..call::unexpected() }),
-            Err(error) if transaction::exceeds_old_limits(op, &error) => Err(transaction::old_release()),
             // A read has no effect.
             Err(error) if txn.is_read_only() => Err(Error { outcome: Outcome::NotExecuted, ..error }),
             Err(error) => Err(error),
@@ -542,8 +540,7 @@ impl Client {
     /// says whether all were. If not, a transaction that compares the versions and deadlines can confirm the result.
     ///
     /// # Errors
-    /// See [`Error`]. [`ErrorKind::TooLarge`] above 4,096 keys, or 8 MiB of keys or of values. One for which
-    /// [`Error::is_old_release`] if a node that runs a release before 0.4.0 gets a query.
+    /// See [`Error`]. [`ErrorKind::TooLarge`] above 4,096 keys, or 8 MiB of keys or of values.
     pub async fn read_keys<K: AsRef<[u8]>>(
         &self,
         keys: &[K],
@@ -555,7 +552,7 @@ impl Client {
     /// Like [`Client::read_keys`], and also reads [`KeysRead::revisions`].
     ///
     /// # Errors
-    /// Those of [`Client::read_keys`], but the nodes must run at least release 0.5.0.
+    /// Those of [`Client::read_keys`].
     pub async fn read_keys_with_revisions<K: AsRef<[u8]>>(
         &self,
         keys: &[K],
@@ -569,8 +566,7 @@ impl Client {
     /// Like [`Client::read_keys_with_revisions`], but all values in the result are empty, so their size doesn't matter.
     ///
     /// # Errors
-    /// See [`Error`]. [`ErrorKind::TooLarge`] above 4,096 keys, or 8 MiB of keys. One for which [`Error::is_old_release`] if
-    /// a node that runs a release before 0.5.0 gets a query.
+    /// See [`Error`]. [`ErrorKind::TooLarge`] above 4,096 keys, or 8 MiB of keys.
     pub async fn read_keys_without_values<K: AsRef<[u8]>>(
         &self,
         keys: &[K],
@@ -603,7 +599,7 @@ impl Client {
                 Ok(states.into_iter().map(|state| state.map(versioned)).collect())
             }
             // For too large values, programs get the error of the transaction, wherever their keys are.
-            Err(error) if !error.is_old_release() && error.kind != ErrorKind::TooLarge => Err(error),
+            Err(error) if error.kind != ErrorKind::TooLarge => Err(error),
             Ok(None) | Err(_) => {
                 let found = tokio::time::timeout_at(deadline, self.get_in_transaction(keys)).await;
                 found.map_err(|_| read_keys::timed_out())?
@@ -808,7 +804,7 @@ fn failed(reply: &Reply) -> Error {
         | Reply::CrossGroup(_)
         | Reply::Refused(_) => return Error { outcome: Outcome::Unknown, ..call::unexpected() },
     };
-    Error { kind, outcome: Outcome::Executed, message }
+    Error::new(kind, Outcome::Executed, message)
 }
 
 /// Checks that a session that continues at `next` has numbers left for years of writes.

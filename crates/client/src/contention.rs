@@ -6,8 +6,6 @@
 pub struct Contention {
     /// Number of calls that the connected nodes have received from other clients.
     pub other_calls: u64,
-    /// Whether a node runs a release before 0.3.0, which doesn't report those calls.
-    pub has_old_node: bool,
     /// Number of attempts that were refused because of a tenant's rate.
     pub throttled: u64,
 }
@@ -15,12 +13,8 @@ pub struct Contention {
 impl Contention {
     /// Takes the counter in a frame. `before` is that of the stream's previous frame.
     pub(crate) fn on_frame(&mut self, other_calls: Option<u64>, before: &mut u64) {
-        match other_calls {
-            Some(total) => {
-                self.other_calls = self.other_calls.saturating_add(total.saturating_sub(*before));
-                *before = total;
-            }
-            None => self.has_old_node = true,
-        }
+        let total = other_calls.unwrap_or(*before);
+        self.other_calls = self.other_calls.saturating_add(total.saturating_sub(*before));
+        *before = total;
     }
 }

@@ -1,4 +1,4 @@
-//! Errors of operations: a kind that a program can match, the outcome, and a message for people.
+//! Errors of operations: a kind and a cause that a program can match, the outcome, and a message for people.
 //!
 //! The outcome covers all attempts of a request, not only the last one.
 
@@ -8,14 +8,17 @@ use std::fmt;
 
 use kvstore::txn::TxnError;
 
-pub(crate) use cause::Cause;
+pub use cause::{Cause, StorageLimit};
 
 /// The error of a failed operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
+#[non_exhaustive]
 pub struct Error {
     /// Kind of the error.
     pub kind: ErrorKind,
+    /// The cause, if the kind has several that need different remedies.
+    pub cause: Option<Cause>,
     /// Whether the request took effect.
     pub outcome: Outcome,
     /// One sentence for people. It doesn't repeat the outcome.
@@ -23,20 +26,27 @@ pub struct Error {
 }
 
 impl Error {
+    /// Creates an error without a [`Cause`].
+    pub fn new(kind: ErrorKind, outcome: Outcome, message: impl Into<String>) -> Error {
+        Error { kind, cause: None, outcome, message: message.into() }
+    }
+
     /// An error of a request that certainly had no effect.
     pub(crate) fn not_executed(kind: ErrorKind, message: impl Into<String>) -> Error {
-        Error { kind, outcome: Outcome::NotExecuted, message: message.into() }
+        Error::new(kind, Outcome::NotExecuted, message)
     }
 
     /// The error of a client whose cluster was replaced by the one at this address.
     pub(crate) fn another_cluster(address: &str) -> Error {
-        Cause::AnotherCluster.error(&format!("{address}; it may lack writes that this client has seen"))
+        Cause::AnotherCluster.error(format!(
+            "another cluster answers at {address}; it may lack writes that this client has seen"
+        ))
     }
 
     /// The error of a client whose endpoints lead to clusters that aren't the two sides of a mirror.
     pub(crate) fn unrelated_clusters(one: &str, other: &str) -> Error {
-        Cause::AnotherCluster.error(&format!(
-            "{other} than at {one}; the endpoints belong to several clusters that aren't one mirror"
+        Cause::AnotherCluster.error(format!(
+            "another cluster answers at {other} than at {one}; the endpoints belong to several clusters that aren't one mirror"
         ))
     }
 
@@ -52,18 +62,13 @@ impl Error {
     /// The stable name of the error: that of its cause, such as `"QUOTA_EXCEEDED"`, or else that of its kind,
     /// such as `"NO_LEADER"`.
     pub fn code(&self) -> &'static str {
-        if self.is_another_cluster() {
-            "ANOTHER_CLUSTER"
-        } else if self.is_not_primary() {
-            "NOT_PRIMARY"
-        } else if self.is_snapshot_gone() {
-            "SNAPSHOT_GONE"
-        } else if self.is_quota_exceeded() {
-            "QUOTA_EXCEEDED"
-        } else if self.is_throttled() {
-            "THROTTLED"
-        } else {
-            self.kind.code()
+        match self.cause {
+            Some(Cause::AnotherCluster) => "ANOTHER_CLUSTER",
+            Some(Cause::NotPrimary) => "NOT_PRIMARY",
+            Some(Cause::SnapshotGone) => "SNAPSHOT_GONE",
+            Some(Cause::QuotaExceeded { .. }) => "QUOTA_EXCEEDED",
+            Some(Cause::Throttled) => "THROTTLED",
+            Some(Cause::OldRelease | Cause::StateFull | Cause::ClusterFull) | None => self.kind.code(),
         }
     }
 
@@ -71,47 +76,48 @@ impl Error {
     /// lack writes that this client has seen, so the client never uses it. A new client does. Connecting fails in
     /// this way if the endpoints lead to unrelated clusters.
     pub fn is_another_cluster(&self) -> bool {
-        Cause::AnotherCluster.explains(self)
+        self.cause == Some(Cause::AnotherCluster)
     }
 
     /// Whether the cluster is the secondary of a mirror, and the primary doesn't answer at any endpoint.
     pub fn is_not_primary(&self) -> bool {
-        Cause::NotPrimary.explains(self)
+        self.cause == Some(Cause::NotPrimary)
     }
 
     pub(crate) fn not_primary() -> Error {
-        Cause::NotPrimary.error("no primary answers at the endpoints")
+        Cause::NotPrimary
+            .error("the cluster isn't the primary of its mirror: no primary answers at the endpoints")
     }
 
     /// Whether a node runs a release that can't read the request, or has never connected. A retry fails until that node
     /// is upgraded or started.
     pub fn is_old_release(&self) -> bool {
-        Cause::OldRelease.explains(self)
+        self.cause == Some(Cause::OldRelease)
     }
 
     /// Whether the cluster no longer has the snapshot that was being read.
     pub fn is_snapshot_gone(&self) -> bool {
-        Cause::SnapshotGone.explains(self)
+        self.cause == Some(Cause::SnapshotGone)
     }
 
     /// Whether a write is [too large](ErrorKind::TooLarge) only because a node has no memory for more data.
     pub fn is_state_full(&self) -> bool {
-        Cause::StateFull.explains(self)
+        self.cause == Some(Cause::StateFull)
     }
 
     /// Whether a write is [too large](ErrorKind::TooLarge) only because its tenant is full.
     pub fn is_quota_exceeded(&self) -> bool {
-        Cause::QuotaExceeded.explains(self)
+        matches!(self.cause, Some(Cause::QuotaExceeded { .. }))
     }
 
     /// Whether a call failed as [busy](ErrorKind::Busy) because its tenant was above its rate until the deadline.
     pub fn is_throttled(&self) -> bool {
-        Cause::Throttled.explains(self)
+        self.cause == Some(Cause::Throttled)
     }
 
     /// Whether a change is [too large](ErrorKind::TooLarge) because the cluster has the maximum number of groups.
     pub fn is_cluster_full(&self) -> bool {
-        Cause::ClusterFull.explains(self)
+        self.cause == Some(Cause::ClusterFull)
     }
 
     /// Whether the error can go away by itself, so that a caller that waits should try again. Before a write is

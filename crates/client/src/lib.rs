@@ -104,16 +104,8 @@
 //!
 //! # Types of other packages
 //!
-//! The types in the signatures of this crate are re-exported, such as [`ClientId`] and [`NodeId`]. The messages of the
-//! [`Shardmaster`] and of [`admin()`] are in [`v1`].
-//!
-//! ```no_run
-//! # async fn example(client: client::Client) -> Result<(), client::Error> {
-//! let session: (client::ClientId, client::Sequence) = client.session();
-//! let members: client::v1::MembersResponse = client.shardmaster().members().await?;
-//! # Ok(())
-//! # }
-//! ```
+//! The types in the signatures of this crate are re-exported, such as [`ClientId`] and [`NodeId`]. The [`Shardmaster`] and
+//! [`admin()`] use the gRPC messages of the package `wire`, which may get new fields in any release.
 //!
 //! # Limitations
 //!
@@ -162,7 +154,7 @@ pub use boot_time::BootTime;
 pub use borrowed::BorrowedSession;
 pub use client::{Claim, ClaimOptions, Client};
 pub use contention::Contention;
-pub use error::{Error, ErrorKind, Outcome};
+pub use error::{Cause, Error, ErrorKind, Outcome, StorageLimit};
 pub use expiry::{Deadline, KeyExpiry, Ttl};
 pub use extra_time::resolve_throttled_writes;
 #[doc(hidden)]
@@ -199,4 +191,3 @@ pub use transaction::{NumberCompare, Transaction, Txn};
 pub use watch::{Watch, WatchCursor, WatchEvent, WatchFrom, WatchKind, WatchOptions};
 pub use wire::channel::{Carry, Channel, Dial, Timeouts};
 pub use wire::traceparent::TraceParent;
-pub use wire::v1;

@@ -160,16 +160,11 @@ impl Scan {
             let keys_only = self.options.keys_only;
             let with_ttls = self.ttls.is_some();
             async move {
-                if with_ttls {
-                    let query = Query::ScanTtls { shards: shards.clone(), prefix: prefix.clone(), limit };
-                    match call::page(shared, group, &query, consistency).await {
-                        // A node of a release without expiry doesn't know this query. Then no key of its group
-                        // expires.
-                        Err(error) if error.kind == ErrorKind::Invalid => {}
-                        answer => return answer,
-                    }
-                }
-                let query = Query::Scan { shards, prefix, limit, keys_only };
+                let query = if with_ttls {
+                    Query::ScanTtls { shards, prefix, limit }
+                } else {
+                    Query::Scan { shards, prefix, limit, keys_only }
+                };
                 call::page(shared, group, &query, consistency).await
             }
         });

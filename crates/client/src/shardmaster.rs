@@ -37,7 +37,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 ///
 /// Each method tries the nodes one after another, until [`crate::ClientOptions::timeout`].
 /// [`ErrorKind::Precondition`] means that the request doesn't fit the configuration, for example because a
-/// group or a ShardMap doesn't exist. A change returns before any shard or replica has moved: [`Shardmaster::migrations`]
+/// group or a shard map doesn't exist. A change returns before any shard or replica has moved: [`Shardmaster::migrations`]
 /// and [`Shardmaster::members`] show the progress. If all nodes reject this client's credentials, the call fails at once
 /// with [`ErrorKind::NotAuthenticated`].
 #[derive(Clone)]
@@ -82,17 +82,17 @@ impl Shardmaster {
         self.ask(!dry_run, request, |mut node, request| async move { node.r#move(request).await }).await
     }
 
-    /// Returns the ShardMap with this number, or the newest one for 0.
+    /// Returns the shard map with this number, or the newest one for 0.
     ///
     /// # Errors
-    /// [`ErrorKind::Precondition`] if there is no ShardMap with this number. Otherwise the same as for a
+    /// [`ErrorKind::Precondition`] if there is no shard map with this number. Otherwise the same as for a
     /// read.
     pub async fn query(&self, config: u64) -> Result<ShardMap, Error> {
         let request = QueryRequest { config };
         self.ask(false, request, |mut node, request| async move { node.query(request).await }).await
     }
 
-    /// Returns the changes that created the ShardMaps from number `first` on: at most `limit`, and at most
+    /// Returns the changes that created the shard maps from number `first` on: at most `limit`, and at most
     /// 1,000.
     ///
     /// # Errors
@@ -189,7 +189,7 @@ impl Shardmaster {
     /// [`ErrorKind::Precondition`] if no other node can take one of the replicas. Otherwise the same as for
     /// [`Shardmaster::change_members`].
     pub async fn remove_node(&self, node: u32, dry_run: bool) -> Result<MembersResponse, Error> {
-        let request = RemoveNodeRequest { node, dry_run };
+        let request = RemoveNodeRequest { node, dry_run, removed_with: Vec::new() };
         self.ask(!dry_run, request, |mut node, request| async move { node.remove_node(request).await }).await
     }
 
@@ -209,7 +209,8 @@ impl Shardmaster {
         };
         let mut groups = BTreeMap::new();
         for (index, node) in nodes.iter().enumerate() {
-            let removed = self.ask(!dry_run, RemoveNodeRequest { node: *node, dry_run }, remove).await;
+            let request = RemoveNodeRequest { node: *node, dry_run, removed_with: nodes.to_vec() };
+            let removed = self.ask(!dry_run, request, remove).await;
             let has_begun = index > 0 && !dry_run;
             for group in removed.map_err(|error| with_outcome(error, has_begun))?.groups {
                 groups.insert(group.group, group);
@@ -221,8 +222,7 @@ impl Shardmaster {
     /// Sets whether a group keeps its members when the cluster spreads replicas.
     ///
     /// # Errors
-    /// [`ErrorKind::Precondition`] if the group is unknown, or a node runs a release that doesn't spread replicas.
-    /// Otherwise the same as for a write.
+    /// [`ErrorKind::Precondition`] if the group is unknown. Otherwise the same as for a write.
     pub async fn pin(&self, group: u32, pinned: bool) -> Result<(), Error> {
         let request = PinRequest { group, pinned };
         let PinResponse {} =
@@ -243,8 +243,7 @@ impl Shardmaster {
     /// changed it since. With `dry_run`, only checks the table. [`Shardmaster::tenants`] shows when all groups enforce it.
     ///
     /// # Errors
-    /// [`ErrorKind::Invalid`] if the table is invalid, [`ErrorKind::Precondition`] if a node runs a release that doesn't
-    /// know tenants. Otherwise the same as for a write.
+    /// [`ErrorKind::Invalid`] if the table is invalid. Otherwise the same as for a write.
     pub async fn set_tenants(&self, version: u64, tenants: &[Tenant], dry_run: bool) -> Result<bool, Error> {
         let request = SetTenantsRequest { version, tenants: tenants.to_vec(), dry_run };
         let set = |mut node: ShardmasterClient<_>, request| async move { node.set_tenants(request).await };
@@ -406,7 +405,7 @@ fn refused(address: &str, status: &Status) -> Refused {
         }
         Code::ResourceExhausted => (ErrorKind::Busy, Next::Again),
         Code::DeadlineExceeded | Code::Cancelled => (ErrorKind::Timeout, Next::Again),
-        // A node of an older release. Others may have been upgraded already.
+        // The address may not be a client port.
         Code::Unimplemented => (ErrorKind::Protocol, Next::NotHere),
         Code::Unauthenticated => (ErrorKind::NotAuthenticated, Next::NotHere),
         Code::Ok | Code::Unknown | Code::Aborted | Code::Internal | Code::Unavailable | Code::DataLoss => {

@@ -30,6 +30,7 @@ use crate::access::Access;
 use crate::access::probe::Observer;
 use crate::call::Shared;
 use crate::engine::{LinkId, NextFrame, Path, Refused, Response, Verdict, cluster_id};
+use crate::error::StorageLimit;
 use crate::metadata;
 use crate::routing::Routing;
 
@@ -150,11 +151,7 @@ impl Connector {
         let (channel, response) = timeout(HELLO_TIMEOUT, self.call(address, behind, calls))
             .await
             .map_err(|_| Ended::Failed(format!("{address} didn't answer in time")))??;
-        let path = match behind {
-            Some(_) => Path::Relayed,
-            None if response.metadata().contains_key(wire::relay::NODE_KEY) => Path::Direct,
-            None => Path::DirectToOld,
-        };
+        let path = if behind.is_some() { Path::Relayed } else { Path::Direct };
         let mut answers = response.into_inner();
         let first = timeout(HELLO_TIMEOUT, answers.message())
             .await
@@ -357,7 +354,12 @@ fn refused(refusal: v1::Refusal) -> Refused {
         code: refusal.code(),
         unknown: refusal.outcome_or_unknown() != v1::Outcome::NotExecuted,
         state_full: refusal.state_full,
-        is_of_tenant: !refusal.tenant.is_empty(),
+        limit: match refusal.storage_limit() {
+            v1::StorageLimit::Unspecified => None,
+            v1::StorageLimit::Keys => Some(StorageLimit::Keys),
+            v1::StorageLimit::Bytes => Some(StorageLimit::Bytes),
+        },
+        tenant: refusal.tenant,
         retry_after_ms: refusal.retry_after_ms,
         message: refusal.message,
         leader: (refusal.leader != 0).then_some((NodeId(refusal.leader), refusal.leader_address)),

@@ -5,9 +5,8 @@ use kvstore::limits::{KEY_BYTES_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX, VALUE_BYTES_MA
 use kvstore::txn::{
     AsClause, Clause, Compare, FirstCondition as Condition, InvalidTxn, Predicate, Relation, TxnError, TxnOp,
 };
-use paxos::rsm::formats::Formats;
 
-use crate::error::{Cause, Error, ErrorKind, Outcome};
+use crate::error::{Error, ErrorKind, Outcome};
 
 /// A transaction: conditions, and operations on any keys that run atomically.
 pub type Txn = kvstore::txn::Txn<Condition>;
@@ -199,7 +198,8 @@ pub(crate) fn check(txn: &kvstore::txn::Txn) -> Result<(), Error> {
 pub(crate) fn exceeds_usual_limits(error: &Error) -> bool {
     match error.kind {
         ErrorKind::TxnFailed { error, .. } => error == TxnError::TooLarge,
-        _ => is_refused_for_size(error),
+        ErrorKind::TooLarge => error.cause.is_none() && error.outcome == Outcome::NotExecuted,
+        _ => false,
     }
 }
 
@@ -207,24 +207,6 @@ pub(crate) fn make_large(op: &mut Op<&[u8]>) {
     if let Op::Txn(txn) = op {
         txn.make_large();
     }
-}
-
-fn is_refused_for_size(error: &Error) -> bool {
-    let is_about_size =
-        error.kind == ErrorKind::TooLarge && !error.is_state_full() && !error.is_quota_exceeded();
-    is_about_size && error.outcome == Outcome::NotExecuted
-}
-
-/// Whether a node has refused a transaction that [`check`] accepts, because its release has lower limits.
-pub(crate) fn exceeds_old_limits(op: &Op<&[u8]>, error: &Error) -> bool {
-    is_refused_for_size(error) && op.formats() >= Formats::LARGE_TXNS
-}
-
-/// The error for a transaction that [`exceeds_old_limits`].
-pub(crate) fn old_release() -> Error {
-    Cause::OldRelease.error(
-        "a node's release is too old for this request; before 0.4.0, the limits are 128 keys and 256 operations",
-    )
 }
 
 /// Describes a failed operation. The reply has the index of the operation but not its branch, so the key is
@@ -237,7 +219,7 @@ pub(crate) fn failed(txn: &kvstore::txn::Txn, op: u32, error: TxnError) -> Error
         _ => String::new(),
     };
     let message = format!("operation {} of the transaction{culprit}: {error}", u64::from(op) + 1);
-    Error { kind: ErrorKind::TxnFailed { op, error }, outcome: Outcome::Executed, message }
+    Error::new(ErrorKind::TxnFailed { op, error }, Outcome::Executed, message)
 }
 
 #[cfg(test)]

@@ -161,11 +161,6 @@ impl Watch {
             WatchFrom::Cursor(WatchCursor(cursor)) if cursor.is_resync() => (None, true),
             WatchFrom::Cursor(WatchCursor(cursor)) => (Some(cursor), false),
         };
-        // Nodes of release 0.2.0 don't check this.
-        if cursor.as_ref().is_some_and(|cursor| cursor.is_for(&keys) == Some(false)) {
-            let message = "the cursor belongs to a watch of another key or prefix";
-            return Err(Error::not_executed(ErrorKind::Invalid, message));
-        }
         let first_node = connection.shared.with(|engine| engine.session.position().0.0) as usize;
         let mut watch = Watch {
             connection,
@@ -249,9 +244,7 @@ impl Watch {
     fn receive(&mut self, response: v1::WatchResponse) {
         self.last_response = Instant::now();
         self.events.extend(response.events.into_iter().filter_map(event_of));
-        // Nodes of release 0.2.0 don't name the keys in a cursor.
-        let cursor = Cursor::decode(&response.cursor).filter(|cursor| !cursor.is_resync());
-        self.cursor_after = cursor.map(|cursor| cursor.for_keys(&self.keys));
+        self.cursor_after = Cursor::decode(&response.cursor).filter(|cursor| !cursor.is_resync());
         if self.events.is_empty() {
             self.cursor = self.cursor_after.take().or(self.cursor.take());
         }
@@ -383,11 +376,7 @@ async fn open_at(connection: &Connection, address: &str, request: v1::WatchReque
         let refused =
             access.refusal(address, &status).filter(|_| !is_broken).or_else(|| final_error(&status));
         refused.unwrap_or_else(|| {
-            let why = match status.code() {
-                Code::Unimplemented => "it runs a release without watches",
-                _ => status.message(),
-            };
-            Error::not_executed(ErrorKind::Unavailable, format!("{address}: {why}"))
+            Error::not_executed(ErrorKind::Unavailable, format!("{address}: {}", status.message()))
         })
     };
     let mut request = tonic::Request::new(request);

@@ -8,7 +8,7 @@ use wire::channel::Channel;
 
 use crate::error::Error;
 
-/// Maximum number of watches on a connection. Nodes of release 0.2.0 accept 256 calls.
+/// Maximum number of watches on a connection. The rest get further connections, so that one that breaks affects few.
 const CHANNEL_WATCHES: usize = 200;
 
 /// The result of an attempt to connect.

@@ -105,10 +105,7 @@ impl Failure {
 
     /// Creates a failure for a client that the nodes reject, or that doesn't trust the nodes.
     pub fn not_authenticated(message: &str) -> Failure {
-        let message = message.to_owned();
-        let kind = ErrorKind::NotAuthenticated;
-        let outcome = Outcome::NotExecuted;
-        Failure::from(client::Error { kind, outcome, message })
+        Failure::from(client::Error::new(ErrorKind::NotAuthenticated, Outcome::NotExecuted, message))
     }
 
     /// Converts the error of an admin call to the node at this address.
@@ -379,8 +376,10 @@ impl From<tonic::Status> for Failure {
             Code::Unauthenticated => return Failure::not_authenticated(status.message()),
             Code::PermissionDenied => (Exit::NotAllowed, "NOT_ALLOWED"),
             Code::ResourceExhausted => (Exit::Limit, "LIMIT"),
-            Code::Unimplemented if status.message().is_empty() => {
-                let message = "the node's release is too old for this call, or this isn't its client port";
+            // A node's client port names the code of each refusal.
+            Code::Unimplemented if !status.metadata().contains_key("synod-code") => {
+                let message =
+                    "the server doesn't know this call; the address may not be a node's client port";
                 return Failure::new(Exit::Failed, "UNIMPLEMENTED", message);
             }
             Code::Unimplemented => (Exit::Failed, "UNIMPLEMENTED"),
@@ -409,7 +408,7 @@ mod tests {
     use super::*;
 
     fn failure(kind: ErrorKind, outcome: Outcome) -> Failure {
-        Failure::from(client::Error { kind, outcome, message: "group 2 has no leader".to_owned() })
+        Failure::from(client::Error::new(kind, outcome, "group 2 has no leader"))
     }
 
     #[test]

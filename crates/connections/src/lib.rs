@@ -7,7 +7,6 @@ pub mod context;
 pub mod launcher;
 pub mod nodes;
 pub mod ports;
-pub mod retries;
 mod route;
 pub mod shutdown;
 pub mod states;

@@ -165,7 +165,7 @@ async fn discover_known(context: &Context) -> Result<(Vec<Node>, Vec<KnownNode>)
     Ok((with_members(&known, &routing), nodes_known_to(address, &reach).await))
 }
 
-/// Asks a node for all nodes of its cluster. There are none if its release doesn't tell, or this client may not ask.
+/// Asks a node for all nodes of its cluster. There are none if it doesn't answer, or this client may not ask.
 async fn nodes_known_to(address: String, reach: &CallOptions) -> Vec<KnownNode> {
     let status = reach.limit(async {
         let mut admin = reach.admin_v2(&Node { id: None, address }).await?;
@@ -270,13 +270,13 @@ pub async fn migrations(nodes: &[Node], reach: &CallOptions) -> Option<Migration
     first_answer(nodes, reach, |mut node| async move { node.migrations(MigrationsRequest {}).await }).await
 }
 
-/// Returns the registered nodes, or `None` if no node answers in time. Nodes of release 0.1.0 never do.
+/// Returns the registered nodes, or `None` if no node answers in time.
 pub async fn registered(nodes: &[Node], reach: &CallOptions) -> Option<Vec<RegisteredNode>> {
     let answer = first_answer(nodes, reach, |mut node| async move { node.nodes(NodesRequest {}).await });
     answer.await.map(|answer| answer.nodes)
 }
 
-/// Returns the members of all groups, or `None` if no node answers in time. Nodes of release 0.1.0 never do.
+/// Returns the members of all groups, or `None` if no node answers in time.
 pub async fn members(nodes: &[Node], reach: &CallOptions) -> Option<MembersResponse> {
     first_answer(nodes, reach, |mut node| async move { node.members(MembersRequest {}).await }).await
 }

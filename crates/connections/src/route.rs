@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use client::{Access, Authorized};
 use cmdline::failure::{Exit, Failure};
-use cmdline::output::hex;
 use tonic::metadata::MetadataMap;
 use wire::channel::Channel;
 use wire::relay::{CLUSTER_KEY, NODE_KEY};
+use wire::v1::RoutingRequest;
 use wire::v1::admin_client::AdminClient;
-use wire::v1::{RoutingRequest, StatusRequest};
 
 /// How long a direct connection may take before the relay is tried, too.
 const HEAD_START: Duration = Duration::from_millis(50);
@@ -98,18 +97,12 @@ impl Relay {
         access: &Access,
     ) -> Result<Channel, Failure> {
         let failed = |status| Failure::of_call(address, access, status);
-        let mut admin = admin(channel.clone(), access);
-        let response = admin.get_routing(RoutingRequest {}).await.map_err(failed)?;
-        let (id, cluster) = match identity(response.metadata()) {
-            Some(identity) => identity,
-            // A node of an earlier release.
-            None => {
-                let status = admin.status(StatusRequest {}).await.map_err(failed)?.into_inner();
-                (status.node, hex(&status.cluster))
-            }
-        };
+        let response = admin(channel.clone(), access).get_routing(RoutingRequest {}).await.map_err(failed)?;
         // A node that hasn't found its cluster yet names none.
-        if id == node && (cluster == self.cluster || cluster.is_empty() || !self.knows_cluster()) {
+        if let Some((id, cluster)) = identity(response.metadata())
+            && id == node
+            && (cluster == self.cluster || cluster.is_empty() || !self.knows_cluster())
+        {
             return Ok(channel);
         }
         Err(Failure::new(

@@ -65,7 +65,7 @@ pub fn group_unreachable(group: GroupId) -> v1::Refusal {
     refusal(v1::Code::GroupUnreachable, &message, v1::Outcome::NotExecuted)
 }
 
-/// The refusal of a group whose replicas differ. It has the code of a group that is down, so that clients of all releases
+/// The refusal of a group whose replicas differ. It has the code of a group that is down, so that clients
 /// retry, and show the message.
 pub fn disputed(group: GroupId) -> v1::Refusal {
     let message = format!(
@@ -124,11 +124,6 @@ pub fn transfer_response(result: Result<(), TransferError>) -> v1::TransferLeade
     v1::TransferLeaderResponse { started: false, message: error.to_string(), code: code.into() }
 }
 
-/// Whether a node has no memory for more data.
-fn is_state_full(refusal: &v1::Refusal) -> bool {
-    refusal.code() == v1::Code::TooLarge && refusal.state_full
-}
-
 fn outcome_name(outcome: v1::Outcome) -> &'static str {
     match outcome {
         v1::Outcome::NotExecuted => "not executed",
@@ -158,7 +153,7 @@ pub fn insert_text(metadata: &mut MetadataMap, key: &'static str, text: &str) {
 pub fn status_of(refusal: &v1::Refusal) -> Status {
     let outcome = refusal.outcome_or_unknown();
     let detail = match refusal.code() {
-        _ if is_state_full(refusal) => Some("STATE_FULL"),
+        v1::Code::TooLarge if refusal.state_full => Some("STATE_FULL"),
         v1::Code::TooLarge if !refusal.tenant.is_empty() => Some("QUOTA_EXCEEDED"),
         v1::Code::Busy if refusal.retry_after_ms > 0 => Some("THROTTLED"),
         _ => None,

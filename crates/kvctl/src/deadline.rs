@@ -79,7 +79,7 @@ mod tests {
         let began = Instant::now();
         let mut errors = errors.iter().copied();
         let request = async || match errors.next() {
-            Some((kind, outcome)) => Err(client::Error { kind, outcome, message: String::new() }.into()),
+            Some((kind, outcome)) => Err(client::Error::new(kind, outcome, String::new()).into()),
             None => Ok(()),
         };
         let result = Deadline::after(limit, Format::Text).retry(request).await;

@@ -13,7 +13,6 @@ use connections::context::Context;
 use connections::launcher::cluster::DemoDirectory;
 use connections::launcher::process::State;
 use connections::nodes::{self, CallOptions, Node};
-use connections::retries::{WithRetries, with_retries};
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
@@ -222,8 +221,7 @@ impl Follower {
                 connected.insert(node).clone()
             }
         };
-        // The calls share a connection. Nodes of older releases, and those that aren't part of a demo, refuse
-        // some of them.
+        // The calls share a connection. A node refuses those that the user may not make.
         let [mut a, mut b, mut c, mut d, mut e] = std::array::from_fn(|_| node.clone());
         let (status, routing, transactions, logs, activity) = tokio::join!(
             a.status(StatusRequest {}),
@@ -253,7 +251,7 @@ impl Follower {
     }
 
     /// Asks for the last slots of the groups in focus. All replicas of a group are asked for the same slots.
-    async fn logs(&self, node: &mut AdminClient<Authorized>) -> BTreeMap<u32, WithRetries<LogResponse>> {
+    async fn logs(&self, node: &mut AdminClient<Authorized>) -> BTreeMap<u32, LogResponse> {
         let mut logs = BTreeMap::new();
         for group in self.live.groups_in_focus() {
             let Some(chosen_end) = self.live.reported(|reports| reports.chosen_end(self.node, group)) else {
@@ -263,7 +261,7 @@ impl Follower {
             let from = to.saturating_sub(SLOTS);
             let request = LogRequest { group, from, to, limit: SLOTS as u32, first: from };
             if let Ok(log) = node.log(request).await {
-                logs.insert(group, with_retries(log).into_inner());
+                logs.insert(group, log.into_inner());
             }
         }
         logs
@@ -323,7 +321,6 @@ impl ShardmasterLink {
             let is_new = live.reported(|reports| reports.lacks_change(migrations.config));
             let query = QueryRequest { config: migrations.config };
             let map = if is_new { Some(shardmaster.query(query).await?.into_inner()) } else { None };
-            // Nodes of release 0.1.0 don't know this call.
             let nodes = shardmaster.nodes(NodesRequest {}).await.ok();
             Ok::<_, tonic::Status>((migrations, map, nodes))
         });

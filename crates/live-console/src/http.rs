@@ -13,7 +13,6 @@ use axum::routing::{get, post};
 use axum::{Json, Router, middleware};
 use bytes::Bytes;
 use connections::nodes::{self, CallOptions};
-use connections::retries::with_retries;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use serde::Deserialize;
@@ -299,19 +298,19 @@ async fn slot(
     let (live, reach) = site.live()?;
     let all = live.nodes();
     let ask = move |mut node: wire::v1::admin_client::AdminClient<client::Authorized>| async move {
-        node.explain(ExplainRequest { group, slot }).await.map(with_retries)
+        node.explain(ExplainRequest { group, slot }).await
     };
     let answers = nodes::on_all(&all, reach, ask).await;
     let replicas = all.iter().zip(answers).filter_map(|(node, answer)| {
         let answer = answer.ok()?;
-        let view = answer.message.view.as_ref()?;
+        let view = answer.view.as_ref()?;
         Some(json!({
             "node": node.id,
             "state": view.state,
             "ballot": view.has_ballot.then(|| format!("b{}.{}", view.ballot_round, view.ballot_node)),
-            "entry": answer.mark_entry(slot, &view.entry),
-            "commands": answer.mark_commands(&answer.message.commands),
-            "events": answer.message.events,
+            "entry": view.marked_entry(),
+            "commands": answer.marked_commands(),
+            "events": answer.events,
         }))
     });
     Ok(Json(json!({ "slot": slot, "replicas": replicas.collect::<Vec<_>>() })).into_response())

@@ -11,7 +11,6 @@ mod files;
 mod follow;
 mod guard;
 mod http;
-mod legacy;
 mod live;
 mod load;
 mod observed;

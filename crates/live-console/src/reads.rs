@@ -17,7 +17,6 @@ use views::event::{Confirmation, Read};
 use views::states::ReadKind;
 use wire::v1::{TraceEvent, TraceLine, TraceRequest};
 
-use super::legacy;
 use super::live::{Live, unix_us};
 
 /// Timeout for the last lines of a trace.
@@ -77,7 +76,7 @@ async fn collect(mut lines: Streaming<TraceLine>, ended: watch::Receiver<u64>) -
         if line.unix_us > *ended.borrow() {
             break;
         }
-        let Some(event) = line.event.map(legacy::with_read_fields) else { continue };
+        let Some(event) = line.event else { continue };
         let is_needed = event.read_received.or(event.read_confirmed).or(event.read_round).is_some();
         if is_needed && events.len() < EVENTS_MAX {
             events.push((line.unix_us, event));
@@ -134,24 +133,23 @@ fn round(event: &TraceEvent, kind: &str, message: &str) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn event(us: u64, kind: &str, peer: u32, message: &str, text: &str) -> (u64, TraceEvent) {
+    fn heartbeat(us: u64, kind: &str, peer: u32, message: &str, round: u64) -> (u64, TraceEvent) {
         let kind = kind.to_owned();
         let message = message.to_owned();
-        let text = text.to_owned();
-        (us, legacy::with_read_fields(TraceEvent { kind, peer, message, text, ..TraceEvent::default() }))
+        (us, TraceEvent { kind, peer, message, read_round: Some(round), ..TraceEvent::default() })
     }
 
     #[test]
     fn only_heartbeats_after_the_read_confirm_it() {
         let leader = vec![
-            event(100, "other", 0, "", "read r7"),
-            event(101, "sent", 2, "Heartbeat", "chosen_end=s9 round=5"),
-            event(110, "got", 3, "HeartbeatAck", "round=4 chosen_end=s9"),
-            event(300, "got", 2, "HeartbeatAck", "round=5 chosen_end=s9"),
-            event(301, "other", 0, "", "read r7 at s9"),
+            (100, TraceEvent { read_received: Some(7), ..TraceEvent::default() }),
+            heartbeat(101, "sent", 2, "Heartbeat", 5),
+            heartbeat(110, "got", 3, "HeartbeatAck", 4),
+            heartbeat(300, "got", 2, "HeartbeatAck", 5),
+            (301, TraceEvent { read_confirmed: Some(7), ..TraceEvent::default() }),
         ];
-        let got = |us, text| vec![event(us, "got", 1, "Heartbeat", text)];
-        let traces = Traces::from([(1, leader), (2, got(200, "round=5")), (3, got(90, "round=4"))]);
+        let got = |us, round| vec![heartbeat(us, "got", 1, "Heartbeat", round)];
+        let traces = Traces::from([(1, leader), (2, got(200, 5)), (3, got(90, 4))]);
         let read = describe(&traces, ReadConsistency::Lease, Some(1)).unwrap();
         assert_eq!((read.kind, read.leader, read.took_us), (ReadKind::Quorum, Some(1), 201));
         assert_eq!(read.confirmations, [Confirmation { node: 2, got_us: 100, back_us: 200 }]);

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cmdline::output::hex;
-use connections::retries::WithRetries;
 use connections::states::{SlotState, is_healthy, role_of, slot_state};
 use connections::transactions::held_locks;
 use kvstore::key::shard_of;
@@ -22,7 +21,7 @@ use wire::v1::{
 /// Maximum size of a text from a trace, in bytes. A message may describe thousands of slots.
 const TEXT_BYTES_MAX: usize = 1000;
 
-/// The answers of a node to one round of questions. A node of an older release doesn't answer all of them.
+/// The answers of a node to one round of questions. Some of them may have failed.
 #[derive(Default)]
 pub(super) struct Answers {
     pub(super) status: StatusResponse,
@@ -31,7 +30,7 @@ pub(super) struct Answers {
     pub(super) faults: Option<Faults>,
     pub(super) activity: Activity,
     /// The last slots of the groups that a page shows.
-    pub(super) logs: BTreeMap<u32, WithRetries<LogResponse>>,
+    pub(super) logs: BTreeMap<u32, LogResponse>,
 }
 
 /// An event that has no time and number yet.
@@ -261,9 +260,8 @@ fn ballot(round: u64, node: u32) -> String {
     format!("b{round}.{node}")
 }
 
-fn replica_event(status: &ReplicaStatus, log: Option<&WithRetries<LogResponse>>) -> Replica {
-    let slots = log.map(|log| &log.message.slots[..]).unwrap_or_default();
-    let entry = |slot: &SlotView| entry(slot, log.and_then(|log| log.slot_marks.get(&slot.slot)));
+fn replica_event(status: &ReplicaStatus, log: Option<&LogResponse>) -> Replica {
+    let slots = log.map(|log| &log.slots[..]).unwrap_or_default();
     Replica {
         generation: status.generation,
         role: role_of(status),
@@ -289,9 +287,9 @@ fn letter(slot: &SlotView) -> char {
     }
 }
 
-fn entry(slot: &SlotView, mark: Option<&String>) -> Entry {
+fn entry(slot: &SlotView) -> Entry {
     // The picture has one entry for all replicas, and a vote may be for another one.
-    let mark = mark.filter(|_| slot_state(slot) != SlotState::Accepted);
+    let mark = Some(&slot.retry).filter(|_| slot_state(slot) != SlotState::Accepted);
     Entry {
         s: slot.slot,
         b: if slot.has_ballot { ballot(slot.ballot_round, slot.ballot_node) } else { String::new() },
@@ -479,9 +477,9 @@ mod tests {
             ..SlotView::default()
         };
         let states = ["COMPACTED", "APPLIED", "CHOSEN", "ACCEPTED", "EMPTY"];
-        let message = LogResponse { slots: (5..).zip(states).map(slot).collect(), ..LogResponse::default() };
+        let mut log = LogResponse { slots: (5..).zip(states).map(slot).collect(), ..LogResponse::default() };
         let retry = "retry of slot 4".to_owned();
-        let log = WithRetries { message, slot_marks: [(6, retry.clone())].into(), ..WithRetries::default() };
+        log.slots[1].retry = retry.clone();
         let replica = replica_event(&ReplicaStatus::default(), Some(&log));
         assert_eq!((replica.from, replica.slots.as_str()), (5, "-acv."));
         let entry = Entry { s: 6, b: "b1.2".to_owned(), text: "noop".to_owned(), hash: String::new(), retry };

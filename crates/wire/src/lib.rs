@@ -20,7 +20,7 @@ pub mod v1 {
     include!("generated/synod.v1.rs");
 }
 
-/// Generated code of package `synod.v2`, which has the calls that were added after `synod.v1` was frozen.
+/// Generated code of package `synod.v2`, which has the calls for upgrades and for queues of locks.
 #[allow(missing_docs, unreachable_pub, clippy::all)]
 pub mod v2 {
     include!("generated/synod.v2.rs");
@@ -46,6 +46,28 @@ impl v1::Refusal {
     }
 }
 
+impl v1::SlotView {
+    /// The entry in words, followed by its mark if it contains a retry.
+    pub fn marked_entry(&self) -> String {
+        if self.retry.is_empty() { self.entry.clone() } else { format!("{} ({})", self.entry, self.retry) }
+    }
+}
+
+impl v1::ExplainResponse {
+    /// The commands in words. Each retry is followed by its mark.
+    pub fn marked_commands(&self) -> Vec<String> {
+        let mut commands = self.commands.clone();
+        for mark in &self.command_retries {
+            if let Some(command) =
+                usize::try_from(mark.command).ok().and_then(|index| commands.get_mut(index))
+            {
+                *command = format!("{command} ({})", mark.retry);
+            }
+        }
+        commands
+    }
+}
+
 /// The compiled descriptors of package `synod.v1`, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/synod.v1.bin");
 
@@ -62,8 +84,8 @@ pub const TIMELINE_KEY: &str = "synod-timeline";
 /// Metadata key with which the holder of a lock marks its calls of the `Kv` service.
 pub const LOCK_TOKEN_KEY: &str = "synod-lock-token";
 
-/// Metadata key of `RemoveNode` with the ids of further nodes that are about to be removed, separated by spaces. The
-/// call moves their replicas, too. Releases before 0.6.0 ignore it.
+/// Metadata key that repeats `RemoveNodeRequest::removed_with`, with spaces between the ids. Nodes and clients of
+/// release 0.6.0 know only this form. Without it, they would give replicas to nodes that are about to be removed.
 pub const REMOVED_WITH_KEY: &str = "synod-removed-with";
 
 /// Metadata key of calls that a test cluster spares from lost replies and delays. A gateway injects those itself.

@@ -2,7 +2,7 @@
 //!
 //! A call to the `Client` or `Admin` service may name a node in its metadata. The node that receives the call then
 //! relays it to that node, and relays the response back. The metadata of the response names the node that answered,
-//! and its cluster. Releases before 0.3.0 neither relay nor send this metadata.
+//! and its cluster.
 
 use std::sync::Arc;
 

@@ -102,8 +102,6 @@ pub struct World {
     pub is_terse: AtomicBool,
     /// Whether every query for more than one key is contended.
     pub is_contended: AtomicBool,
-    /// Whether the nodes can't decode the query for several keys, as in release 0.3.0.
-    pub is_old: AtomicBool,
     /// The state of the shardmaster.
     pub master: Mutex<Master>,
     /// Version of the routing table.
@@ -282,7 +280,6 @@ impl World {
             awaited: Mutex::default(),
             is_terse: AtomicBool::new(false),
             is_contended: AtomicBool::new(false),
-            is_old: AtomicBool::new(false),
             master: Mutex::default(),
             version: AtomicU64::new(1),
             seen: Mutex::default(),
@@ -447,9 +444,6 @@ impl World {
         let query: Query = codec::decode(bytes).unwrap();
         let shard = match &query {
             Query::Get { shard, .. } | Query::Ttl { shard, .. } => *shard,
-            Query::Keys(_) if self.is_old.load(Ordering::Relaxed) => {
-                return self.refuse(node, group, id, v1::Code::Invalid, false);
-            }
             Query::Keys(keys) | Query::KeysAndRevisions(keys, _) => {
                 keys.iter().find(|(shard, _)| self.owner_of(*shard) != group).unwrap_or(&keys[0]).0
             }

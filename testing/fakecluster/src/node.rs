@@ -106,6 +106,9 @@ impl Client for Streams {
         &self,
         request: Request<Streaming<v1::ClientFrame>>,
     ) -> Result<Response<Frames>, Status> {
+        if request.metadata().contains_key(wire::relay::NODE_KEY) {
+            return Err(Status::unavailable("the fake cluster relays no calls"));
+        }
         let (answers, stream) = unbounded_channel();
         let (arrived, mut frames) = unbounded_channel();
         let id = self.id;

@@ -178,7 +178,7 @@ pub(crate) fn unavailable(side: Side, message: &str) -> Error {
 }
 
 pub(crate) fn no_answer(message: &str) -> client::Error {
-    client::Error { kind: ErrorKind::Unavailable, outcome: Outcome::NotExecuted, message: message.to_owned() }
+    client::Error::new(ErrorKind::Unavailable, Outcome::NotExecuted, message)
 }
 
 fn owner(routing: &Routing, shard: ShardId) -> GroupRef {

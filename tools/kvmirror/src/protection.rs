@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use client::v1::{
-    PortSecurity, SecurityStatus, StatusRequest, TlsMode, UserRole, WhoAmIRequest, WhoAmIResponse,
-};
 use client::{Access, Client, ClientOptions};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kvstore::mirror::Side;
 use tokio::time::{Instant, timeout_at};
 use tonic::Code;
+use wire::v1::{
+    PortSecurity, SecurityStatus, StatusRequest, TlsMode, UserRole, WhoAmIRequest, WhoAmIResponse,
+};
 
 use crate::cluster::no_answer;
 use crate::error::{Error, Protection, Refusal};
@@ -21,15 +21,13 @@ use crate::error::{Error, Protection, Refusal};
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The role that may do everything.
 const ADMIN: &str = "admin";
-/// The beginning of a node's warning that other machines may use its peer port without a certificate.
-const OPEN_PEER_PORT: &str = "listen.peer: whoever reaches";
 
 /// The security settings of one node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeSecurity {
     address: String,
     pub(crate) status: SecurityStatus,
-    /// Whether the node has an access file or a token file. A probe doesn't reveal it.
+    /// Whether the node has an access file or a token file. `None` if the node was only probed.
     pub(crate) controls_access: Option<bool>,
     /// The roles of a caller without credentials.
     strangers: Vec<UserRole>,
@@ -143,15 +141,15 @@ async fn read_or_probe(address: &str, options: &ClientOptions) -> Option<NodeSec
 async fn read_node(address: &str, options: &ClientOptions) -> Option<NodeSecurity> {
     let mut admin = client::admin(address, options.timeout, &options.access).await.ok()?;
     let status = admin.status(StatusRequest {}).await.ok()?.into_inner().security.unwrap_or_default();
-    let controls_access = Some(admin.who_am_i(WhoAmIRequest {}).await.ok()?.get_ref().access_control);
+    let controls_access = admin.who_am_i(WhoAmIRequest {}).await.ok()?.get_ref().access_control;
     let has_client_ca = status.certificates.iter().any(|file| file.key == "tls.client_ca");
     let needs_certificate = has_client_ca && requires_tls(status.clients);
-    let is_open = controls_access == Some(false) && !needs_certificate;
+    let is_open = !controls_access && !needs_certificate;
     let strangers = Vec::from_iter(is_open.then(admin_role));
     Some(NodeSecurity {
         address: address.to_owned(),
         status,
-        controls_access,
+        controls_access: Some(controls_access),
         strangers,
         ..NodeSecurity::default()
     })
@@ -206,9 +204,9 @@ fn missing(original: &[NodeSecurity], copy: &[NodeSecurity]) -> Option<Protectio
     (is_local(original) && copy.iter().any(NodeSecurity::is_open_to_network)).then_some(Protection::Loopback)
 }
 
-/// Whether a cluster serves only its own machine, as far as its addresses and warnings tell.
+/// Whether a cluster serves only its own machine, as far as its nodes report.
 fn is_local(nodes: &[NodeSecurity]) -> bool {
-    !nodes.iter().any(|node| node.is_on_network || node.has_open_peer_port())
+    !nodes.iter().any(|node| node.is_on_network || node.status.open_peer_port == Some(true))
 }
 
 /// As for a node, any name but `localhost` is beyond loopback.
@@ -239,14 +237,16 @@ impl NodeSecurity {
         !self.status.access_fingerprint.is_empty()
     }
 
-    fn has_open_peer_port(&self) -> bool {
-        self.status.warnings.iter().any(|warning| warning.starts_with(OPEN_PEER_PORT))
+    /// A node of release 0.6.0 reports an open peer port only as one of its warnings, so any warning counts.
+    fn may_have_open_peer_port(&self) -> bool {
+        let is_suspect = !requires_tls(self.status.peers) && !self.status.warnings.is_empty();
+        self.status.open_peer_port.unwrap_or(is_suspect)
     }
 
     /// Whether other machines get at its data without credentials, or without TLS.
     fn is_open_to_network(&self) -> bool {
         let serves_strangers = self.strangers.iter().any(|role| exceeds(role, &[]));
-        self.has_open_peer_port()
+        self.may_have_open_peer_port()
             || self.is_on_network && (serves_strangers || !requires_tls(self.status.clients))
     }
 }
@@ -302,6 +302,24 @@ mod tests {
             ["127.9.8.7:1", "[::1]:1", "[::ffff:127.0.0.1]:1", "LocalHost:1"].into_iter().all(is_loopback)
         );
         assert!(!["192.0.2.1:1", "db1:1", "localhost.example:1"].into_iter().any(is_loopback));
+    }
+
+    #[test]
+    fn a_copy_of_a_cluster_on_loopback_has_no_open_peer_port() {
+        let plain = |open_peer_port, warnings: &[&str]| {
+            let warnings = warnings.iter().map(ToString::to_string).collect();
+            let status = SecurityStatus { open_peer_port, warnings, ..SecurityStatus::default() };
+            [NodeSecurity { status, ..NodeSecurity::default() }]
+        };
+        let local = plain(Some(false), &["a warning"]);
+        assert_eq!(missing(&local, &local), None);
+        assert_eq!(missing(&local, &plain(Some(true), &[])), Some(Protection::Loopback));
+        assert_eq!(missing(&local, &plain(None, &[])), None);
+        assert_eq!(missing(&local, &plain(None, &["a warning"])), Some(Protection::Loopback));
+        assert_eq!(
+            missing(&plain(None, &["a warning"]), &plain(Some(true), &[])),
+            Some(Protection::Loopback)
+        );
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Compares the settings that a mirror doesn't copy, but that clients notice after a switchover.
 
-use client::v1::{SecurityStatus, Tenant, TlsMode};
 use client::{Client, ClientOptions};
 use kvstore::mirror::Side;
+use wire::v1::{SecurityStatus, Tenant, TlsMode};
 
 use crate::protection::{NodeSecurity, member_addresses, read_nodes};
 
@@ -89,7 +89,7 @@ pub(crate) fn compare(both: &[Settings; 2]) -> Vec<SettingDifference> {
 
 #[cfg(test)]
 mod tests {
-    use client::v1::PortSecurity;
+    use wire::v1::PortSecurity;
 
     use super::SettingDifference::*;
     use super::*;

@@ -5,15 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use client::v1::kv_client::KvClient;
 use client::{
     Access, Client, Consistency, ErrorKind, GroupId, Member, NodeId, Routing, WatchFrom, WatchKind,
-    WatchOptions, WatchedKeys, v1,
+    WatchOptions, WatchedKeys,
 };
 use cmdline::failure::Failure;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+use wire::v1;
+use wire::v1::kv_client::KvClient;
 
 use crate::cluster::within;
 

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, Consistency, v1};
+use client::{Client, Consistency};
 use cmdline::failure::{Exit, Failure};
 use cmdline::output::{self, Format};
 use cmdline::settings::{Flags, Settings};
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
+use wire::v1;
 
 use crate::canary::{self, Canary, Round};
 use crate::cluster::{Cluster, Statuses};

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::{Access, ClientOptions, v1};
+use client::{Access, ClientOptions};
 use cmdline::demo;
 use cmdline::failure::{Exit, Failure};
 use cmdline::settings::{Endpoints, Flags, Settings};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use wire::v1;
 
 use crate::tasks::FailureLog;
 

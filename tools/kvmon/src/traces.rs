@@ -5,11 +5,11 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use client::v1;
 use cmdline::failure::Failure;
 use cmdline::settings::Flags;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
+use wire::v1;
 
 use crate::cluster::{Cluster, within};
 use crate::otlp::collector::{CallSpans, Collector};

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use client::{Error, ScanOptions, v1};
+use client::{Error, ScanOptions};
 use futures_util::future::join_all;
 use tokio::time::sleep;
+use wire::v1;
 
 use crate::gateway::{ClusterMemory, Health};
 use crate::lineage::OLD_PRIMARY;

@@ -9,12 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use client::{Access, Client, ClientOptions, Consistency, ErrorKind, Tls, Token, v1};
+use client::{Access, Client, ClientOptions, Consistency, ErrorKind, Tls, Token};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use ring::digest;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use wire::v1;
 
 use crate::abort::Abort;
 use crate::engine::Engine;

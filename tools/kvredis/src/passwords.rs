@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
-use client::{Access, v1};
+use client::Access;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use wire::v1;
 
 /// The reason why a gateway that admits no strangers refuses all clients.
 pub(crate) const NO_USERS: &str = "the cluster has no users, so nothing checks passwords; add users, or start the \

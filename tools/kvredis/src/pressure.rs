@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
 
-use client::GroupId;
+use client::{Cause, GroupId, StorageLimit};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -27,27 +27,29 @@ pub(crate) enum Limit {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Shortage {
     pub(crate) limit: Limit,
-    /// Whether it counts keys instead of bytes.
-    pub(crate) counts_keys: bool,
+    /// What it counts. `None` if the node doesn't say.
+    pub(crate) unit: Option<StorageLimit>,
 }
 
 impl Shortage {
     /// Returns `None` for any other error.
-    ///
-    /// Only the message names the tenant and its limit: `tenant "shop" has reached its limit of 5 keys`. A name has no
-    /// quotes. A message of another form causes no eviction.
     pub(crate) fn of(error: &client::Error) -> Option<Shortage> {
-        if error.is_state_full() {
-            return Some(Shortage { limit: Limit::Memory, counts_keys: false });
+        match error.cause.as_ref()? {
+            Cause::StateFull => Some(Shortage { limit: Limit::Memory, unit: Some(StorageLimit::Bytes) }),
+            Cause::QuotaExceeded { tenant, limit } => {
+                Some(Shortage { limit: Limit::Tenant(tenant.clone()), unit: *limit })
+            }
+            _ => None,
         }
-        let (_, rest) = error.message.split_once("tenant \"").filter(|_| error.is_quota_exceeded())?;
-        let (name, reason) = rest.split_once('"')?;
-        Some(Shortage { limit: Limit::Tenant(name.to_owned()), counts_keys: reason.contains(" key") })
     }
 
-    /// The part of a volume that the limit counts.
+    /// The part of a volume that the limit counts. If that is unknown, the write needs room under both limits.
     pub(crate) fn counted(&self, volume: Volume) -> Volume {
-        if self.counts_keys { Volume { bytes: 0, ..volume } } else { Volume { keys: 0, ..volume } }
+        match self.unit {
+            Some(StorageLimit::Keys) => Volume { bytes: 0, ..volume },
+            Some(StorageLimit::Bytes) => Volume { keys: 0, ..volume },
+            _ => volume,
+        }
     }
 }
 
@@ -153,21 +155,23 @@ mod tests {
 
     use super::*;
 
-    fn shortage(message: &str) -> Option<(Limit, bool)> {
-        let error =
-            Error { kind: ErrorKind::TooLarge, outcome: Outcome::NotExecuted, message: message.to_owned() };
-        Shortage::of(&error).map(|shortage| (shortage.limit, shortage.counts_keys))
+    /// Returns the limit, and the keys and bytes that it counts of 2 keys with 30 bytes.
+    fn shortage(cause: Option<Cause>) -> Option<(Limit, [usize; 2])> {
+        let mut error = Error::new(ErrorKind::TooLarge, Outcome::NotExecuted, "full");
+        error.cause = cause;
+        let shortage = Shortage::of(&error)?;
+        let Volume { keys, bytes } = shortage.counted(Volume { keys: 2, bytes: 30 });
+        Some((shortage.limit, [keys, bytes]))
     }
 
     #[test]
     fn a_refusal_names_its_limit() {
-        let shop = || Limit::Tenant("limits.state".to_owned());
-        assert_eq!(shortage("tenant \"limits.state\" has reached its limit of 1 key"), Some((shop(), true)));
-        assert_eq!(
-            shortage("tenant \"limits.state\" has reached its limit of 9 bytes"),
-            Some((shop(), false))
-        );
-        assert_eq!(shortage("no memory (limits.state)"), Some((Limit::Memory, false)));
-        assert_eq!(shortage("somebody has reached its limit"), None);
+        let shop = || Limit::Tenant("shop".to_owned());
+        let full = |limit| shortage(Some(Cause::QuotaExceeded { tenant: "shop".to_owned(), limit }));
+        assert_eq!(full(Some(StorageLimit::Keys)), Some((shop(), [2, 0])));
+        assert_eq!(full(Some(StorageLimit::Bytes)), Some((shop(), [0, 30])));
+        assert_eq!(full(None), Some((shop(), [2, 30])));
+        assert_eq!(shortage(Some(Cause::StateFull)), Some((Limit::Memory, [0, 30])));
+        assert_eq!(shortage(None), None);
     }
 }

@@ -216,7 +216,7 @@ impl Pieces {
 }
 
 pub(super) fn too_large(message: String) -> Failure {
-    Failure::from(client::Error { kind: ErrorKind::TooLarge, outcome: Outcome::NotExecuted, message })
+    Failure::from(client::Error::new(ErrorKind::TooLarge, Outcome::NotExecuted, message))
 }
 
 fn syntax_error(piece: &[u8]) -> Option<serde_json::Error> {

@@ -159,8 +159,7 @@ impl<'a> Writer<'a> {
             self.read(first, Duration::MAX).await?;
         }
         self.read(self.block_size(self.progress.place.records, shards), FILL_TIME).await?;
-        // An old node reports a batch that waits for a lock like one that it has written.
-        let batch_keys = if self.client.contention().has_old_node { 1 } else { self.pipeline.batch_keys() };
+        let batch_keys = self.pipeline.batch_keys();
         let entries = self.reader.take();
         self.new_block(entries, shards, batch_keys).await
     }

@@ -269,7 +269,7 @@ async fn attempt(client: &Client, name: &[u8], value: &[u8], ttl: Duration) -> R
     });
     let cancelled = |_| {
         let message = "the client was closed".to_string();
-        Error { kind: ErrorKind::Cancelled, outcome: Outcome::Unknown, message }
+        Error::new(ErrorKind::Cancelled, Outcome::Unknown, message)
     };
     answer.await.map_err(cancelled)?
 }
@@ -283,11 +283,7 @@ async fn take(client: Client, name: Vec<u8>, value: &[u8], ttl: Duration) -> Res
         let sent = BootTime::now();
         if !key.renew(token).await? {
             let message = "the lock ended before the answer arrived".to_string();
-            return Err(Error {
-                kind: ErrorKind::Mismatch { version: 0 },
-                outcome: Outcome::Executed,
-                message,
-            });
+            return Err(Error::new(ErrorKind::Mismatch { version: 0 }, Outcome::Executed, message));
         }
         since = sent;
     }
@@ -337,7 +333,7 @@ async fn notice_removal(held: Arc<Held>) {
 }
 
 /// Waits until the key has another version than the token. A watch would make the shard keep the changes of all its keys,
-/// which slows down writes, and counts as data while a node of release 0.2.0 is in the cluster.
+/// which slows down writes.
 async fn poll_until_removed(held: &Held) {
     loop {
         sleep(held.key.client.pause(backoff::HELD)).await;

@@ -197,7 +197,7 @@ impl<'a> Guarded<'a> {
     ) -> Result<T, Error> {
         timeout_at(self.deadline, step).await.unwrap_or_else(|_| {
             let message = "the guarded transaction didn't end in time".to_owned();
-            Err(Error { kind: ErrorKind::Timeout, outcome, message })
+            Err(Error::new(ErrorKind::Timeout, outcome, message))
         })
     }
 }

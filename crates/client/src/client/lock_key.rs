@@ -51,7 +51,7 @@ impl LockKey {
         match call::get(self.client.shared(), self.shard, &self.name, Consistency::Linearizable, lock).await {
             Ok(found) => Ok(found.is_some_and(|(_, version)| version == token)),
             Err(error) if error.is_another_cluster() => Ok(false),
-            // Release 0.3.0 throttles checks, and every release throttles large values. None throttles a renewal.
+            // A node throttles the check of a large value, but never a renewal.
             Err(error) if error.is_throttled() => self.renew(token).await,
             Err(error) => Err(error),
         }
@@ -92,7 +92,7 @@ impl LockKey {
 /// The error of a claim that has found the key with this version.
 pub(super) fn taken(version: u64) -> Error {
     let message = format!("another client holds the lock, version {version}");
-    Error { kind: ErrorKind::Mismatch { version }, outcome: Outcome::Executed, message }
+    Error::new(ErrorKind::Mismatch { version }, Outcome::Executed, message)
 }
 
 impl Drop for LockKey {

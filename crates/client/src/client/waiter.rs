@@ -183,7 +183,7 @@ impl Place {
     }
 }
 
-/// A node with roles reserves the calls that it doesn't know for administrators.
+/// Whether a repeated call would fail too. The client then tries to take the lock without a turn.
 fn is_refusal(code: Code) -> bool {
     matches!(code, Code::Unimplemented | Code::PermissionDenied | Code::ResourceExhausted)
 }

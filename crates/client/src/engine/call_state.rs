@@ -15,11 +15,8 @@
 use std::task::Waker;
 
 use bytes::Bytes;
-use kvstore::command::{Request, ShardId};
-use kvstore::query::Query;
-use paxos::codec;
+use kvstore::command::ShardId;
 use paxos::ids::{ClientId, GroupId, Sequence};
-use paxos::rsm::formats::Formats;
 use tokio::time::Instant;
 use wire::traceparent::TraceParent;
 use wire::v1;
@@ -191,19 +188,6 @@ impl Call {
         match self.kind {
             Kind::Write => self.attempts.outcome(),
             Kind::Read(_) => Outcome::NotExecuted,
-        }
-    }
-
-    /// The formats of the first release that decodes the request. A scan falls back to an older query instead.
-    pub(super) fn formats(&self) -> Formats {
-        match self.kind {
-            Kind::Write => Request::read(&self.body).map_or(Formats::BASE, |request| request.op.formats()),
-            Kind::Read(_) => match codec::decode(&self.body) {
-                Ok(Query::Ttl { .. }) => Formats::EXPIRY,
-                Ok(Query::Keys(_)) => Formats::DEADLINES,
-                Ok(Query::KeysAndRevisions(..)) => Formats::SLOW_BATCHES,
-                _ => Formats::BASE,
-            },
         }
     }
 

@@ -34,7 +34,6 @@ use std::time::Duration;
 use kvstore::command::ShardId;
 use kvstore::query::Answer;
 use paxos::ids::NodeId;
-use paxos::rsm::formats::Formats;
 use rand::rngs::SmallRng;
 use shardmaster::ids::Owner;
 use tokio::time::Instant;
@@ -167,11 +166,6 @@ impl Cluster {
         self.links[link.0].is_up()
     }
 
-    /// The formats that the node at a link certainly reads. Nodes relay from the release with tenants on.
-    pub(super) fn formats_min(&self, link: LinkId) -> Formats {
-        if self.links[link.0].path == Some(Path::DirectToOld) { Formats::BASE } else { Formats::TENANTS }
-    }
-
     /// Requests connections to all nodes, and returns addresses for calls that any node accepts, the best first.
     ///
     /// They are those of connected nodes, and the endpoints. Any other address may lead nowhere. An endpoint may lead to
@@ -227,7 +221,7 @@ impl Cluster {
         if link.was_direct() && link.failures < RELAY_AFTER_FAILURES {
             return None;
         }
-        let relays = self.links.iter().filter(|relay| relay.is_up() && relay.path == Some(Path::Direct));
+        let relays = self.links.iter().filter(|relay| relay.is_direct());
         let relays: Vec<&Link> = relays.collect();
         // Each failure moves on to the next relay.
         let relay = relays.get(link.failures as usize % relays.len().max(1))?;
@@ -308,7 +302,7 @@ impl Cluster {
         let is_expected = link.node == Some(NodeId(hello.node));
         let is_right_node = match path {
             Path::Relayed => is_expected,
-            Path::Direct | Path::DirectToOld => {
+            Path::Direct => {
                 link.foreign = is_other && id.is_some();
                 if let Some(id) = id.filter(|_| link.endpoint) {
                     self.survey.record(&link.address, id, hello.clone());

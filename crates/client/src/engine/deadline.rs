@@ -10,19 +10,19 @@ use super::retries::Setback;
 use super::router::GroupIndex;
 use crate::error::{Cause, Error, ErrorKind};
 
-/// Returns the kind and the message of the error for a call that ends now.
-pub(super) fn explain(call: &Call, cluster: &Cluster) -> (ErrorKind, String) {
+/// Returns the error for a call that ends now. The caller sets its outcome.
+pub(super) fn explain(call: &Call, cluster: &Cluster) -> Error {
     if let Some(address) = cluster.replaced_at() {
-        let Error { kind, message, .. } = Error::another_cluster(address);
-        return (kind, message);
+        return Error::another_cluster(address);
     }
     if cluster.pair.is_passive() {
-        let Error { kind, message, .. } = Error::not_primary();
-        return (kind, cluster.rejection().map_or(message.clone(), |why| format!("{message}; {why}")));
+        let error = Error::not_primary();
+        let Some(why) = cluster.rejection() else { return error };
+        return Error { message: format!("{}; {why}", error.message), ..error };
     }
     let last = call.retries.as_ref().and_then(|retries| retries.last.as_ref()).unwrap_or(&Setback::Silence);
     let group = cluster.router.groups().get(call.group.0).map_or(0, |group| group.id.0);
-    match (&call.phase, last) {
+    let (kind, message) = match (&call.phase, last) {
         (Phase::Waiting | Phase::Granted, _) => {
             (ErrorKind::Busy, "this client has too many operations in flight".to_string())
         }
@@ -43,7 +43,7 @@ pub(super) fn explain(call: &Call, cluster: &Cluster) -> (ErrorKind, String) {
             ErrorKind::Busy,
             format!("group {group} is still waiting for the shard, from another group or from a backup"),
         ),
-        (_, Setback::Throttled(message, _)) => (ErrorKind::Busy, Cause::Throttled.error(message).message),
+        (_, Setback::Throttled(message, _)) => return Cause::Throttled.error(message),
         (_, Setback::NoAllowance(message)) => (ErrorKind::Busy, message.clone()),
         (_, Setback::Full(reason)) => (ErrorKind::Busy, reason.to_string()),
         (_, Setback::DiskFull) => {
@@ -61,7 +61,8 @@ pub(super) fn explain(call: &Call, cluster: &Cluster) -> (ErrorKind, String) {
         }
         (_, Setback::Moving | Setback::Busy) => (ErrorKind::Busy, format!("group {group} is busy")),
         (_, Setback::Silence) => (ErrorKind::Timeout, format!("group {group} didn't answer in time")),
-    }
+    };
+    Error::not_executed(kind, message)
 }
 
 /// Explains why the client found no leader.

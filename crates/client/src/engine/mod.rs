@@ -92,7 +92,7 @@ use admission::Admission;
 use call_state::{Call, Phase, Share};
 use cluster::{Cluster, NoRoute, Silence};
 use overload::{Entry, Overload};
-use refusal::{Action, Attempt, Refuser};
+use refusal::{Action, Attempt, ClusterRole};
 use retries::Setback;
 use session::Session;
 use slab::{ATTEMPT_MASK, Slab};
@@ -182,7 +182,7 @@ impl Engine {
     /// Ends all calls and streams.
     pub(crate) fn shut(&mut self) {
         self.closed = true;
-        self.fail_all(ErrorKind::Cancelled, "the client was closed");
+        self.fail_all(&Error::not_executed(ErrorKind::Cancelled, "the client was closed"));
         self.cluster.wake_streams();
     }
 
@@ -510,12 +510,9 @@ impl Engine {
                 if refused.unknown {
                     call.attempts.mark_unknown();
                 }
-                let refuser = Refuser {
-                    node: self.cluster.node_at(link),
-                    formats_min: self.cluster.formats_min(link),
-                    is_passive: self.cluster.pair.is_passive(),
-                };
-                refusal::refused_by_node(*refused, call, attempt, refuser)
+                let cluster =
+                    if self.cluster.pair.is_passive() { ClusterRole::Passive } else { ClusterRole::Active };
+                refusal::refused_by_node(*refused, call, attempt, cluster)
             }
             // A caller that named a group gets this answer as its result instead.
             Response::Found(Answer::WrongGroup { owner, .. }) if matches!(call.target, Target::Shard(_)) => {
@@ -555,10 +552,10 @@ impl Engine {
         let Some(call) = self.calls.get_mut(key) else { return };
         match action {
             Action::Ignore => {}
-            Action::Fail(kind, message) => self.fail(key, kind, message),
+            Action::Fail(error) => self.fail(key, error),
             Action::FailAsUnknown(kind, message) => {
                 call.attempts.mark_unknown();
-                self.fail(key, kind, message);
+                self.fail(key, Error::not_executed(kind, message));
             }
             Action::Retry(setback) => {
                 if matches!(setback, Setback::Throttled(..)) {
@@ -643,15 +640,15 @@ impl Engine {
     }
 
     /// Ends a call with an error. Its attempts determine the outcome.
-    fn fail(&mut self, key: Key, kind: ErrorKind, message: impl Into<String>) {
+    fn fail(&mut self, key: Key, error: Error) {
         let Some(call) = self.calls.get(key) else { return };
         let outcome = call.outcome();
-        self.finish(key, Err(Error { kind, outcome, message: message.into() }));
+        self.finish(key, Err(Error { outcome, ..error }));
     }
 
-    fn fail_all(&mut self, kind: ErrorKind, message: &str) {
+    fn fail_all(&mut self, error: &Error) {
         for key in self.calls.keys(|call| !call.is_done()) {
-            self.fail(key, kind, message);
+            self.fail(key, error.clone());
         }
     }
 
@@ -722,7 +719,7 @@ impl Engine {
         self.leave(link, now);
         if let Some(why) = self.cluster.locked_out() {
             // Authentication would fail again, so the calls needn't wait for their deadline.
-            self.fail_all(ErrorKind::NotAuthenticated, &why);
+            self.fail_all(&Error::not_executed(ErrorKind::NotAuthenticated, why));
         }
         pause
     }
@@ -760,7 +757,7 @@ impl Engine {
     pub(crate) fn on_role(&mut self, link: LinkId, hello: &v1::Hello) {
         self.cluster.on_role(link, hello);
         if let Err(error) = self.cluster.pair.check_timeline() {
-            self.fail_all(error.kind, &error.message);
+            self.fail_all(&error);
         }
     }
 
@@ -846,8 +843,8 @@ impl Engine {
         let Some(call) = self.calls.get_mut(key) else { return };
         match due {
             Due::Deadline => {
-                let (kind, message) = deadline::explain(call, &self.cluster);
-                self.fail(key, kind, message);
+                let error = deadline::explain(call, &self.cluster);
+                self.fail(key, error);
             }
             Due::Pause => self.retry(key, Setback::Busy, now),
             Due::Retry => {

@@ -23,7 +23,6 @@ use std::time::Duration;
 
 use kvstore::command::{BusyReason, Refusal};
 use paxos::ids::NodeId;
-use paxos::rsm::formats::Formats;
 use shardmaster::ids::Owner;
 use wire::v1::Code;
 
@@ -38,7 +37,7 @@ pub(super) enum Action {
     /// Leave the call as it is.
     Ignore,
     /// End the call. Its attempts determine the outcome.
-    Fail(ErrorKind, String),
+    Fail(Error),
     /// End the call with an unknown outcome, even if all attempts were refused.
     FailAsUnknown(ErrorKind, String),
     /// Send the same bytes again after a pause.
@@ -67,19 +66,18 @@ pub(super) enum Attempt {
     Superseded,
 }
 
-/// The node that has refused a call.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Refuser {
-    pub(super) node: Option<NodeId>,
-    /// The formats that the node certainly reads.
-    pub(super) formats_min: Formats,
-    /// Whether its cluster has stopped being the primary of a mirror.
-    pub(super) is_passive: bool,
+/// The role of the cluster whose node has refused a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ClusterRole {
+    /// It has no mirror, or is the primary.
+    Active,
+    /// It has stopped being the primary of a mirror.
+    Passive,
 }
 
 /// Decides about a write that the state machine has refused. This attempt had no effect.
 pub(super) fn refused_by_log(refusal: &Refusal, call: &Call, attempt: Attempt) -> Action {
-    let fail = |kind| Action::Fail(kind, refusal.to_string());
+    let fail = |kind| fail(kind, refusal.to_string());
     match refusal {
         // The shard has deleted the reply, so it no longer knows whether it executed the request.
         Refusal::AlreadyAcknowledged => {
@@ -106,25 +104,28 @@ pub(super) fn refused_by_log(refusal: &Refusal, call: &Call, attempt: Attempt) -
 }
 
 /// Decides about a call that a node has refused.
-pub(super) fn refused_by_node(refused: Refused, call: &Call, attempt: Attempt, refuser: Refuser) -> Action {
-    let Refused { code, message, leader, owner, state_full, is_of_tenant, retry_after_ms, .. } = refused;
+pub(super) fn refused_by_node(
+    refused: Refused,
+    call: &Call,
+    attempt: Attempt,
+    cluster: ClusterRole,
+) -> Action {
+    let Refused { code, message, leader, owner, state_full, tenant, limit, retry_after_ms, .. } = refused;
+    let is_of_tenant = !tenant.is_empty();
     let is_throttled = retry_after_ms > 0;
     match code {
         // The primary of the mirror may have room, so the call is retried whichever attempt was refused.
-        Code::TooLarge if state_full && refuser.is_passive => Action::Retry(Setback::Awaiting),
-        Code::TooLarge if state_full => fail_with(Cause::StateFull, &message),
+        Code::TooLarge if state_full && cluster == ClusterRole::Passive => Action::Retry(Setback::Awaiting),
+        Code::TooLarge if state_full => Action::Fail(Cause::StateFull.error(message)),
         // A newer attempt may find room.
         Code::TooLarge if is_of_tenant && attempt == Attempt::Superseded => Action::Ignore,
-        Code::TooLarge if is_of_tenant => fail_with(Cause::QuotaExceeded, &message),
-        Code::TooLarge => Action::Fail(ErrorKind::TooLarge, message),
-        // The client has validated the request, so the node doesn't know its kind.
-        Code::Invalid if call.formats() > refuser.formats_min => {
-            let node = refuser.node.unwrap_or_default();
-            fail_with(Cause::OldRelease, &format!("{node} runs a release that can't read this request"))
+        Code::TooLarge if is_of_tenant => Action::Fail(Cause::QuotaExceeded { tenant, limit }.error(message)),
+        Code::TooLarge => fail(ErrorKind::TooLarge, message),
+        Code::Invalid => fail(ErrorKind::Invalid, message),
+        Code::NotAllowed => fail(ErrorKind::NotAllowed, message),
+        Code::OldRelease => {
+            Action::Fail(Cause::OldRelease.error(format!("the cluster isn't fully upgraded: {message}")))
         }
-        Code::Invalid => Action::Fail(ErrorKind::Invalid, message),
-        Code::NotAllowed => Action::Fail(ErrorKind::NotAllowed, message),
-        Code::OldRelease => fail_with(Cause::OldRelease, &message),
 
         // A retry may overcome all other refusals.
         _ if attempt == Attempt::Superseded => Action::Ignore,
@@ -136,7 +137,7 @@ pub(super) fn refused_by_node(refused: Refused, call: &Call, attempt: Attempt, r
         Code::Awaiting => Action::Retry(Setback::Awaiting),
         // The holder of a lock must not wait (P13). It checks its lock with a renewal instead, which no node throttles.
         Code::Busy if is_throttled && call.is_of_holder() && call.kind != Kind::Write => {
-            fail_with(Cause::Throttled, &message)
+            Action::Fail(Cause::Throttled.error(message))
         }
         Code::Busy if is_throttled => {
             Action::Retry(Setback::Throttled(message, Duration::from_millis(retry_after_ms.into())))
@@ -156,7 +157,6 @@ fn may_stamp_again(call: &Call) -> bool {
     call.outcome() == Outcome::NotExecuted && !has_new_stamp
 }
 
-fn fail_with(cause: Cause, details: &str) -> Action {
-    let Error { kind, message, .. } = cause.error(details);
-    Action::Fail(kind, message)
+fn fail(kind: ErrorKind, message: String) -> Action {
+    Action::Fail(Error::not_executed(kind, message))
 }

@@ -6,6 +6,8 @@ use paxos::ids::NodeId;
 use shardmaster::ids::Owner;
 use wire::v1::Code;
 
+use crate::error::StorageLimit;
+
 /// The answer to one attempt.
 #[derive(Debug)]
 pub(crate) enum Response {
@@ -34,8 +36,10 @@ pub(crate) struct Refused {
     pub(crate) unknown: bool,
     /// For `TooLarge`: whether a node has no memory for more data.
     pub(crate) state_full: bool,
-    /// For `TooLarge` and `Busy`: whether a limit of a tenant is the cause.
-    pub(crate) is_of_tenant: bool,
+    /// For `TooLarge` and `Busy`: the tenant whose limit is the cause, or nothing.
+    pub(crate) tenant: String,
+    /// For `TooLarge`: the limit that this tenant has reached, if the node names it.
+    pub(crate) limit: Option<StorageLimit>,
     /// For `Busy`: the pause for a tenant above its rate, otherwise 0.
     pub(crate) retry_after_ms: u32,
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvstore::command::{Op, Request, ShardId};
-use kvstore::query::{Answer, Query};
+use kvstore::query::Answer;
 use paxos::ids::{ClientId, GroupId, LogTime, NodeId, Sequence};
 use tokio::time::Instant;
 use wire::v1;
@@ -25,32 +25,24 @@ fn table(version: u64, addresses: [&str; 3]) -> v1::Routing {
 
 /// Connects a link, and lets this node of this cluster answer.
 fn connect(engine: &mut Engine, link: usize, node: u32, cluster: u8) -> bool {
-    connect_on(Path::Direct, engine, link, node, cluster)
-}
-
-fn connect_on(path: Path, engine: &mut Engine, link: usize, node: u32, cluster: u8) -> bool {
     let link = LinkId(link);
     let now = Instant::now();
     engine.cluster.on_connecting(link, now);
     engine.cluster.adopt_address(link);
     let routing = Some(table(1, ["n1:1", "n2:1", "n3:1"]));
     let hello = v1::Hello { node, cluster: Bytes::from(vec![cluster; 16]), routing, ..v1::Hello::default() };
-    let is_accepted = engine.cluster.screen_hello(link, &hello, path) == Verdict::Accepted;
+    let is_accepted = engine.cluster.screen_hello(link, &hello, Path::Direct) == Verdict::Accepted;
     if is_accepted {
-        engine.on_hello(link, hello, path, LogTime(1), now);
+        engine.on_hello(link, hello, Path::Direct, LogTime(1), now);
     }
     is_accepted
 }
 
 /// An engine with a connection to its endpoint, where node 1 answers.
 fn engine() -> Engine {
-    engine_on(Path::Direct)
-}
-
-fn engine_on(path: Path) -> Engine {
     let options = ClientOptions { endpoints: vec!["n1:1".to_string()], ..ClientOptions::default() };
     let mut engine = Engine::new(options, (ClientId(7), Sequence(1)), 1, Instant::now());
-    assert!(connect_on(path, &mut engine, 0, 1, 1));
+    assert!(connect(&mut engine, 0, 1, 1));
     assert_eq!(engine.cluster.links(), 3);
     engine
 }
@@ -202,7 +194,8 @@ fn refusal(code: v1::Code, leader: Option<(NodeId, String)>) -> Response {
         owner: None,
         unknown: false,
         state_full: false,
-        is_of_tenant: false,
+        tenant: String::new(),
+        limit: None,
         retry_after_ms: 0,
     }))
 }
@@ -335,19 +328,8 @@ fn a_leader_that_has_dropped_its_replica_is_forgotten_without_a_newer_table() {
 }
 
 #[test]
-fn an_old_node_that_cannot_decode_a_request_is_named() {
-    let invalid = |id| vec![(id, refusal(v1::Code::Invalid, None))];
-    assert_eq!(error_of_put_with_ttl(&mut engine(), invalid).kind, ErrorKind::Invalid);
-
-    let error = error_of_put_with_ttl(&mut engine_on(Path::DirectToOld), invalid);
-    assert!(error.is_old_release(), "{error}");
-    assert!(error.message.contains("n1 runs a release"), "{error}");
-    assert!(error.is_temporary(), "a client that waits for a lock goes on waiting");
-}
-
-#[test]
 fn a_leader_that_cannot_be_reached_is_not_reported_as_missing() {
-    let mut engine = engine_on(Path::DirectToOld);
+    let mut engine = engine();
     engine.on_down(LinkId(1), None, Instant::now());
     let redirect = |id| vec![(id, refusal(v1::Code::NotLeader, Some((NodeId(2), "n2:1".to_string()))))];
     let error = error_of_put_with_ttl(&mut engine, redirect);
@@ -370,15 +352,6 @@ fn a_leader_that_refuses_the_client_is_not_reported_as_unreachable() {
             Error::not_executed(kind, "n2 leads group 1, but this client can't use it: n2:1: the reason")
         );
     }
-}
-
-#[test]
-fn a_scan_that_an_old_node_cannot_decode_stays_invalid_so_that_it_falls_back() {
-    let query = Query::ScanTtls { shards: Vec::new(), prefix: Vec::new(), limit: 1 };
-    let invalid = |id| vec![(id, refusal(v1::Code::Invalid, None))];
-    let read = Kind::Read(Consistency::Linearizable);
-    let error = error_of(&mut engine_on(Path::DirectToOld), read, paxos::codec::encode(&query), invalid);
-    assert_eq!(error.kind, ErrorKind::Invalid);
 }
 
 #[derive(Clone, Copy, PartialEq)]

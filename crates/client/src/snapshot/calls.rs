@@ -96,8 +96,8 @@ impl Calls {
         let result = self.submit(to, Kind::Query(codec::encode(&(id, query)).into())).await?;
         match codec::decode(&result) {
             Ok(Answer::InClusterSnapshot(ClusterSnapshotAnswer::Gone)) => {
-                let message = format!("no replica of group {} has it", to.group.0);
-                Err(Cause::SnapshotGone.error(&message))
+                let message = format!("the snapshot is gone: no replica of group {} has it", to.group.0);
+                Err(Cause::SnapshotGone.error(message))
             }
             Ok(Answer::InClusterSnapshot(answer)) => Ok(answer),
             Ok(_) | Err(_) => Err(unexpected()),
@@ -200,7 +200,9 @@ fn error_of(address: &str, access: &Access, status: &Status) -> Error {
         {
             return error;
         }
-        (_, Some(Reason::AnotherCluster)) => return Cause::AnotherCluster.error(address),
+        (_, Some(Reason::AnotherCluster)) => {
+            return Cause::AnotherCluster.error(format!("another cluster answers at {address}"));
+        }
         (_, Some(Reason::NotPrimary)) => return Error::not_primary(),
         (_, Some(Reason::StateFull)) => return Cause::StateFull.error(status.message()),
         (_, Some(Reason::NoLeader)) => (ErrorKind::NoLeader, status.message().to_string()),
@@ -210,9 +212,6 @@ fn error_of(address: &str, access: &Access, status: &Status) -> Error {
         (Code::InvalidArgument | Code::OutOfRange, _) => (ErrorKind::Invalid, status.message().to_string()),
         (Code::ResourceExhausted | Code::Aborted, _) => (ErrorKind::Busy, status.message().to_string()),
         (Code::FailedPrecondition, _) => (ErrorKind::Precondition, status.message().to_string()),
-        (Code::Unimplemented, _) => {
-            (ErrorKind::Precondition, format!("{address} runs an older release, which lacks this feature"))
-        }
         _ => (ErrorKind::Unavailable, format!("{address}: {}", status.message())),
     };
     Error::not_executed(kind, message)

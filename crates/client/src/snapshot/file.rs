@@ -191,7 +191,7 @@ impl<R: Read> BackupReader<R> {
     }
 }
 
-/// Releases up to 0.5.0 wrote late outcomes into backups, but no group loads them.
+/// Old backups may contain late outcomes, but no group loads them.
 fn decode_part(body: &[u8]) -> Option<Part> {
     let mut part: Part = codec::decode(body).ok()?;
     for (_, row) in &mut part.sessions {

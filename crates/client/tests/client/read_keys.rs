@@ -1,4 +1,4 @@
-//! Tests of reads of several keys: groups, moves, limits, contention and old nodes.
+//! Tests of reads of several keys: groups, moves, limits and contention.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -65,9 +65,6 @@ async fn multi_get_needs_a_transaction_only_if_one_query_cannot_answer() {
     assert_eq!(transactions([0, 2]).await, 1);
     fake.world.is_contended.store(true, Relaxed);
     assert_eq!(transactions([0, 1]).await, 1);
-    fake.world.is_old.store(true, Relaxed);
-    assert_eq!(transactions([0, 1]).await, 1);
-    assert!(client.read_keys(&["a"], Linearizable).await.unwrap_err().is_old_release());
 }
 
 #[tokio::test(start_paused = true)]

@@ -184,17 +184,3 @@ async fn a_transaction_acknowledges_earlier_replies() {
     assert_eq!(stamps, [(1, 0), (2, 1), (3, 2)]);
     assert!(fake.writes().iter().all(|seen| matches!(seen.request.op, Op::Txn(_))));
 }
-
-#[tokio::test(start_paused = true)]
-async fn the_lower_limit_of_an_old_node_is_blamed_on_its_release() {
-    let fake = Fake::in_memory(2);
-    let client = fake.client().await;
-    let pairs: Vec<(String, &str)> = (0..150).map(|number| (format!("k{number}"), "")).collect();
-    let keys: Vec<&String> = pairs.iter().map(|(key, _)| key).collect();
-    for node in 1..=3 {
-        fake.script(node, &[Act::Refuse(Code::TooLarge); 3]);
-    }
-    assert!(client.multi_get(&keys).await.unwrap_err().is_old_release());
-    assert!(client.multi_put(&pairs).await.unwrap_err().is_old_release());
-    assert_eq!(client.multi_put(&pairs[..128]).await.unwrap_err().kind, ErrorKind::TooLarge);
-}

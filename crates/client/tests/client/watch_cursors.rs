@@ -1,10 +1,11 @@
 //! Tests of the position of a watch: where it starts, and how it advances.
 
-use client::{ErrorKind, WatchCursor, WatchFrom, WatchOptions, WatchedKeys, v1};
+use client::{ErrorKind, WatchCursor, WatchFrom, WatchOptions, WatchedKeys};
 use fakecluster::SHARDS;
 use kvstore::cursor::Cursor;
 use kvstore::key::shard_of;
 use kvstore::limits::KEY_BYTES_MAX;
+use wire::v1;
 
 use crate::watch_nodes::{WatchNodes, cursor_at, response, send};
 

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use client::{Client, Error, ErrorKind, Tls, Watch, WatchOptions, WatchedKeys, v1};
+use client::{Client, Error, ErrorKind, Tls, Watch, WatchOptions, WatchedKeys};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::StreamExt;
 use tonic::Status;
+use wire::v1;
 
 use crate::watch_nodes::{Answer, TIMEOUT, WatchNodes, cursor_at, idle, response};
 

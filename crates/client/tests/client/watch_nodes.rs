@@ -4,7 +4,7 @@ use std::future::{Ready, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Carry, Channel, Client, ClientOptions, Dial, Dialer, ShardId, Timeouts, v1};
+use client::{Carry, Channel, Client, ClientOptions, Dial, Dialer, ShardId, Timeouts};
 use fakecluster::{Fake, SHARDS};
 use kvstore::cursor::Cursor;
 use parking_lot::Mutex;
@@ -14,6 +14,7 @@ use tonic::codegen::{BoxFuture, BoxStream, StdError, http};
 use tonic::server::{Grpc, ServerStreamingService, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
 use wire::codec::PlainCodec;
+use wire::v1;
 use wire::v1::client_client::ClientClient;
 
 /// The timeout of the clients.

@@ -4,13 +4,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{WatchCursor, WatchFrom, WatchKind, WatchOptions, WatchedKeys, v1};
+use client::{WatchCursor, WatchFrom, WatchKind, WatchOptions, WatchedKeys};
 use kvstore::cursor::Cursor;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::StreamExt;
 use tonic::Status;
 use tonic::codegen::BoxStream;
+use wire::v1;
 
 use crate::watch_nodes::{WatchNodes, cursor_at, response};
 
@@ -44,8 +45,6 @@ struct Script {
     /// Taken by the first call.
     cause: Option<Cause>,
     events_per_response: usize,
-    /// Release 0.2.0 sends an empty cursor during a resync.
-    is_old_release: bool,
     /// For each of the next calls: how many responses get through, and what happens then.
     breaks: VecDeque<(usize, Break)>,
 }
@@ -62,7 +61,7 @@ impl Script {
         let mut events = vec![event(v1::WatchKind::Resync, "")];
         events.extend(keys.iter().map(|key| event(v1::WatchKind::Exists, key)));
         events.push(event(v1::WatchKind::Synced, ""));
-        let unfinished = if self.is_old_release { Vec::new() } else { Cursor::resync().encode() };
+        let unfinished = Cursor::resync().encode();
         let mut responses: Vec<_> =
             events.chunks(self.events_per_response).map(|part| response(part, unfinished.clone())).collect();
         responses.last_mut().unwrap().cursor = cursor_at(version).into();
@@ -124,19 +123,16 @@ async fn assert_reports_whole_state(script: Script) {
     assert!(shared.lock().breaks.is_empty(), "a break didn't happen: {script:?}");
 }
 
-/// Each way into a resync, with each release and with responses of each size. There are no breaks yet.
+/// Each way into a resync, with responses of each size. There are no breaks yet.
 fn scripts() -> Vec<Script> {
     let mut scripts = Vec::new();
     for cause in [Cause::AsksForState, Cause::HasOldCursor, Cause::FallsBehind, Cause::FallsBehindAfterResync]
     {
-        for is_old_release in [false, true] {
-            scripts.extend((1..=KEYS.len() + 2).map(|events_per_response| Script {
-                cause: Some(cause),
-                events_per_response,
-                is_old_release,
-                breaks: VecDeque::new(),
-            }));
-        }
+        scripts.extend((1..=KEYS.len() + 2).map(|events_per_response| Script {
+            cause: Some(cause),
+            events_per_response,
+            breaks: VecDeque::new(),
+        }));
     }
     scripts
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Client, Consistency, ErrorKind, KeyExpiry, Outcome, Transaction, Ttl, TxnOp, TxnResult};
+use client::{Client, ErrorKind, KeyExpiry, Outcome, Transaction, Ttl, TxnOp, TxnResult};
 use connections::context::Context;
 use kvstore::limits::TTL_MS_MAX;
 use serde_json::json;
@@ -105,20 +105,16 @@ pub(crate) async fn cas(
         }
         _ => (0, "the key is absent".to_owned()),
     };
-    Err(client::Error { kind: ErrorKind::Mismatch { version }, outcome: Outcome::Executed, message }.into())
+    Err(client::Error::new(ErrorKind::Mismatch { version }, Outcome::Executed, message).into())
 }
 
 /// Runs an increment or an append. Its key then expires after `ttl`, unless it already had a time to live: a counter
 /// whose time began anew with each increment would never be reset under steady traffic.
 pub(crate) async fn update(client: &Client, op: TxnOp, ttl: Duration) -> Result<TxnResult, Failure> {
     let key = op.key().to_vec();
-    // Releases before 0.4.0 can't test in a transaction whether a key expires. If the key expires between this read
-    // and the transaction, the transaction creates it with a new time.
-    let txn = match client.ttl(&key, Consistency::Linearizable).await? {
-        Ttl::Never => Transaction::new().run(op),
-        Ttl::Absent | Ttl::In(_) => Transaction::new().when_absent(&key).run(op.clone()).otherwise().run(op),
-    };
-    let mut reply = client.transact_with([], [KeyExpiry::new(&key, Some(ttl))], txn).await?;
+    let expiries = [KeyExpiry::when_deadline(&key, None), KeyExpiry::new(&key, Some(ttl))];
+    let txn = Transaction::new().run(op.clone()).otherwise().run(op);
+    let mut reply = client.transact_with([], expiries, txn).await?;
     reply.results.pop().ok_or_else(unexpected_result)
 }
 

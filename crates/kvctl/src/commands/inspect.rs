@@ -1,10 +1,10 @@
 //! `log show` and `explain`: show the logs of the replicas.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use connections::context::Context;
 use connections::nodes::{self, Node, call_node, leader_of};
-use connections::retries::{WithRetries, with_retries};
 use connections::states::{SlotState, slot_state};
 use serde_json::{Value as Json, json};
 use wire::v1::{
@@ -25,9 +25,7 @@ const SLOTS_MAX: u64 = 10_000;
 const RETRY_LEGEND: &str = "A retry has no effect, unless the group refused all earlier attempts.";
 
 /// A node's explanation of a slot.
-type Explanation = Result<WithRetries<ExplainResponse>, Failure>;
-/// A node's report on the last write of a key.
-type LastWrite = WithRetries<LastWriteResponse>;
+type Explanation = Result<ExplainResponse, Failure>;
 
 /// The commands of `log`.
 #[derive(clap::Subcommand, Debug)]
@@ -93,22 +91,20 @@ pub(crate) async fn log(command: &LogCommand, context: &Context) -> Result<(), F
         let from = range.start;
         let to = range.end;
         let request = LogRequest { group: args.group, from, to, limit, ..LogRequest::default() };
-        call_node(node.clone(), reach.clone(), move |mut admin| async move {
-            admin.log(request).await.map(with_retries)
-        })
+        call_node(node.clone(), reach.clone(), move |mut admin| async move { admin.log(request).await })
     };
     let range = match &args.slot {
         Some(range) => range.clone(),
         None => {
             // A request for one slot also returns the ends of the log. Slots after chosen_end may be
             // accepted, so some of them are included.
-            let end = ask(0..1).await?.message.chosen_end + LAST_SLOTS / 2;
+            let end = ask(0..1).await?.chosen_end + LAST_SLOTS / 2;
             end.saturating_sub(LAST_SLOTS + LAST_SLOTS / 2)..end
         }
     };
     let mut log = ask(range).await?;
     if args.slot.is_none() {
-        let slots = &mut log.message.slots;
+        let slots = &mut log.slots;
         drop_empty_tail(slots);
         let surplus = slots.len().saturating_sub(LAST_SLOTS as usize);
         slots.drain(..surplus);
@@ -144,13 +140,7 @@ fn drop_empty_tail(slots: &mut Vec<SlotView>) {
     while slots.pop_if(|slot| slot_state(slot) == SlotState::Empty).is_some() {}
 }
 
-fn show_log(
-    group: u32,
-    node: &Node,
-    answer: &WithRetries<LogResponse>,
-    context: &Context,
-) -> Result<(), Failure> {
-    let log = &answer.message;
+fn show_log(group: u32, node: &Node, log: &LogResponse, context: &Context) -> Result<(), Failure> {
     if context.is_json() {
         return output::object(json!({
             "group": group,
@@ -158,7 +148,7 @@ fn show_log(
             "chosen_end": log.chosen_end,
             "applied_end": log.applied_end,
             "compacted_end": log.compacted_end,
-            "slots": log.slots.iter().map(|slot| slot_json(slot, answer)).collect::<Vec<_>>(),
+            "slots": log.slots.iter().map(slot_json).collect::<Vec<_>>(),
         }));
     }
     let mut table = output::table(["slot", "state", "ballot", "size", "entry"]);
@@ -168,7 +158,7 @@ fn show_log(
             slot.state.clone(),
             ballot(slot),
             human_bytes(slot.bytes),
-            answer.mark_entry(slot.slot, &slot.entry),
+            slot.marked_entry(),
         ]);
     }
     output::line(format!(
@@ -179,7 +169,7 @@ fn show_log(
         log.applied_end,
         log.compacted_end
     ))?;
-    if log.slots.iter().any(|slot| answer.slot_marks.contains_key(&slot.slot)) {
+    if log.slots.iter().any(|slot| !slot.retry.is_empty()) {
         output::message(RETRY_LEGEND);
     }
     Ok(())
@@ -188,13 +178,13 @@ fn show_log(
 pub(crate) async fn explain(args: &ExplainArgs, context: &Context) -> Result<(), Failure> {
     let all = nodes::discover(context).await?;
     let (place, write) = match (args.group, args.slot, &args.key) {
-        (Some(group), Some(slot), _) => (LogPosition { group, slot }, LastWrite::default()),
+        (Some(group), Some(slot), _) => (LogPosition { group, slot }, LastWriteResponse::default()),
         (.., Some(key)) => last_write(&key.0, context).await?,
         _ => return Err(Failure::usage("name a key, or give --group and --slot")),
     };
     let request = ExplainRequest { group: place.group, slot: place.slot };
     let ask = move |mut admin: wire::v1::admin_client::AdminClient<client::Authorized>| async move {
-        admin.explain(request).await.map(with_retries)
+        admin.explain(request).await
     };
     let answers = nodes::on_all(&all, &nodes::reach(context), ask).await;
     if answers.iter().all(Result::is_err) {
@@ -212,7 +202,7 @@ pub(crate) async fn explain(args: &ExplainArgs, context: &Context) -> Result<(),
 }
 
 /// Returns the position of the last command that may have written a key.
-async fn last_write(key: &[u8], context: &Context) -> Result<(LogPosition, LastWrite), Failure> {
+async fn last_write(key: &[u8], context: &Context) -> Result<(LogPosition, LastWriteResponse), Failure> {
     let routing = context.client().await?.routing().await;
     let group = routing.locate(key).map(|place| place.group.0).ok_or_else(|| {
         Failure::new(Exit::Unavailable, "NO_GROUP", "no group serves the shard of this key")
@@ -220,13 +210,13 @@ async fn last_write(key: &[u8], context: &Context) -> Result<(LogPosition, LastW
     let node = replica_to_ask(group, None, context).await?;
     let request = LastWriteRequest { group, key: key.to_vec().into() };
     let ask = move |mut admin: wire::v1::admin_client::AdminClient<client::Authorized>| async move {
-        admin.last_write(request).await.map(with_retries)
+        admin.last_write(request).await
     };
     let answer = call_node(node, nodes::reach(context), ask).await?;
-    let slot = answer.message.slot.ok_or_else(|| {
+    let slot = answer.slot.ok_or_else(|| {
         let message = format!(
             "no write of this key in the log of group {group}, which begins at slot {}",
-            answer.message.compacted_end
+            answer.compacted_end
         );
         Failure::new(Exit::NotFound, "NOT_FOUND", message)
             .hint("the key was never written, or its last write was compacted away")
@@ -239,9 +229,8 @@ fn explain_text(place: LogPosition, all: &[Node], answers: &[Explanation]) -> St
     for (node, answer) in all.iter().zip(answers) {
         let row = match answer {
             Ok(answer) => {
-                let view = answer.message.view.clone().unwrap_or_default();
-                let entry = answer.mark_entry(view.slot, &view.entry);
-                [node.name(), view.state.clone(), ballot(&view), human_bytes(view.bytes), entry]
+                let view = answer.view.clone().unwrap_or_default();
+                [node.name(), view.state.clone(), ballot(&view), human_bytes(view.bytes), view.marked_entry()]
             }
             Err(failure) => {
                 [node.name(), "?".to_owned(), String::new(), String::new(), failure.message().to_owned()]
@@ -251,13 +240,13 @@ fn explain_text(place: LogPosition, all: &[Node], answers: &[Explanation]) -> St
     }
     let mut text = format!("{}, slot {}\n\n{table}\n", group_name(place.group), place.slot);
     // Replicas that agree on the entry have the same commands, so one answer is enough.
-    if let Some(answer) = answers.iter().flatten().find(|answer| !answer.message.commands.is_empty()) {
-        let commands = answer.mark_commands(&answer.message.commands);
+    if let Some(answer) = answers.iter().flatten().find(|answer| !answer.commands.is_empty()) {
+        let commands = answer.marked_commands();
         text += "\ncommands:\n";
         text.extend(commands.iter().map(|command| format!("  {command}\n")));
     }
     for (node, answer) in all.iter().zip(answers) {
-        if let Ok(WithRetries { message: answer, .. }) = answer
+        if let Ok(answer) = answer
             && !answer.events.is_empty()
         {
             text += &format!("\nevents on {}:\n", node.name());
@@ -268,7 +257,7 @@ fn explain_text(place: LogPosition, all: &[Node], answers: &[Explanation]) -> St
 }
 
 /// Returns the messages about other attempts of the explained requests.
-fn retry_notes(place: LogPosition, write: &LastWrite, answers: &[Explanation]) -> Vec<String> {
+fn retry_notes(place: LogPosition, write: &LastWriteResponse, answers: &[Explanation]) -> Vec<String> {
     let mut notes = Vec::new();
     let others = write.attempts.iter().filter(|slot| **slot != place.slot);
     let others: Vec<String> = others.map(u64::to_string).collect();
@@ -282,7 +271,8 @@ fn retry_notes(place: LogPosition, write: &LastWrite, answers: &[Explanation]) -
     if let Some(slot) = write.searched_from {
         notes.push(format!("This may be a retry: the log before slot {slot} wasn't searched."));
     }
-    if !notes.is_empty() || answers.iter().flatten().any(|answer| !answer.slot_marks.is_empty()) {
+    let mut views = answers.iter().flatten().flat_map(|answer| &answer.view);
+    if !notes.is_empty() || views.any(|view| !view.retry.is_empty()) {
         notes.push(RETRY_LEGEND.to_owned());
     }
     notes
@@ -297,15 +287,20 @@ fn with_time_of_day(event: &str) -> String {
     }
 }
 
-fn explain_json(place: LogPosition, write: &LastWrite, all: &[Node], answers: &[Explanation]) -> Json {
+fn explain_json(
+    place: LogPosition,
+    write: &LastWriteResponse,
+    all: &[Node],
+    answers: &[Explanation],
+) -> Json {
     let nodes = all.iter().zip(answers).map(|(node, answer)| match answer {
         Ok(answer) => json!({
             "node": node.id,
             "address": node.address,
-            "slot": answer.message.view.as_ref().map(|slot| slot_json(slot, answer)),
-            "commands": answer.message.commands,
-            "command_retries": answer.command_marks,
-            "events": answer.message.events,
+            "slot": answer.view.as_ref().map(slot_json),
+            "commands": answer.commands,
+            "command_retries": BTreeMap::from_iter(answer.command_retries.iter().map(|it| (it.command, &it.retry))),
+            "events": answer.events,
         }),
         Err(failure) => json!({ "node": node.id, "address": node.address, "error": failure.message() }),
     });
@@ -318,7 +313,7 @@ fn explain_json(place: LogPosition, write: &LastWrite, all: &[Node], answers: &[
     })
 }
 
-fn slot_json<T>(slot: &SlotView, answer: &WithRetries<T>) -> Json {
+fn slot_json(slot: &SlotView) -> Json {
     let ballot = slot.has_ballot.then(|| json!({ "round": slot.ballot_round, "node": slot.ballot_node }));
     json!({
         "slot": slot.slot,
@@ -326,7 +321,7 @@ fn slot_json<T>(slot: &SlotView, answer: &WithRetries<T>) -> Json {
         "ballot": ballot,
         "entry": slot.entry,
         "bytes": slot.bytes,
-        "retry": answer.slot_marks.get(&slot.slot),
+        "retry": (!slot.retry.is_empty()).then_some(&slot.retry),
     })
 }
 
@@ -369,9 +364,8 @@ mod tests {
         let place = LogPosition { group: 1, slot: 4 };
         let node = |id| Node { id: Some(id), address: String::new() };
         let view = SlotView { slot: 4, state: "CHOSEN".to_owned(), has_ballot: true, ..SlotView::default() };
-        let message =
-            ExplainResponse { view: Some(view), commands: vec!["put a".to_owned()], events: vec![] };
-        let answer = WithRetries { message, ..WithRetries::default() };
+        let commands = vec!["put a".to_owned()];
+        let answer = ExplainResponse { view: Some(view), commands, ..ExplainResponse::default() };
         let down = Failure::new(Exit::Unavailable, "TIMEOUT", "no answer");
         let answers = [Ok(answer.clone()), Ok(answer), Err(down)];
         let all = [node(1), node(2), node(3)];
@@ -379,16 +373,20 @@ mod tests {
         assert_eq!(text.matches("CHOSEN").count(), 2);
         assert_eq!(text.matches("put a").count(), 1);
         assert!(text.contains("no answer"));
-        let json = explain_json(place, &LastWrite::default(), &all, &answers);
+        let json = explain_json(place, &LastWriteResponse::default(), &all, &answers);
         assert_eq!(json["nodes"][2]["error"], "no answer");
     }
 
     #[test]
     fn notes_describe_possible_retries_of_a_write() {
         let place = LogPosition { group: 1, slot: 7 };
-        let single = LastWrite { attempts: vec![7], ..LastWrite::default() };
+        let single = LastWriteResponse { attempts: vec![7], ..LastWriteResponse::default() };
         assert!(retry_notes(place, &single, &[]).is_empty());
-        let retried = LastWrite { attempts: vec![4, 7], searched_from: Some(3), ..LastWrite::default() };
+        let retried = LastWriteResponse {
+            attempts: vec![4, 7],
+            searched_from: Some(3),
+            ..LastWriteResponse::default()
+        };
         let expected = [
             "The same request is in slot 4.",
             "The log suggests that the attempts before slot 7 were refused.",

@@ -10,7 +10,6 @@ use serde_json::json;
 use wire::v1::admin_client::AdminClient;
 use wire::v1::{Code, StatusResponse, TransferLeaderRequest};
 
-use crate::admin::legacy::transfer_refusal;
 use crate::admin::members::{self, Change, MembersArgs};
 use crate::admin::names::{self, NodeList, NodeName, group_name};
 use crate::failure::{Exit, Failure};
@@ -163,7 +162,7 @@ async fn transfer_leader(group: u32, to: Option<u32>, context: &Context) -> Resu
         let ask = |mut node: AdminClient<Authorized>| async move { node.transfer_leader(request).await };
         if let Some(leader) = leader.filter(|leader| to.map_or(*leader != from, |to| *leader == to)) {
             if let Some(at) = at.filter(|_| leader == from) {
-                // The group then stays there. Nodes of earlier releases refuse this, and don't spread leaders.
+                // The group then stays there.
                 let _refused = call_node(all[at].clone(), reach.clone(), ask).await;
             }
             return done(context, group, from, leader);
@@ -181,7 +180,7 @@ async fn transfer_leader(group: u32, to: Option<u32>, context: &Context) -> Resu
             refusal = match call_node(all[at].clone(), reach.clone(), ask).await {
                 Ok(answer) if answer.started => None,
                 // A leader that has given up a transfer prepares again, and leads a moment later.
-                Ok(answer) if transfer_refusal(&answer) == Code::NotLeader => Some(answer.message),
+                Ok(answer) if answer.code() == Code::NotLeader => Some(answer.message),
                 Ok(answer) if leader_of(group, &statuses(&all, &reach).await) == leader => {
                     return Err(Failure::new(Exit::Failed, "NOT_STARTED", answer.message));
                 }

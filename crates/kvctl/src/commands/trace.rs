@@ -19,9 +19,6 @@ use crate::output::{self, message, plural};
 const RECONNECT_EVERY: Duration = Duration::from_millis(500);
 /// How long a line is held back, so that earlier lines of other nodes can be printed first.
 const REORDER_WITHIN: Duration = Duration::from_millis(50);
-/// Events that never stop, even if nothing changes, in the lines of older releases. Newer nodes leave them
-/// out.
-const ROUTINE: [&str; 4] = [" Heartbeat ", " HeartbeatAck ", "expired Heartbeat", "expired CheckQuorum"];
 
 /// Arguments of `trace`.
 #[derive(clap::Args, Debug)]
@@ -95,7 +92,7 @@ async fn print_lines(all: Vec<Node>, args: &TraceArgs, context: &Context) -> Res
         // A request can't select the shardmaster, because its id means all groups.
         let of_line = line.line.event.as_ref().map(|event| event.group);
         let is_selected = args.group.zip(of_line).is_none_or(|(selected, group)| selected == group);
-        if is_selected && (with_routine || !is_routine(&line.line)) {
+        if is_selected {
             // The clocks of machines differ. The limits ensure that no line waits longer than
             // `REORDER_WITHIN`.
             let now = unix_us();
@@ -110,13 +107,6 @@ async fn print_lines(all: Vec<Node>, args: &TraceArgs, context: &Context) -> Res
 fn unix_us() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(now.as_micros()).unwrap_or(u64::MAX)
-}
-
-/// Whether this is a heartbeat of a node that can't leave them out, since it runs an older release.
-fn is_routine(line: &TraceLine) -> bool {
-    // Keys may contain any words, but they are in quotes.
-    let words = line.line.split('"').next().unwrap_or_default();
-    line.event.is_none() && ROUTINE.iter().any(|routine| words.contains(routine))
 }
 
 fn show(line: &Line, is_json: bool) -> Result<(), Failure> {
@@ -181,22 +171,7 @@ async fn open(
 
 #[cfg(test)]
 mod tests {
-    use wire::v1::TraceEvent;
-
     use super::*;
-
-    #[test]
-    fn heartbeats_of_older_nodes_are_routine_and_keys_that_name_them_are_not() {
-        let older = |line: &str| TraceLine { line: line.to_owned(), ..TraceLine::default() };
-        let heartbeat = older("g1 n2 <- n1 Heartbeat b1.1 chosen_end=2 round=7");
-        assert!(is_routine(&heartbeat));
-        assert!(is_routine(&older("g1 n2 after sync -> n1 HeartbeatAck b1.1 round=7 chosen_end=2")));
-        assert!(is_routine(&older("g1 n1 expired CheckQuorum")));
-        assert!(!is_routine(&older("g1 n1 expired Election")));
-        assert!(!is_routine(&older("g1 n1 propose put \"a Heartbeat b\" (1 B)")));
-        let wanted = TraceLine { event: Some(TraceEvent::default()), ..heartbeat };
-        assert!(!is_routine(&wanted), "this node could have left it out");
-    }
 
     #[test]
     fn times_are_of_the_day() {

@@ -15,11 +15,7 @@ pub(crate) async fn run(context: &Context) -> Result<(), Failure> {
     let endpoints =
         Vec::from_iter(context.endpoints()?.into_iter().map(|address| nodes::Node { id: None, address }));
     let ask = |mut node: wire::v1::admin_client::AdminClient<_>| async move {
-        node.who_am_i(WhoAmIRequest {}).await.map_err(|status| match status.code() {
-            // Older nodes reserve unknown calls for administrators.
-            tonic::Code::PermissionDenied => tonic::Status::unimplemented(""),
-            _ => status,
-        })
+        node.who_am_i(WhoAmIRequest {}).await
     };
     let reach = nodes::reach(context);
     let (answers, discovered) =
@@ -29,16 +25,7 @@ pub(crate) async fn run(context: &Context) -> Result<(), Failure> {
         return Err(failure);
     }
     let Some(user) = answers.iter().flatten().next() else {
-        let failures = || answers.iter().filter_map(|answer| answer.as_ref().err());
-        if failures().any(|failure| failure.code() == "UNIMPLEMENTED") {
-            return Err(Failure::new(
-                Exit::Failed,
-                "UNIMPLEMENTED",
-                "nodes before 0.4.0 can't name the user",
-            )
-            .hint("upgrade the nodes; see docs/how-to/upgrade.md"));
-        }
-        return Err(nodes::nobody(&endpoints, failures().min_by_key(|it| it.exit() != Exit::NotAllowed)));
+        return Err(nodes::nobody(&endpoints, nodes::reason(&answers)));
     };
     let mut warnings = Vec::new();
     for (node, answer) in endpoints.iter().zip(&answers) {

@@ -20,7 +20,6 @@ use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
 use paxos::codec;
 use paxos::ids::{GroupId, NodeId};
-use paxos::rsm::formats::Formats;
 use runtime::api::{Call, CallResult, FIRST_START, ReadConsistency};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -539,11 +538,6 @@ impl Forwarder {
                 self.context.raise_log_time(log_time);
                 result
             }
-            Ok(Some(Err(status))) if status.code() == Code::Unimplemented => {
-                // The caller mustn't send a new kind of call to that node either, which would ignore its options.
-                let is_new = is_new_kind(&admitted.call);
-                return Err(if is_new { old_release(node) } else { self.context.directory.led_by(node) });
-            }
             // Nodes of another cluster answer with this status.
             Ok(Some(Err(status))) if status.code() == Code::FailedPrecondition => return unreachable(),
             Ok(Some(Err(status))) if was_never_sent(&status) => return unreachable(),
@@ -608,14 +602,6 @@ impl Forwarder {
 
 fn is_write(call: &Call<Machine>) -> bool {
     matches!(call, Call::Write { .. })
-}
-
-/// Whether a node of the first release doesn't know this kind of call.
-fn is_new_kind(call: &Call<Machine>) -> bool {
-    match call {
-        Call::Write { flags, .. } => flags.formats > Formats::BASE,
-        Call::Read { query, .. } => matches!(query, machine::Query::Store(Query::Ttl { .. })),
-    }
 }
 
 /// Encodes a call in the format of the client protocol.

@@ -10,8 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use paxos::ids::NodeId;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
-use tonic::{Code, Status};
+use tonic::Status;
 use wire::v1;
 
 use crate::groups::client::GroupClient;
@@ -21,8 +20,6 @@ use crate::node::context::cluster_bytes;
 const END_TIMEOUT: Duration = Duration::from_millis(100);
 /// Maximum number of unary calls in a message. More would save little, and the leader starts none before all have arrived.
 const SHARED_CALLS_MAX: usize = 64;
-/// Time for which a node without `ForwardMany` gets single calls. It may have been upgraded by then.
-const OLD_RELEASE_PAUSE: Duration = Duration::from_secs(10);
 
 /// The answer to a forwarded call; `None` if the call wasn't sent because the node can't be reached.
 pub(super) type Forwarded = Option<Result<v1::GroupAnswer, Status>>;
@@ -31,7 +28,7 @@ pub(super) type Forwarded = Option<Result<v1::GroupAnswer, Status>>;
 #[derive(Clone, Debug)]
 pub(super) enum Queued {
     Sent(Forwarded),
-    /// The call wasn't executed, and must go alone: no other has joined it, or the node takes only single calls.
+    /// The call wasn't executed, and must go alone: no other has joined it.
     Alone,
 }
 
@@ -42,13 +39,7 @@ type Waiter = oneshot::Sender<Queued>;
 pub(super) struct ForwardQueue {
     /// Size of the batch, if the queue belongs to one. An operation may have to wait for the transfer of all others.
     pub(super) batch_bytes: Option<usize>,
-    by_node: Mutex<BTreeMap<NodeId, Pending>>,
-}
-
-#[derive(Debug, Default)]
-struct Pending {
-    calls: Vec<(v1::ForwardedCall, Waiter)>,
-    is_old_until: Option<Instant>,
+    by_node: Mutex<BTreeMap<NodeId, Vec<(v1::ForwardedCall, Waiter)>>>,
 }
 
 impl ForwardQueue {
@@ -71,11 +62,8 @@ impl ForwardQueue {
         let begins_message = {
             let mut by_node = self.by_node.lock();
             let pending = by_node.entry(node).or_default();
-            if pending.is_old_until.is_some_and(|until| Instant::now() < until) {
-                return Queued::Alone;
-            }
-            pending.calls.push((call, waiter));
-            pending.calls.len() % self.calls_max() == 1
+            pending.push((call, waiter));
+            pending.len() % self.calls_max() == 1
         };
         if begins_message {
             groups.context.env.spawn(self.clone().send(groups.clone(), node));
@@ -91,7 +79,7 @@ impl ForwardQueue {
     async fn send(self: Arc<Self>, groups: Arc<GroupClient>, node: NodeId) {
         let (calls, mut waiters): (Vec<_>, Vec<_>) = {
             let mut by_node = self.by_node.lock();
-            let queued = &mut by_node.entry(node).or_default().calls;
+            let queued = by_node.entry(node).or_default();
             queued.drain(..queued.len().min(self.calls_max())).map(|(call, it)| (call, Some(it))).unzip()
         };
         let outcome = if calls.len() == 1 {
@@ -99,11 +87,6 @@ impl ForwardQueue {
         } else {
             match Box::pin(exchange(&groups, node, calls, &mut waiters)).await {
                 Ok(()) => return,
-                Err(Some(status)) if status.code() == Code::Unimplemented => {
-                    let until = Instant::now() + OLD_RELEASE_PAUSE;
-                    self.by_node.lock().entry(node).or_default().is_old_until = Some(until);
-                    Queued::Alone
-                }
                 Err(failure) => Queued::Sent(failure.map(Err)),
             }
         };

@@ -99,12 +99,6 @@ impl Relay {
         }
         let relayed = relayed.body(body).map_err(|error| status_invalid(&error.to_string()))?;
         let response = channel.send(relayed).await.map_err(|_| unreachable())?;
-        let is_unknown = Status::from_header_map(response.headers())
-            .is_some_and(|status| status.code() == Code::Unimplemented);
-        if is_unknown && !response.headers().contains_key(NODE_KEY) {
-            let message = format!("{node} runs a release that can't be reached through {own}: upgrade it");
-            return Err(status(Code::FailedPrecondition, &message, "OLD_RELEASE", v1::Outcome::NotExecuted));
-        }
         Ok(response.map(|body| Body::new(RelayedBody { body, connection: None, _permit: Some(permit) })))
     }
 

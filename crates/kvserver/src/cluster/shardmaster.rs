@@ -220,7 +220,7 @@ fn members_of(members: &GroupMembers, layout: &Layout) -> v1::GroupMembers {
     }
 }
 
-/// The further nodes that a request to remove a node names.
+/// The further nodes that a client of release 0.6.0 names in the metadata of `RemoveNode`.
 fn removed_with(headers: &MetadataMap) -> Result<BTreeSet<NodeId>, Status> {
     let Some(ids) = headers.get(wire::REMOVED_WITH_KEY) else { return Ok(BTreeSet::new()) };
     let nodes =
@@ -451,8 +451,9 @@ impl Shardmaster for ShardmasterService {
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> Result<Response<v1::MembersResponse>, Status> {
-        let with = removed_with(request.metadata())?;
-        let v1::RemoveNodeRequest { node, dry_run } = request.into_inner();
+        let mut with = removed_with(request.metadata())?;
+        let v1::RemoveNodeRequest { node, dry_run, removed_with } = request.into_inner();
+        with.extend(removed_with.into_iter().map(NodeId));
         self.change_of_members(MemberRequest::Remove { node: NodeId(node), with }, dry_run).await
     }
 

@@ -61,11 +61,12 @@ fn full_memory_is_recognized_by_its_flag() {
     let full = refused(RefusedReason::StateFull, None, false);
     let reworded = v1::Refusal { message: "full".to_string(), ..full.clone() };
     assert_eq!(meta(&status_of(&reworded), CODE_KEY), "STATE_FULL");
+    assert_eq!(meta(&status_of(&v1::Refusal { state_full: false, ..full }), CODE_KEY), "TOO_LARGE");
     assert!(!refused(RefusedReason::TooLarge, None, false).state_full);
 }
 
 #[test]
-fn a_refused_transfer_has_a_code_and_the_message_that_older_clients_expect() {
+fn a_refused_transfer_has_a_code_and_a_message() {
     let error = TransferError::NotLeader { node: NodeId(1), group: GroupId(2), leader: Some(NodeId(3)) };
     let response = transfer_response(Err(error));
     assert_eq!((response.started, response.code()), (false, v1::Code::NotLeader));

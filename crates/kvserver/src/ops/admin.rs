@@ -170,7 +170,7 @@ impl Administration {
     }
 }
 
-fn slot_view(group: GroupId, view: &SlotView) -> v1::SlotView {
+fn slot_view(group: GroupId, view: &SlotView, retried: &[retries::Retries]) -> v1::SlotView {
     v1::SlotView {
         slot: view.slot.0,
         state: view.state.to_string(),
@@ -183,6 +183,7 @@ fn slot_view(group: GroupId, view: &SlotView) -> v1::SlotView {
         },
         bytes: view.bytes,
         hash: String::new(),
+        retry: retries::mark_of(retried, view.slot),
     }
 }
 
@@ -286,16 +287,14 @@ impl Admin for Administration {
             (from, to.min(from.saturating_add(limit)))
         };
         let view = self.view(group, from, to, true).await?;
-        let with_hash = |slot| v1::SlotView { hash: entry_hash(slot), ..slot_view(group, slot) };
-        let mut response = Response::new(v1::LogResponse {
+        let retried = retries::find(&self.context, group, &view).await;
+        let with_hash = |slot| v1::SlotView { hash: entry_hash(slot), ..slot_view(group, slot, &retried) };
+        Ok(Response::new(v1::LogResponse {
             chosen_end: view.chosen_end.0,
             applied_end: view.applied_end.0,
             compacted_end: view.compacted_end.0,
             slots: view.slots.iter().map(with_hash).collect(),
-        });
-        let retried = retries::find(&self.context, group, &view).await;
-        retries::mark_slots(&retried, response.metadata_mut());
-        Ok(response)
+        }))
     }
 
     async fn explain(
@@ -308,20 +307,16 @@ impl Admin for Administration {
         let retried = retries::find(&self.context, group, &view).await;
         let found = view.slots.into_iter().find(|view| view.slot == Slot(slot));
         let found = found.ok_or_else(|| Status::not_found(format!("there is no slot {slot} in {group}")))?;
-        let mut response = Response::new(v1::ExplainResponse {
-            view: Some(slot_view(group, &found)),
+        Ok(Response::new(v1::ExplainResponse {
+            view: Some(slot_view(group, &found, &retried)),
             commands: found
                 .batch
                 .as_ref()
                 .map(|batch| first_lines(explain::lines(group, batch)))
                 .unwrap_or_default(),
             events: view.events,
-        });
-        retries::mark_slots(&retried, response.metadata_mut());
-        if let Some(in_slot) = retried.first() {
-            retries::mark_commands(in_slot, response.metadata_mut());
-        }
-        Ok(response)
+            command_retries: retried.first().map(retries::Retries::of_commands).unwrap_or_default(),
+        }))
     }
 
     async fn last_write(
@@ -332,7 +327,9 @@ impl Admin for Administration {
         let group = self.group(group)?;
         let _turn = self.search.acquire().await;
         let found = last_write::find(&self.context, group, &key).await;
-        found.ok_or_else(|| Status::unavailable(format!("no replica of {group} is here now")))
+        found
+            .map(Response::new)
+            .ok_or_else(|| Status::unavailable(format!("no replica of {group} is here now")))
     }
 
     type TraceStream = ReceiverStream<Result<v1::TraceLine, Status>>;

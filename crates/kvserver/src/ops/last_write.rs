@@ -1,7 +1,6 @@
 //! Finds the last write of a key in the part of the log that a replica keeps in memory.
 
 use bytes::Bytes;
-use daemon::refusal::insert_text;
 use kvstore::explain::Written;
 use kvstore::key::shard_of;
 use kvstore::machine;
@@ -9,7 +8,6 @@ use kvstore::query::{Answer, Query};
 use paxos::ids::{GroupId, Slot};
 use paxos::rsm::assembled::BatchedStateMachine;
 use paxos::rsm::batch::BatchView;
-use tonic::Response;
 use wire::v1::LastWriteResponse;
 
 use crate::node::context::NodeContext;
@@ -24,20 +22,9 @@ const OVERLAP: u64 = 50;
 /// Maximum number of reads while the value of the key keeps changing.
 const READS_MAX: usize = 10;
 
-/// Metadata key of the slots with an attempt of the write, such as `4|5|6`. `connections::retries` reads it.
-const ATTEMPTS_KEY: &str = "synod-attempts";
-/// Maximum number of these slots, so that the metadata stays small.
-const ATTEMPTS_MAX: usize = 100;
-/// Metadata key of the first slot that was searched for attempts. It is sent only if one may lie before that slot.
-const SEARCHED_FROM_KEY: &str = "synod-searched-from";
-
 /// Returns the slot of the last applied command that wrote `key`, and the start of the log; `None` if there
 /// is no replica.
-pub(crate) async fn find(
-    context: &NodeContext,
-    group: GroupId,
-    key: &[u8],
-) -> Option<Response<LastWriteResponse>> {
+pub(crate) async fn find(context: &NodeContext, group: GroupId, key: &[u8]) -> Option<LastWriteResponse> {
     let node = &*context.node;
     let mut ends = node.log(group, Slot(0), Slot(0), false).await?;
     let mut value = None;
@@ -63,7 +50,7 @@ pub(crate) async fn find(
         }
         end = from;
     }
-    Some(Response::new(LastWriteResponse { slot: None, compacted_end: begin }))
+    Some(LastWriteResponse { compacted_end: begin, ..LastWriteResponse::default() })
 }
 
 /// Searches the slots around the last attempt to write a key, which may be a retry. Also returns the first of them.
@@ -91,17 +78,14 @@ async fn search_around(
     Some((attempts.last_write().unwrap_or(unknown), slots.first().map_or(last, |first| first.slot)))
 }
 
-fn respond(write: &Write, searched_from: Slot, compacted_end: Slot) -> Response<LastWriteResponse> {
-    let mut response =
-        Response::new(LastWriteResponse { slot: Some(write.slot.0), compacted_end: compacted_end.0 });
-    let attempts: Vec<String> =
-        write.attempts.iter().take(ATTEMPTS_MAX).map(|slot| slot.0.to_string()).collect();
-    insert_text(response.metadata_mut(), ATTEMPTS_KEY, &attempts.join("|"));
-    // The first entry of a log is in slot 1.
-    if write.may_be_older && searched_from > Slot(1) {
-        insert_text(response.metadata_mut(), SEARCHED_FROM_KEY, &searched_from.0.to_string());
+fn respond(write: &Write, searched_from: Slot, compacted_end: Slot) -> LastWriteResponse {
+    LastWriteResponse {
+        slot: Some(write.slot.0),
+        compacted_end: compacted_end.0,
+        attempts: write.attempts.iter().map(|slot| slot.0).collect(),
+        // The first entry of a log is in slot 1.
+        searched_from: (write.may_be_older && searched_from > Slot(1)).then_some(searched_from.0),
     }
-    response
 }
 
 /// Returns the value of a key on this node; `None` if it is unknown or large.

@@ -2,29 +2,21 @@
 //!
 //! A retry is a request that an earlier chosen entry contains, too. The log has no outcomes, so a mark doesn't say which
 //! attempt took effect. A request without a mark may repeat one that lies too far back.
-//!
-//! `synod.v1` is frozen, so the marks travel as metadata: `5=retry of slot 4|6=retry of slot 4`. `connections::retries`
-//! reads them.
 
 use std::collections::HashMap;
 
-use daemon::refusal::insert_text;
 use paxos::ids::{GroupId, Slot};
 use paxos::rsm::assembled::BatchedStateMachine;
 use paxos::rsm::batch::{BatchView, Piece};
 use runtime::api::LogView;
 use shardmaster::ids::SHARDMASTER;
-use tonic::metadata::MetadataMap;
+use wire::v1::CommandRetry;
 
 use crate::node::context::NodeContext;
 use crate::ops::logged::{self, Fingerprint, Logged};
 
-/// Metadata key of the marks of entries, by slot.
-const SLOTS_KEY: &str = "synod-slot-retries";
-/// Metadata key of the marks of one entry's commands, by their index in `ExplainResponse::commands`.
-const COMMANDS_KEY: &str = "synod-command-retries";
-/// Maximum size of the marks under one key, in bytes. Some gRPC libraries refuse more than 8 KiB of metadata.
-const MARKS_BYTES_MAX: usize = 4000;
+/// Maximum number of marked commands in an entry, so that a response stays within 4 MiB.
+const MARKS_MAX: usize = 1000;
 
 /// The retries in the entry of a slot.
 pub(super) struct Retries {
@@ -52,7 +44,7 @@ struct History {
     origins: HashMap<Fingerprint, Origin>,
 }
 
-/// Returns the slots of `view` that contain retries. The view must have its batches.
+/// Returns the slots of `view` that contain retries, in ascending order. The view must have its batches.
 pub(super) async fn find(context: &NodeContext, group: GroupId, view: &LogView) -> Vec<Retries> {
     let Some(first) = view.slots.iter().find(|slot| slot.batch.is_some()) else { return Vec::new() };
     let preceding = logged::preceding(context, group, first.slot).await;
@@ -70,35 +62,24 @@ pub(super) async fn find(context: &NodeContext, group: GroupId, view: &LogView) 
     found
 }
 
-/// Adds a mark for each of these slots to the metadata of a response.
-pub(super) fn mark_slots(found: &[Retries], metadata: &mut MetadataMap) {
-    insert(metadata, SLOTS_KEY, found.iter().map(|retries| (retries.slot.0, retries.describe())));
-}
-
-/// Adds a mark for each retry in one slot.
-pub(super) fn mark_commands(retries: &Retries, metadata: &mut MetadataMap) {
-    let marks = retries.origins.iter().map(|(number, origin)| (*number, origin.describe(retries.slot)));
-    insert(metadata, COMMANDS_KEY, marks);
-}
-
-fn insert(metadata: &mut MetadataMap, key: &'static str, marks: impl Iterator<Item = (u64, String)>) {
-    let mut items = Vec::new();
-    let mut bytes = 0;
-    for (number, mark) in marks {
-        let item = format!("{number}={mark}");
-        bytes += item.len() + 1;
-        if bytes > MARKS_BYTES_MAX {
-            items.push(format!("{item}; later retries aren't marked"));
-            break;
-        }
-        items.push(item);
-    }
-    if !items.is_empty() {
-        insert_text(metadata, key, &items.join("|"));
-    }
+/// Returns the mark of a slot, which is empty if it has no retry.
+pub(super) fn mark_of(found: &[Retries], slot: Slot) -> String {
+    let index = found.binary_search_by_key(&slot, |retries| retries.slot);
+    index.map(|index| found[index].describe()).unwrap_or_default()
 }
 
 impl Retries {
+    /// Returns a mark for each retry.
+    pub(super) fn of_commands(&self) -> Vec<CommandRetry> {
+        let mark =
+            |&(command, origin): &(u64, Origin)| CommandRetry { command, retry: origin.describe(self.slot) };
+        let mut marks: Vec<CommandRetry> = self.origins.iter().take(MARKS_MAX).map(mark).collect();
+        if self.origins.len() > MARKS_MAX {
+            marks[MARKS_MAX - 1].retry += "; later retries aren't marked";
+        }
+        marks
+    }
+
     fn describe(&self) -> String {
         match self.origins[..] {
             [(_, origin)] if self.commands == 1 => origin.describe(self.slot),
@@ -178,13 +159,10 @@ mod tests {
         let mut history = History::new(GroupId(1), Slot(chosen_end));
         let read = (0..).zip(log).map(|(slot, batch)| history.read(Slot(slot), batch));
         let found: Vec<Retries> = read.filter(|retries| !retries.origins.is_empty()).collect();
-        let mut metadata = MetadataMap::new();
-        mark_slots(&found, &mut metadata);
-        if let Some(last) = found.last() {
-            mark_commands(last, &mut metadata);
-        }
-        let text = |key| metadata.get(key).map_or("", |value| value.to_str().unwrap()).to_owned();
-        [text(SLOTS_KEY), text(COMMANDS_KEY)]
+        let slots = found.iter().map(|it| format!("{}={}", it.slot.0, mark_of(&found, it.slot)));
+        let commands = found.last().map(Retries::of_commands).unwrap_or_default();
+        let commands = commands.iter().map(|it| format!("{}={}", it.command, it.retry));
+        [slots.collect::<Vec<_>>().join("|"), commands.collect::<Vec<_>>().join("|")]
     }
 
     /// Returns the marks of a chosen log with one request in each slot.
@@ -261,8 +239,7 @@ mod tests {
 
     #[test]
     fn too_many_marks_end_with_a_notice() {
-        let marks = slot_marks(&[&incr(1)[..]; 1000]);
-        assert!(marks.len() < MARKS_BYTES_MAX + 100);
-        assert!(marks.ends_with("=retry of slot 0; later retries aren't marked"), "{marks}");
+        let [_, commands] = marks(2, &[batch(1, &[&incr(1)]), batch(1, &[&incr(1)[..]; MARKS_MAX + 1])]);
+        assert!(commands.ends_with("|1000=retry of slot 0; later retries aren't marked"), "{commands}");
     }
 }

@@ -55,7 +55,9 @@ pub(crate) fn report(context: &NodeContext, listen_peer: &str) -> Option<v1::Sec
         expiry_unix_s: certificates.expiry_s().unwrap_or_default(),
     });
     let mut warnings = loaded.warnings(context.env.unix_ms() / 1000);
-    warnings.extend(peer_port_warning(listen_peer, loaded.mode(Port::Peer)));
+    let peer_warning = peer_port_warning(listen_peer, loaded.mode(Port::Peer));
+    let open_peer_port = Some(peer_warning.is_some());
+    warnings.extend(peer_warning);
     Some(v1::SecurityStatus {
         peers,
         clients,
@@ -64,5 +66,6 @@ pub(crate) fn report(context: &NodeContext, listen_peer: &str) -> Option<v1::Sec
         access_fingerprint: loaded.access_fingerprint().unwrap_or_default(),
         reload_error: security.reload_error().unwrap_or_default(),
         warnings,
+        open_peer_port,
     })
 }

@@ -29,7 +29,7 @@ const NODES_MAX: u32 = 15;
 /// Maximum number of simulated nodes. It is the largest cluster that the measurements of scaling start.
 const SIMULATED_NODES_MAX: u32 = 48;
 const POLL: Duration = Duration::from_millis(20);
-/// The start of the addresses in [`simulated_configs`]. Simulated clusters of earlier releases had them too.
+/// The start of the addresses in [`simulated_configs`].
 const PRIVATE_NETWORK: &str = "10.0.0.";
 
 type Configure = Arc<dyn Fn(&mut Config) + Send + Sync>;

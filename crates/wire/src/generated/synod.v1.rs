@@ -62,7 +62,7 @@ pub struct ServerFrame {
     #[prost(message, optional, tag = "4")]
     pub routing: ::core::option::Option<Routing>,
     /// Number of calls that the node has received from other clients since the stream began. Bulk work slows down for
-    /// them. Absent from old releases.
+    /// them.
     #[prost(uint64, optional, tag = "5")]
     pub other_calls: ::core::option::Option<u64>,
 }
@@ -110,7 +110,7 @@ pub struct Refusal {
     #[prost(uint64, tag = "8")]
     pub epoch: u64,
     /// For TOO_LARGE: the request is within its limits, but a node of the group has no memory for more data
-    /// (limits.state). Releases before 0.3.0 never set it.
+    /// (limits.state).
     #[prost(bool, tag = "9")]
     pub state_full: bool,
     /// For TOO_LARGE and BUSY: a limit of this tenant caused the refusal. With TOO_LARGE, the tenant is full.
@@ -119,6 +119,9 @@ pub struct Refusal {
     /// For BUSY: the tenant has exceeded its rate, and should retry after this time. 0 for any other reason.
     #[prost(uint32, tag = "11")]
     pub retry_after_ms: u32,
+    /// For TOO_LARGE with a tenant: the limit that it has reached. Nodes of release 0.6.0 neither set nor forward it.
+    #[prost(enumeration = "StorageLimit", tag = "12")]
+    pub storage_limit: i32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Hello {
@@ -482,8 +485,7 @@ pub struct WriteResponse {
     pub version: u64,
     #[prost(uint64, tag = "3")]
     pub log_time: u64,
-    /// Confirms `ttl_ms` of a Put or Cas. Release 0.1.0 ignores that option and stores a permanent key. Release
-    /// 0.2.0 applies it without a confirmation; Ttl tells the two apart.
+    /// Confirms `ttl_ms` of a Put or Cas.
     #[prost(uint64, optional, tag = "4")]
     pub ttl_ms: ::core::option::Option<u64>,
 }
@@ -600,7 +602,7 @@ pub struct WatchResponse {
     #[prost(message, repeated, tag = "1")]
     pub events: ::prost::alloc::vec::Vec<WatchEvent>,
     /// Position after these events, for a later call with the same key or prefix. Between RESYNC and SYNCED, it is
-    /// a cursor that begins the resync again. Release 0.2.0 sends an empty one instead: then set `with_state`.
+    /// a cursor that begins the resync again.
     #[prost(bytes = "bytes", tag = "2")]
     pub cursor: ::prost::bytes::Bytes,
     /// The next part of an event that is too large for one response, see LARGE.
@@ -693,7 +695,6 @@ pub mod txn_compare {
         Version(super::VersionCondition),
         #[prost(message, tag = "5")]
         Number(super::NumberCondition),
-        /// Releases before 0.4.0 refuse a transaction with these two.
         #[prost(message, tag = "6")]
         Deadline(super::DeadlineCondition),
         #[prost(message, tag = "7")]
@@ -907,10 +908,9 @@ pub struct StatusResponse {
     /// empty if the node names none
     #[prost(string, tag = "11")]
     pub zone: ::prost::alloc::string::String,
-    /// absent from releases before 0.3.0
     #[prost(message, optional, tag = "16")]
     pub security: ::core::option::Option<SecurityStatus>,
-    /// absent without a mirror, and from releases before 0.4.0
+    /// absent without a mirror
     #[prost(message, optional, tag = "17")]
     pub mirror: ::core::option::Option<MirrorRole>,
     #[prost(message, repeated, tag = "18")]
@@ -935,6 +935,9 @@ pub struct SecurityStatus {
     pub reload_error: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "7")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether other machines may use the peer port without a certificate. Absent from release 0.6.0.
+    #[prost(bool, optional, tag = "8")]
+    pub open_peer_port: ::core::option::Option<bool>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PortSecurity {
@@ -1116,6 +1119,10 @@ pub struct SlotView {
     /// LogResponse, and empty if the slot has no entry.
     #[prost(string, tag = "8")]
     pub hash: ::prost::alloc::string::String,
+    /// A mark such as "retry of slot 4", if the node has found an earlier attempt of a request in the entry. An entry
+    /// without a mark may still be a retry. Nodes of release 0.6.0 set no marks.
+    #[prost(string, tag = "9")]
+    pub retry: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExplainRequest {
@@ -1124,7 +1131,7 @@ pub struct ExplainRequest {
     #[prost(uint64, tag = "2")]
     pub slot: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExplainResponse {
     #[prost(message, optional, tag = "1")]
     pub view: ::core::option::Option<SlotView>,
@@ -1133,6 +1140,18 @@ pub struct ExplainResponse {
     pub commands: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "3")]
     pub events: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// at most 1,000
+    #[prost(message, repeated, tag = "4")]
+    pub command_retries: ::prost::alloc::vec::Vec<CommandRetry>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommandRetry {
+    /// the index in `commands`
+    #[prost(uint64, tag = "1")]
+    pub command: u64,
+    /// a mark as in SlotView
+    #[prost(string, tag = "2")]
+    pub retry: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LastWriteRequest {
@@ -1141,7 +1160,7 @@ pub struct LastWriteRequest {
     #[prost(bytes = "bytes", tag = "2")]
     pub key: ::prost::bytes::Bytes,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LastWriteResponse {
     /// absent if the log doesn't contain such a command (any more)
     #[prost(uint64, optional, tag = "1")]
@@ -1149,6 +1168,12 @@ pub struct LastWriteResponse {
     /// the log no longer contains slots before this one
     #[prost(uint64, tag = "2")]
     pub compacted_end: u64,
+    /// The slots with an attempt of the same request, in ascending order. Empty from release 0.6.0.
+    #[prost(uint64, repeated, tag = "3")]
+    pub attempts: ::prost::alloc::vec::Vec<u64>,
+    /// the first slot that was searched, if another attempt may lie before it
+    #[prost(uint64, optional, tag = "4")]
+    pub searched_from: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SpansRequest {}
@@ -1211,7 +1236,7 @@ pub struct TraceLine {
     /// time of the event by the node's clock; 0 if the node doesn't report it
     #[prost(uint64, tag = "3")]
     pub unix_us: u64,
-    /// the same as `line`, in fields; absent in older releases
+    /// the same as `line`, in fields
     #[prost(message, optional, tag = "4")]
     pub event: ::core::option::Option<TraceEvent>,
     /// If `sampled`: the node reports only slots that are divisible by this number, a power of two that grows
@@ -1255,8 +1280,6 @@ pub struct TraceEvent {
     /// proposed: number of further requests
     #[prost(uint64, tag = "13")]
     pub more_requests: u64,
-    /// Releases before 0.4.0 have the following facts only in `text`.
-    ///
     /// other: the replica has received the linearizable read with this number
     #[prost(uint64, optional, tag = "14")]
     pub read_received: ::core::option::Option<u64>,
@@ -1302,7 +1325,7 @@ pub struct TracedRequest {
     /// the request in words
     #[prost(string, tag = "3")]
     pub text: ::prost::alloc::string::String,
-    /// absent for other requests, and in releases before 0.4.0
+    /// absent for other requests
     #[prost(message, optional, tag = "4")]
     pub step: ::core::option::Option<TracedStep>,
 }
@@ -1346,7 +1369,7 @@ pub struct TransferLeaderResponse {
     #[prost(string, tag = "2")]
     pub message: ::prost::alloc::string::String,
     /// The same for programs. NOT_LEADER: this node doesn't lead the group. WRONG_GROUP: it has no replica of the group.
-    /// INVALID: `to` isn't another voter. STOPPING: the node is stopping. Releases before 0.3.0 never set it.
+    /// INVALID: `to` isn't another voter. STOPPING: the node is stopping.
     #[prost(enumeration = "Code", tag = "3")]
     pub code: i32,
 }
@@ -1592,7 +1615,7 @@ pub struct MigrationsResponse {
     pub migrations: ::prost::alloc::vec::Vec<Migration>,
     #[prost(bool, tag = "3")]
     pub paused: bool,
-    /// of each group that copies shards; absent from old releases
+    /// of each group that copies shards
     #[prost(message, repeated, tag = "4")]
     pub copy_rates: ::prost::alloc::vec::Vec<CopyRate>,
 }
@@ -1725,12 +1748,16 @@ pub struct ReplaceNodeRequest {
     #[prost(bool, tag = "3")]
     pub dry_run: bool,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveNodeRequest {
     #[prost(uint32, tag = "1")]
     pub node: u32,
     #[prost(bool, tag = "2")]
     pub dry_run: bool,
+    /// Further nodes that are about to be removed. The call moves their replicas, too. Nodes of release 0.6.0 read this
+    /// list only from the metadata `synod-removed-with`, with spaces between the ids.
+    #[prost(uint32, repeated, tag = "3")]
+    pub removed_with: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PinRequest {
@@ -1982,7 +2009,7 @@ pub struct ForwardedAnswer {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LoadRequest {
-    /// Id of the sender's cluster. Calls from another cluster are refused. Absent from old releases.
+    /// Id of the sender's cluster. Calls from another cluster are refused.
     #[prost(bytes = "bytes", tag = "1")]
     pub cluster: ::prost::bytes::Bytes,
     /// the calling node
@@ -2003,10 +2030,9 @@ pub struct LoadResponse {
     /// none.
     #[prost(uint64, tag = "3")]
     pub p99_us: u64,
-    /// absent from old releases
     #[prost(message, optional, tag = "4")]
     pub node: ::core::option::Option<NodeHealth>,
-    /// since the start of the node; absent from old releases
+    /// since the start of the node
     #[prost(uint64, optional, tag = "5")]
     pub client_calls: ::core::option::Option<u64>,
     /// of the groups that this node leads
@@ -2168,24 +2194,23 @@ pub struct PeerHello {
     pub heard_boot: u64,
     #[prost(message, repeated, tag = "8")]
     pub heard: ::prost::alloc::vec::Vec<HeardPromise>,
-    /// Newest version of log entries that the sender can read (paxos::rsm::formats). 0 from releases without
-    /// this field.
+    /// Newest version of log entries that the sender can read (paxos::rsm::formats).
     #[prost(uint32, tag = "9")]
     pub formats: u32,
     /// host:port of the sender's peer port, from its own configuration.
     #[prost(string, tag = "10")]
     pub address: ::prost::alloc::string::String,
-    /// The node that this hello is addressed to. 0 in answers to Identify, and from releases without this field.
+    /// The node that this hello is addressed to. 0 in answers to Identify.
     #[prost(uint32, tag = "11")]
     pub to: u32,
-    /// Random number of this start of the process. 0 from releases without this field.
+    /// Random number of this start of the process.
     #[prost(fixed64, tag = "12")]
     pub start: u64,
     /// The start number that belongs to `heard_boot`.
     #[prost(fixed64, optional, tag = "13")]
     pub heard_start: ::core::option::Option<u64>,
     /// How long the sender, as a follower, supports no other leader after a heartbeat, in us. 0 if it grants no
-    /// lease. Absent from releases without this field.
+    /// lease.
     #[prost(uint64, optional, tag = "14")]
     pub lease_us: ::core::option::Option<u64>,
     /// Maximum clock drift that its leases allow for, in parts per million.
@@ -2194,7 +2219,7 @@ pub struct PeerHello {
     /// The formats of other nodes, as far as the sender knows them.
     #[prost(message, repeated, tag = "16")]
     pub others: ::prost::alloc::vec::Vec<PeerFormats>,
-    /// Above 0: the answer to `PeerFrame.receipt`, and no other field is set. Absent from releases without receipts.
+    /// Above 0: the answer to `PeerFrame.receipt`, and no other field is set.
     #[prost(uint64, optional, tag = "17")]
     pub receipt: ::core::option::Option<u64>,
 }
@@ -2230,7 +2255,7 @@ pub struct PeerFrame {
     /// `PeerHello.heard`.
     #[prost(message, repeated, tag = "3")]
     pub holds: ::prost::alloc::vec::Vec<HeardPromise>,
-    /// in every frame; absent from releases without this field
+    /// in every frame
     #[prost(message, optional, tag = "4")]
     pub room: ::core::option::Option<PeerRoom>,
     /// Above 0: asks the receiver to confirm this frame. The value is the number of envelopes on the stream so far.
@@ -2299,7 +2324,7 @@ pub struct SnapshotChunk {
     pub pages: ::prost::alloc::vec::Vec<Page>,
     #[prost(bool, tag = "4")]
     pub last: bool,
-    /// approximate size of the whole state; 0 from releases without this field
+    /// approximate size of the whole state
     #[prost(uint64, tag = "5")]
     pub state_bytes: u64,
 }
@@ -2532,6 +2557,35 @@ impl Consistency {
             "LINEARIZABLE" => Some(Self::Linearizable),
             "LEASE" => Some(Self::Lease),
             "STALE" => Some(Self::Stale),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum StorageLimit {
+    Unspecified = 0,
+    Keys = 1,
+    Bytes = 2,
+}
+impl StorageLimit {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "STORAGE_LIMIT_UNSPECIFIED",
+            Self::Keys => "STORAGE_LIMIT_KEYS",
+            Self::Bytes => "STORAGE_LIMIT_BYTES",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "STORAGE_LIMIT_UNSPECIFIED" => Some(Self::Unspecified),
+            "STORAGE_LIMIT_KEYS" => Some(Self::Keys),
+            "STORAGE_LIMIT_BYTES" => Some(Self::Bytes),
             _ => None,
         }
     }
@@ -2834,7 +2888,7 @@ pub mod client_client {
     ///
     /// A call of this service or of Admin may name a node in the metadata `synod-node`. The node that receives the call
     /// then relays it to that node. A response names the node that answered in `synod-node`, and its cluster in
-    /// `synod-cluster`. Releases before 0.3.0 ignore this metadata and send none.
+    /// `synod-cluster`.
     #[derive(Debug, Clone)]
     pub struct ClientClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -2957,7 +3011,7 @@ pub mod client_server {
     ///
     /// A call of this service or of Admin may name a node in the metadata `synod-node`. The node that receives the call
     /// then relays it to that node. A response names the node that answered in `synod-node`, and its cluster in
-    /// `synod-cluster`. Releases before 0.3.0 ignore this metadata and send none.
+    /// `synod-cluster`.
     #[derive(Debug)]
     pub struct ClientServer<T> {
         inner: Arc<T>,
@@ -3173,14 +3227,13 @@ pub mod kv_client {
     ///   Get, Txn  ask for whole values. The response is as large as these values are. So is that of ReadKeys.
     ///   Scan      ends a page before it exceeds 4 MiB. A larger pair comes whole, as a page of its own.
     ///   Watch     sends no response above 4 MiB, since the client could never get past it. A larger event comes in
-    ///             pieces, see LARGE. Only clients whose user agent is tonic get it whole, because the Rust client of
-    ///             release 0.2.0 needs that.
+    ///             pieces, see LARGE.
     ///
     /// The holder of a lock sends its token in the metadata `synod-lock-token`. No rate of a tenant then refuses these calls:
     ///   Get  of the lock's key. The value is left out, and the key counts as absent if its version isn't the token. A
     ///        value above 64 KiB is read and limited as usual.
     ///   Txn  that requires the token as the key's version, and either renews or deletes only that key.
-    /// Other calls ignore the metadata, and so do releases before 0.4.0.
+    /// Other calls ignore the metadata.
     ///
     /// A node answers UNAVAILABLE only if it didn't execute the call. But gRPC libraries also report UNAVAILABLE
     /// when a connection breaks. A retry policy for UNAVAILABLE then repeats the call, although it may have been
@@ -3807,14 +3860,13 @@ pub mod kv_server {
     ///   Get, Txn  ask for whole values. The response is as large as these values are. So is that of ReadKeys.
     ///   Scan      ends a page before it exceeds 4 MiB. A larger pair comes whole, as a page of its own.
     ///   Watch     sends no response above 4 MiB, since the client could never get past it. A larger event comes in
-    ///             pieces, see LARGE. Only clients whose user agent is tonic get it whole, because the Rust client of
-    ///             release 0.2.0 needs that.
+    ///             pieces, see LARGE.
     ///
     /// The holder of a lock sends its token in the metadata `synod-lock-token`. No rate of a tenant then refuses these calls:
     ///   Get  of the lock's key. The value is left out, and the key counts as absent if its version isn't the token. A
     ///        value above 64 KiB is read and limited as usual.
     ///   Txn  that requires the token as the key's version, and either renews or deletes only that key.
-    /// Other calls ignore the metadata, and so do releases before 0.4.0.
+    /// Other calls ignore the metadata.
     ///
     /// A node answers UNAVAILABLE only if it didn't execute the call. But gRPC libraries also report UNAVAILABLE
     /// when a connection breaks. A retry policy for UNAVAILABLE then repeats the call, although it may have been

@@ -38,13 +38,13 @@ pub struct StatusResponse {
     pub upgrade: ::core::option::Option<Upgrade>,
     #[prost(message, repeated, tag = "2")]
     pub overloads: ::prost::alloc::vec::Vec<Overload>,
-    /// The nodes of the cluster, as far as this node knows. Empty from release 0.5.0.
+    /// The nodes of the cluster, as far as this node knows.
     #[prost(message, repeated, tag = "3")]
     pub nodes: ::prost::alloc::vec::Vec<KnownNode>,
-    /// Whether the node works, but its memory or its disk is full. False from release 0.5.0.
+    /// Whether the node works, but its memory or its disk is full.
     #[prost(bool, tag = "4")]
     pub is_full: bool,
-    /// The groups whose replica on this node refuses calls, because it differs from another. Empty before release 0.7.0.
+    /// The groups whose replica on this node refuses calls, because it differs from another. Empty from release 0.6.0.
     #[prost(uint32, repeated, tag = "5")]
     pub disputed_groups: ::prost::alloc::vec::Vec<u32>,
 }
@@ -68,7 +68,7 @@ pub struct Upgrade {
     /// the newest formats that a node of the cluster may have stored
     #[prost(uint32, tag = "2")]
     pub formats_in_use: u32,
-    /// the oldest release from 0.4.0 on that reads the formats in use, or else the one before the node's
+    /// the release that a downgrade would go back to
     #[prost(string, tag = "3")]
     pub previous_release: ::prost::alloc::string::String,
     /// whether that release can read the formats in use
@@ -541,7 +541,7 @@ pub mod locks_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// The queues of locks. A node of a release before 0.6.0 answers UNIMPLEMENTED, or PERMISSION_DENIED if it has roles.
+    /// The queues of locks.
     #[derive(Debug, Clone)]
     pub struct LocksClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -667,7 +667,7 @@ pub mod locks_server {
             request: tonic::Request<super::WaitRequest>,
         ) -> std::result::Result<tonic::Response<Self::WaitStream>, tonic::Status>;
     }
-    /// The queues of locks. A node of a release before 0.6.0 answers UNIMPLEMENTED, or PERMISSION_DENIED if it has roles.
+    /// The queues of locks.
     #[derive(Debug)]
     pub struct LocksServer<T> {
         inner: Arc<T>,

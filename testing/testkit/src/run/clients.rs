@@ -90,7 +90,7 @@ impl Calls {
             .err()
             .filter(|error| error.failed_step().is_none() && !is_throttled && !is_full)
             .map(|error| {
-                let Error { kind, outcome, message } = error;
+                let Error { kind, outcome, message, .. } = error;
                 format!("{kind}: {message} ({outcome})")
             });
         let mut calls = self.records.lock();

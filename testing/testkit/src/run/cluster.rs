@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::v1::Tenant;
 use client::{Access, Client, ClientOptions, Dialer, Error, ScanOptions, Shardmaster};
 use kvserver::config::Config;
 use parking_lot::Mutex;
@@ -15,6 +14,7 @@ use simulated::World;
 use testcluster::simulated_configs;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
+use wire::v1::Tenant;
 
 use super::upgrade;
 use crate::observation::Observation;

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::v1::Tenant;
 use client::{Client, Error, Transaction};
 use history::prng::Prng;
 use testcluster::{Recorded, Recorder};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
+use wire::v1::Tenant;
 
 use super::cluster::Cluster;
 

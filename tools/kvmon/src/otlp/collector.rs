@@ -1,6 +1,6 @@
 //! Sends batches of spans to the collector. Spans that it rejects don't block later ones.
 
-use client::{Channel, v1};
+use client::Channel;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_client::TraceServiceClient;
 use opentelemetry_proto::tonic::collector::trace::v1::{
     ExportTracePartialSuccess, ExportTraceServiceRequest,
@@ -8,6 +8,7 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tonic::{Extensions, Request, Status};
+use wire::v1;
 
 use super::retry::Backoff;
 use super::settings::Settings;

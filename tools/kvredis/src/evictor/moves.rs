@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Error, GroupId, v1};
+use client::{Error, GroupId};
 use tokio::time::{Instant, sleep};
+use wire::v1;
 
 use crate::health::{INTERVAL, memory_of, usage_of_nodes};
 use crate::logins::{Background, Logins, REFUSED_PAUSE, is_refusal};

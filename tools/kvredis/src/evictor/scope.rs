@@ -5,10 +5,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use client::{GroupId, NodeId, Routing, v1};
+use client::{GroupId, NodeId, Routing};
 use futures_util::future::join_all;
 use redis_layout::keys::{Id, page_key};
 use tokio::time::{Instant, timeout};
+use wire::v1;
 
 use crate::abort::Abort;
 use crate::gateway::ClusterMemory;

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use client::{Client, ScanOptions, v1};
+use client::{Client, ScanOptions};
 use futures_util::future::join_all;
 use redis_layout::keys::PageKey;
 use tokio::time::sleep;
+use wire::v1;
 
 use super::faults::entry_id;
 use super::{Connection, MS, ROOT, TestCluster, TestGateway, cluster_builder, numbers, start_cluster};

@@ -1,8 +1,8 @@
 //! No reply depends on a lease, a prediction or a repeated absence (P7). Each shortcut has a scenario that catches a seeded bug.
 
-use client::v1;
-use client::v1::kv_client::KvClient;
 use tokio::time::sleep;
+use wire::v1;
+use wire::v1::kv_client::KvClient;
 
 use super::{Connection, MS, ROOT, TestCluster, TestGateway, cluster_builder, numbers, start_cluster};
 use crate::abort::Abort;

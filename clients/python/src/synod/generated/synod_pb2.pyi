@@ -12,6 +12,12 @@ class Consistency(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     LEASE: _ClassVar[Consistency]
     STALE: _ClassVar[Consistency]
 
+class StorageLimit(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    STORAGE_LIMIT_UNSPECIFIED: _ClassVar[StorageLimit]
+    STORAGE_LIMIT_KEYS: _ClassVar[StorageLimit]
+    STORAGE_LIMIT_BYTES: _ClassVar[StorageLimit]
+
 class Code(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     CODE_UNSPECIFIED: _ClassVar[Code]
@@ -74,6 +80,9 @@ class CatchUpPhase(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
 LINEARIZABLE: Consistency
 LEASE: Consistency
 STALE: Consistency
+STORAGE_LIMIT_UNSPECIFIED: StorageLimit
+STORAGE_LIMIT_KEYS: StorageLimit
+STORAGE_LIMIT_BYTES: StorageLimit
 CODE_UNSPECIFIED: Code
 NOT_LEADER: Code
 WRONG_GROUP: Code
@@ -175,7 +184,7 @@ class Answer(_message.Message):
     def __init__(self, id: _Optional[int] = ..., reply: _Optional[bytes] = ..., found: _Optional[bytes] = ..., refusal: _Optional[_Union[Refusal, _Mapping]] = ...) -> None: ...
 
 class Refusal(_message.Message):
-    __slots__ = ("code", "message", "leader", "leader_address", "group", "outcome", "generation", "epoch", "state_full", "tenant", "retry_after_ms")
+    __slots__ = ("code", "message", "leader", "leader_address", "group", "outcome", "generation", "epoch", "state_full", "tenant", "retry_after_ms", "storage_limit")
     CODE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
@@ -187,6 +196,7 @@ class Refusal(_message.Message):
     STATE_FULL_FIELD_NUMBER: _ClassVar[int]
     TENANT_FIELD_NUMBER: _ClassVar[int]
     RETRY_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
+    STORAGE_LIMIT_FIELD_NUMBER: _ClassVar[int]
     code: Code
     message: str
     leader: int
@@ -198,7 +208,8 @@ class Refusal(_message.Message):
     state_full: bool
     tenant: str
     retry_after_ms: int
-    def __init__(self, code: _Optional[_Union[Code, str]] = ..., message: _Optional[str] = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., group: _Optional[int] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., generation: _Optional[int] = ..., epoch: _Optional[int] = ..., state_full: bool = ..., tenant: _Optional[str] = ..., retry_after_ms: _Optional[int] = ...) -> None: ...
+    storage_limit: StorageLimit
+    def __init__(self, code: _Optional[_Union[Code, str]] = ..., message: _Optional[str] = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., group: _Optional[int] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., generation: _Optional[int] = ..., epoch: _Optional[int] = ..., state_full: bool = ..., tenant: _Optional[str] = ..., retry_after_ms: _Optional[int] = ..., storage_limit: _Optional[_Union[StorageLimit, str]] = ...) -> None: ...
 
 class Hello(_message.Message):
     __slots__ = ("node", "cluster", "routing", "key_bytes_max", "value_bytes_max", "mirror")
@@ -884,7 +895,7 @@ class StatusResponse(_message.Message):
     def __init__(self, node: _Optional[int] = ..., cluster: _Optional[bytes] = ..., boot: _Optional[int] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., memory_bytes: _Optional[int] = ..., log_disk_bytes: _Optional[int] = ..., awaiting_backup: _Optional[int] = ..., condition: _Optional[str] = ..., shard_loads: _Optional[_Iterable[_Union[ShardLoad, _Mapping]]] = ..., zone: _Optional[str] = ..., security: _Optional[_Union[SecurityStatus, _Mapping]] = ..., mirror: _Optional[_Union[MirrorRole, _Mapping]] = ..., saturated_links: _Optional[_Iterable[_Union[SaturatedLink, _Mapping]]] = ...) -> None: ...
 
 class SecurityStatus(_message.Message):
-    __slots__ = ("peers", "clients", "http", "certificates", "access_fingerprint", "reload_error", "warnings")
+    __slots__ = ("peers", "clients", "http", "certificates", "access_fingerprint", "reload_error", "warnings", "open_peer_port")
     PEERS_FIELD_NUMBER: _ClassVar[int]
     CLIENTS_FIELD_NUMBER: _ClassVar[int]
     HTTP_FIELD_NUMBER: _ClassVar[int]
@@ -892,6 +903,7 @@ class SecurityStatus(_message.Message):
     ACCESS_FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
     RELOAD_ERROR_FIELD_NUMBER: _ClassVar[int]
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    OPEN_PEER_PORT_FIELD_NUMBER: _ClassVar[int]
     peers: PortSecurity
     clients: PortSecurity
     http: PortSecurity
@@ -899,7 +911,8 @@ class SecurityStatus(_message.Message):
     access_fingerprint: str
     reload_error: str
     warnings: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, peers: _Optional[_Union[PortSecurity, _Mapping]] = ..., clients: _Optional[_Union[PortSecurity, _Mapping]] = ..., http: _Optional[_Union[PortSecurity, _Mapping]] = ..., certificates: _Optional[_Iterable[_Union[CertificateFile, _Mapping]]] = ..., access_fingerprint: _Optional[str] = ..., reload_error: _Optional[str] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+    open_peer_port: bool
+    def __init__(self, peers: _Optional[_Union[PortSecurity, _Mapping]] = ..., clients: _Optional[_Union[PortSecurity, _Mapping]] = ..., http: _Optional[_Union[PortSecurity, _Mapping]] = ..., certificates: _Optional[_Iterable[_Union[CertificateFile, _Mapping]]] = ..., access_fingerprint: _Optional[str] = ..., reload_error: _Optional[str] = ..., warnings: _Optional[_Iterable[str]] = ..., open_peer_port: bool = ...) -> None: ...
 
 class PortSecurity(_message.Message):
     __slots__ = ("mode", "plain_connections")
@@ -1051,7 +1064,7 @@ class LogResponse(_message.Message):
     def __init__(self, chosen_end: _Optional[int] = ..., applied_end: _Optional[int] = ..., compacted_end: _Optional[int] = ..., slots: _Optional[_Iterable[_Union[SlotView, _Mapping]]] = ...) -> None: ...
 
 class SlotView(_message.Message):
-    __slots__ = ("slot", "state", "ballot_round", "ballot_node", "has_ballot", "entry", "bytes", "hash")
+    __slots__ = ("slot", "state", "ballot_round", "ballot_node", "has_ballot", "entry", "bytes", "hash", "retry")
     SLOT_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     BALLOT_ROUND_FIELD_NUMBER: _ClassVar[int]
@@ -1060,6 +1073,7 @@ class SlotView(_message.Message):
     ENTRY_FIELD_NUMBER: _ClassVar[int]
     BYTES_FIELD_NUMBER: _ClassVar[int]
     HASH_FIELD_NUMBER: _ClassVar[int]
+    RETRY_FIELD_NUMBER: _ClassVar[int]
     slot: int
     state: str
     ballot_round: int
@@ -1068,7 +1082,8 @@ class SlotView(_message.Message):
     entry: str
     bytes: int
     hash: str
-    def __init__(self, slot: _Optional[int] = ..., state: _Optional[str] = ..., ballot_round: _Optional[int] = ..., ballot_node: _Optional[int] = ..., has_ballot: bool = ..., entry: _Optional[str] = ..., bytes: _Optional[int] = ..., hash: _Optional[str] = ...) -> None: ...
+    retry: str
+    def __init__(self, slot: _Optional[int] = ..., state: _Optional[str] = ..., ballot_round: _Optional[int] = ..., ballot_node: _Optional[int] = ..., has_ballot: bool = ..., entry: _Optional[str] = ..., bytes: _Optional[int] = ..., hash: _Optional[str] = ..., retry: _Optional[str] = ...) -> None: ...
 
 class ExplainRequest(_message.Message):
     __slots__ = ("group", "slot")
@@ -1079,14 +1094,24 @@ class ExplainRequest(_message.Message):
     def __init__(self, group: _Optional[int] = ..., slot: _Optional[int] = ...) -> None: ...
 
 class ExplainResponse(_message.Message):
-    __slots__ = ("view", "commands", "events")
+    __slots__ = ("view", "commands", "events", "command_retries")
     VIEW_FIELD_NUMBER: _ClassVar[int]
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     EVENTS_FIELD_NUMBER: _ClassVar[int]
+    COMMAND_RETRIES_FIELD_NUMBER: _ClassVar[int]
     view: SlotView
     commands: _containers.RepeatedScalarFieldContainer[str]
     events: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, view: _Optional[_Union[SlotView, _Mapping]] = ..., commands: _Optional[_Iterable[str]] = ..., events: _Optional[_Iterable[str]] = ...) -> None: ...
+    command_retries: _containers.RepeatedCompositeFieldContainer[CommandRetry]
+    def __init__(self, view: _Optional[_Union[SlotView, _Mapping]] = ..., commands: _Optional[_Iterable[str]] = ..., events: _Optional[_Iterable[str]] = ..., command_retries: _Optional[_Iterable[_Union[CommandRetry, _Mapping]]] = ...) -> None: ...
+
+class CommandRetry(_message.Message):
+    __slots__ = ("command", "retry")
+    COMMAND_FIELD_NUMBER: _ClassVar[int]
+    RETRY_FIELD_NUMBER: _ClassVar[int]
+    command: int
+    retry: str
+    def __init__(self, command: _Optional[int] = ..., retry: _Optional[str] = ...) -> None: ...
 
 class LastWriteRequest(_message.Message):
     __slots__ = ("group", "key")
@@ -1097,12 +1122,16 @@ class LastWriteRequest(_message.Message):
     def __init__(self, group: _Optional[int] = ..., key: _Optional[bytes] = ...) -> None: ...
 
 class LastWriteResponse(_message.Message):
-    __slots__ = ("slot", "compacted_end")
+    __slots__ = ("slot", "compacted_end", "attempts", "searched_from")
     SLOT_FIELD_NUMBER: _ClassVar[int]
     COMPACTED_END_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    SEARCHED_FROM_FIELD_NUMBER: _ClassVar[int]
     slot: int
     compacted_end: int
-    def __init__(self, slot: _Optional[int] = ..., compacted_end: _Optional[int] = ...) -> None: ...
+    attempts: _containers.RepeatedScalarFieldContainer[int]
+    searched_from: int
+    def __init__(self, slot: _Optional[int] = ..., compacted_end: _Optional[int] = ..., attempts: _Optional[_Iterable[int]] = ..., searched_from: _Optional[int] = ...) -> None: ...
 
 class SpansRequest(_message.Message):
     __slots__ = ()
@@ -1638,12 +1667,14 @@ class ReplaceNodeRequest(_message.Message):
     def __init__(self, old: _Optional[int] = ..., new: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
 
 class RemoveNodeRequest(_message.Message):
-    __slots__ = ("node", "dry_run")
+    __slots__ = ("node", "dry_run", "removed_with")
     NODE_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_WITH_FIELD_NUMBER: _ClassVar[int]
     node: int
     dry_run: bool
-    def __init__(self, node: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
+    removed_with: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, node: _Optional[int] = ..., dry_run: bool = ..., removed_with: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class PinRequest(_message.Message):
     __slots__ = ("group", "pinned")

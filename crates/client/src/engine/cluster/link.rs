@@ -94,8 +94,6 @@ enum State {
 pub(crate) enum Path {
     /// At the link's address.
     Direct,
-    /// At the link's address, where a node of an earlier release answers. It doesn't relay.
-    DirectToOld,
     /// Through another node.
     Relayed,
 }
@@ -219,7 +217,7 @@ impl Link {
 
     /// Whether the link's address led to its node at the last connection.
     pub(super) fn was_direct(&self) -> bool {
-        matches!(self.path, Some(Path::Direct | Path::DirectToOld))
+        self.path == Some(Path::Direct)
     }
 
     /// Whether the link is connected at its own address.

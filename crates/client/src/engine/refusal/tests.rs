@@ -1,7 +1,6 @@
 //! Tables of refusals, with the actions for the current attempt and for a superseded one.
 
 use kvstore::command::ShardId;
-use kvstore::query::Query;
 use kvstore::txn::Conflict;
 use paxos::rsm::room::Shortage;
 use tokio::time::Instant;
@@ -12,9 +11,9 @@ use super::Action::{
 };
 use super::*;
 use crate::engine::call_state::{LockCall, Target};
+use crate::error::StorageLimit;
 use crate::options::Consistency;
 
-const NODE: Refuser = Refuser { node: Some(NodeId(1)), formats_min: Formats::TENANTS, is_passive: false };
 const READ: Kind = Kind::Read(Consistency::Linearizable);
 
 fn call(kind: Kind, lock: Option<LockCall>) -> Call {
@@ -38,13 +37,14 @@ fn refused(code: Code) -> Refused {
         owner: None,
         unknown: false,
         state_full: false,
-        is_of_tenant: false,
+        tenant: String::new(),
+        limit: None,
         retry_after_ms: 0,
     }
 }
 
 fn of_tenant(code: Code) -> Refused {
-    Refused { is_of_tenant: true, ..refused(code) }
+    Refused { tenant: "shop".to_owned(), limit: Some(StorageLimit::Keys), ..refused(code) }
 }
 
 fn throttled() -> Refused {
@@ -59,14 +59,17 @@ fn state_full() -> Refused {
 fn a_final_refusal_of_a_node_ends_the_call_whichever_attempt_it_answers() {
     let put = call(Kind::Write, None);
     for (refused, expected) in [
-        (refused(Code::TooLarge), Fail(ErrorKind::TooLarge, why())),
-        (refused(Code::Invalid), Fail(ErrorKind::Invalid, why())),
-        (refused(Code::NotAllowed), Fail(ErrorKind::NotAllowed, why())),
-        (refused(Code::OldRelease), fail_with(Cause::OldRelease, &why())),
-        (state_full(), fail_with(Cause::StateFull, &why())),
+        (refused(Code::TooLarge), fail(ErrorKind::TooLarge, why())),
+        (refused(Code::Invalid), fail(ErrorKind::Invalid, why())),
+        (refused(Code::NotAllowed), fail(ErrorKind::NotAllowed, why())),
+        (
+            refused(Code::OldRelease),
+            Fail(Cause::OldRelease.error("the cluster isn't fully upgraded: the node's message")),
+        ),
+        (state_full(), Fail(Cause::StateFull.error(why()))),
     ] {
         for attempt in [Attempt::Current, Attempt::Superseded] {
-            let action = refused_by_node(refused.clone(), &put, attempt, NODE);
+            let action = refused_by_node(refused.clone(), &put, attempt, ClusterRole::Active);
             assert_eq!(action, expected, "{refused:?}, {attempt:?}");
         }
     }
@@ -79,6 +82,7 @@ fn any_other_refusal_of_a_node_counts_only_for_the_current_attempt() {
     let stale_get = call(Kind::Read(Consistency::Stale), None);
     let renewal = call(Kind::Write, Some(LockCall { token: 5, write: None }));
     let lock_check = call(READ, Some(LockCall { token: 5, write: None }));
+    let full_tenant = Cause::QuotaExceeded { tenant: "shop".to_owned(), limit: Some(StorageLimit::Keys) };
     let wait_for_rate = || Retry(Setback::Throttled(why(), Duration::from_millis(30)));
     for (refused, call, expected) in [
         (refused(Code::WrongGroup), &put, ForgetLeader { owner: None, leader: leader() }),
@@ -95,33 +99,34 @@ fn any_other_refusal_of_a_node_counts_only_for_the_current_attempt() {
         (refused(Code::GroupUnreachable), &put, Retry(Setback::GroupUnreachable(why()))),
         (refused(Code::Unspecified), &put, Retry(Setback::Unspecified(why()))),
         (of_tenant(Code::Busy), &put, Retry(Setback::NoAllowance(why()))),
-        (of_tenant(Code::TooLarge), &put, fail_with(Cause::QuotaExceeded, &why())),
+        (of_tenant(Code::TooLarge), &put, Fail(full_tenant.error(why()))),
         (throttled(), &put, wait_for_rate()),
         (throttled(), &get, wait_for_rate()),
         (throttled(), &renewal, wait_for_rate()),
-        (throttled(), &lock_check, fail_with(Cause::Throttled, &why())),
+        (throttled(), &lock_check, Fail(Cause::Throttled.error(why()))),
     ] {
-        let action = |attempt| refused_by_node(refused.clone(), call, attempt, NODE);
+        let action = |attempt| refused_by_node(refused.clone(), call, attempt, ClusterRole::Active);
         assert_eq!(action(Attempt::Current), expected, "{refused:?}, {:?}", call.kind);
         assert_eq!(action(Attempt::Superseded), Ignore, "{refused:?}, {:?}", call.kind);
     }
 }
 
 #[test]
-fn a_write_outlasts_the_full_memory_of_a_passive_cluster() {
-    let passive = Refuser { is_passive: true, ..NODE };
-    let action = refused_by_node(state_full(), &call(Kind::Write, None), Attempt::Current, passive);
-    assert_eq!(action, Retry(Setback::Awaiting));
+fn the_words_of_a_message_give_an_error_no_cause() {
+    let message = "limits.state has reached its limit, which is the most".to_owned();
+    let refused = Refused { message, ..refused(Code::TooLarge) };
+    let action = refused_by_node(refused, &call(Kind::Write, None), Attempt::Current, ClusterRole::Active);
+    let Fail(error) = action else { panic!("{action:?}") };
+    assert_eq!(error.code(), "TOO_LARGE");
+    assert!(!error.is_state_full());
+    assert!(!error.is_cluster_full());
 }
 
 #[test]
-fn a_request_that_is_newer_than_the_node_is_not_called_invalid() {
-    let mut ttl = call(READ, None);
-    ttl.body = paxos::codec::encode(&Query::Ttl { shard: ShardId(0), key: vec![1] }).into();
-    let old = Refuser { formats_min: Formats::BASE, ..NODE };
-    let action = |refuser| refused_by_node(refused(Code::Invalid), &ttl, Attempt::Current, refuser);
-    assert_eq!(action(old), fail_with(Cause::OldRelease, "n1 runs a release that can't read this request"));
-    assert_eq!(action(NODE), Fail(ErrorKind::Invalid, why()));
+fn a_write_outlasts_the_full_memory_of_a_passive_cluster() {
+    let action =
+        refused_by_node(state_full(), &call(Kind::Write, None), Attempt::Current, ClusterRole::Passive);
+    assert_eq!(action, Retry(Setback::Awaiting));
 }
 
 #[test]
@@ -132,9 +137,9 @@ fn a_final_refusal_of_the_log_ends_the_call_whichever_attempt_it_answers() {
             Refusal::AlreadyAcknowledged,
             FailAsUnknown(ErrorKind::AlreadyAcknowledged, "already acknowledged".into()),
         ),
-        (Refusal::SequenceReused, Fail(ErrorKind::SequenceReused, Refusal::SequenceReused.to_string())),
-        (Refusal::Invalid, Fail(ErrorKind::Invalid, "invalid request".into())),
-        (Refusal::NoRoom(Shortage::Disk), Fail(ErrorKind::Protocol, "no room".into())),
+        (Refusal::SequenceReused, fail(ErrorKind::SequenceReused, Refusal::SequenceReused.to_string())),
+        (Refusal::Invalid, fail(ErrorKind::Invalid, "invalid request".into())),
+        (Refusal::NoRoom(Shortage::Disk), fail(ErrorKind::Protocol, "no room".into())),
     ] {
         for attempt in [Attempt::Current, Attempt::Superseded] {
             assert_eq!(refused_by_log(&refusal, &put, attempt), expected, "{attempt:?}");
@@ -165,7 +170,7 @@ fn an_expired_write_gets_one_new_stamp_and_only_if_it_had_no_effect() {
     stamped_again.retries_mut().stamped_again = true;
     let mut maybe_executed = call(Kind::Write, None);
     maybe_executed.attempts.mark_unknown();
-    let expired = || Fail(ErrorKind::SessionExpired, "session expired".into());
+    let expired = || fail(ErrorKind::SessionExpired, "session expired".into());
     for (call, attempt, expected) in [
         (&fresh, Attempt::Current, StampAgain),
         (&fresh, Attempt::Superseded, expired()),

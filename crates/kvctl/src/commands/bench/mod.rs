@@ -418,11 +418,7 @@ mod tests {
         stats.count(Duration::from_micros(10), Ok(()));
         stats.count(Duration::from_secs(3600), Ok(()));
         stats.verdict().unwrap();
-        let error = client::Error {
-            kind: client::ErrorKind::Timeout,
-            outcome: client::Outcome::Unknown,
-            message: "late".to_owned(),
-        };
+        let error = client::Error::new(client::ErrorKind::Timeout, client::Outcome::Unknown, "late");
         stats.count(Duration::from_secs(5), Err(error));
         assert_eq!((stats.latency_us.len(), stats.errors), (2, 1));
         let failure = stats.verdict().unwrap_err();

@@ -1,4 +1,4 @@
-//! Compares the state hashes of replicas at the same slot. Nodes before release 0.6.0 don't do that in an idle group.
+//! Compares the state hashes of replicas at the same slot.
 
 use std::collections::BTreeMap;
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::ErrorKind;
 use connections::context::Context;
 use connections::tally::Work;
 use serde_json::json;
@@ -35,17 +34,7 @@ type Changes<'a> = BTreeMap<&'a str, [Option<&'a Tenant>; 2]>;
 
 /// Reads the table.
 pub(super) async fn read(context: &Context, with_storage: bool) -> Result<TenantsResponse, Failure> {
-    context.client().await?.shardmaster().tenants(with_storage).await.map_err(|error| {
-        if error.kind != ErrorKind::Protocol {
-            return error.into();
-        }
-        Failure::new(
-            Exit::Failed,
-            "UNIMPLEMENTED",
-            "the nodes run a release before 0.3.0, which has no tenants",
-        )
-        .hint("upgrade all nodes first; see docs/how-to/upgrade.md")
-    })
+    Ok(context.client().await?.shardmaster().tenants(with_storage).await?)
 }
 
 /// Replaces the table by its edited form, and prints the changes, or else `unchanged`. `warnings` are those about the input.

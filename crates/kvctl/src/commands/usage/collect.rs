@@ -128,12 +128,6 @@ impl Collector {
                     answered.push(usage);
                     continue;
                 }
-                Err(failure) if is_old(&failure) => {
-                    let message =
-                        format!("{} runs a release before 0.3.0, which doesn't count usage", node.name());
-                    Failure::new(Exit::Failed, "UNIMPLEMENTED", message)
-                        .hint("upgrade the nodes; see docs/how-to/upgrade.md")
-                }
                 Err(failure) => failure,
             };
             self.warnings.insert(node.name(), format!("no sample of {}: {}", node.name(), failure.message()));
@@ -141,11 +135,8 @@ impl Collector {
             failures.push(failure);
         }
         if answered.is_empty() {
-            let reason = failures.iter().min_by_key(|it| (it.exit() != Exit::NotAllowed, !is_old(it)));
-            return Err(reason
-                .filter(|it| is_old(it))
-                .cloned()
-                .unwrap_or_else(|| nodes::nobody(&self.nodes, reason)));
+            let reason = failures.iter().min_by_key(|it| it.exit() != Exit::NotAllowed);
+            return Err(nodes::nobody(&self.nodes, reason));
         }
         Ok(Sample::new(taken_ms, shards, answered, silent))
     }
@@ -190,10 +181,6 @@ async fn check_one_cluster(context: &Context, reach: &CallOptions) -> Result<(),
             .hint("run the command for each with its own --endpoints"));
     }
     Ok(())
-}
-
-fn is_old(failure: &Failure) -> bool {
-    failure.code() == "UNIMPLEMENTED"
 }
 
 fn create_folder(dir: &Path) -> std::io::Result<()> {

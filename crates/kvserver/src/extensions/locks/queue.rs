@@ -3,7 +3,7 @@
 //! A turn is only the advice to claim the key now, so no mistake here can create a second holder (P13). The first
 //! waiter gets a turn whenever the key is absent (P23).
 //!
-//! Clients of release 0.5.0 and plain gRPC clients don't queue. These *outsiders* read the key, and claim it when it is
+//! Plain gRPC clients needn't queue. These *outsiders* read the key, and claim it when it is
 //! absent. A busy queue would always be faster, so it leaves them a *gap* now and then. A turn lies between
 //! any two gaps, so gaps can't starve the queue. An outsider may be a mere reader, so a waiter that finds the lock
 //! free and is first never waits for a gap.

@@ -92,7 +92,6 @@ impl LockService {
         }
     }
 
-    /// Fails with `UNIMPLEMENTED` if the leader runs release 0.5.0.
     async fn join_at(&self, leader: NodeId, request: &WaitRequest) -> Result<Responses, Status> {
         let context = &self.queues.context;
         let channel = self.relay.channel(leader).filter(|_| !context.is_partitioned_from(leader));
@@ -104,9 +103,7 @@ impl LockService {
                 let responses = responses.into_inner().take_while(|it| std::future::ready(it.is_ok()));
                 Ok(responses.boxed())
             }
-            Err(status) if matches!(status.code(), Code::Unimplemented | Code::ResourceExhausted) => {
-                Err(status)
-            }
+            Err(status) if status.code() == Code::ResourceExhausted => Err(status),
             Err(_) => Err(no_queue()),
         }
     }

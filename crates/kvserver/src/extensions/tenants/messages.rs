@@ -28,13 +28,22 @@ pub(crate) fn storage_of(table: &TenantTable, usage: &[Usage]) -> Vec<v1::Tenant
         .collect()
 }
 
-/// Encodes a refusal with the codes that all clients know: they give up after `TOO_LARGE`, and retry after `BUSY`.
+/// Encodes the refusal of a tenant's limit. Clients give up after `TOO_LARGE`, and retry after `BUSY`.
 pub(crate) fn quota_refusal(refused: &QuotaRefusal) -> v1::Refusal {
-    let (code, retry_after_ms) = match refused.reason {
-        RefusalReason::Keys(_) | RefusalReason::Bytes(_) => (v1::Code::TooLarge, 0),
-        RefusalReason::AllowanceSpent => (v1::Code::Busy, 0),
-        RefusalReason::Throttled { retry_after_ms, .. } => (v1::Code::Busy, retry_after_ms),
+    let with_code = |code| v1::Refusal {
+        tenant: refused.tenant.clone(),
+        ..refusal(code, &refused.to_string(), v1::Outcome::NotExecuted)
     };
-    let tenant = refused.tenant.clone();
-    v1::Refusal { tenant, retry_after_ms, ..refusal(code, &refused.to_string(), v1::Outcome::NotExecuted) }
+    let full = |limit: v1::StorageLimit| v1::Refusal {
+        storage_limit: limit.into(),
+        ..with_code(v1::Code::TooLarge)
+    };
+    match refused.reason {
+        RefusalReason::Keys(_) => full(v1::StorageLimit::Keys),
+        RefusalReason::Bytes(_) => full(v1::StorageLimit::Bytes),
+        RefusalReason::AllowanceSpent => with_code(v1::Code::Busy),
+        RefusalReason::Throttled { retry_after_ms, .. } => {
+            v1::Refusal { retry_after_ms, ..with_code(v1::Code::Busy) }
+        }
+    }
 }

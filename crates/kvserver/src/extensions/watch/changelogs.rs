@@ -31,8 +31,7 @@ const MARK_PART: u64 = 8;
 /// Maximum number of marks. Without the oldest one, the next trim drops more at once.
 const MARKS_MAX: usize = 64;
 /// Minimum age of the changes that are dropped, so that watchers that keep up miss none. The second one applies
-/// when the changelogs exceed their budget by half. A node of release 0.5.0 without a replica polls for changes at
-/// intervals, and needs time to fetch them.
+/// when the changelogs exceed their budget by half. A node without a replica needs time to fetch the changes.
 const AGE_MIN: Duration = feeds::TICK.saturating_mul(5);
 const URGENT_AGE_MIN: Duration = feeds::TICK.saturating_mul(3);
 /// Time after which a trim without effect is sent again.

@@ -1,5 +1,5 @@
 //! Delays another node's read of changed keys until there are some. The answer is that of an ordinary read, so a poll
-//! that ends early or late can only cost time. Release 0.5.0 answers at once.
+//! that ends early or late can only cost time.
 
 use std::time::Duration;
 

@@ -33,14 +33,14 @@ use kvstore::cursor::Cursor;
 use kvstore::limits::KEY_BYTES_MAX;
 use kvstore::query::{Answer, Change, ChangeKind, LARGE_BYTES, Pair, WatchedKeys};
 use kvstore::resync::Pages;
-use outbox::{Outbox, limit_of};
+use outbox::Outbox;
 use positions::{Locator, Positions};
 use security::policy::Right;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status};
-use wire::codec::size::message_bytes;
+use wire::codec::size::{RESPONSE_BYTES, message_bytes, requested_limit};
 use wire::v1;
 
 use crate::clients::large::connection_of;
@@ -98,7 +98,7 @@ pub(crate) fn begin(
     request: Request<v1::WatchRequest>,
 ) -> Result<Responses, Status> {
     let connection = connection_of(&request);
-    let limit = limit_of(request.get_ref(), request.metadata());
+    let limit = requested_limit(request.get_ref().max_response_bytes).unwrap_or(RESPONSE_BYTES);
     let (_, extensions, request) = request.into_parts();
     let v1::WatchRequest { keys, cursor, with_state, previous, max_response_bytes } = request;
     let keys = keys_of(keys)?;

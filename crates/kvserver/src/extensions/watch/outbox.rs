@@ -7,23 +7,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kvstore::cursor::Cursor;
 use kvstore::key::shard_of;
-use tonic::metadata::MetadataMap;
-use wire::codec::size::{self, RESPONSE_BYTES, field_bytes, message_bytes};
-use wire::{MESSAGE_BYTES_MAX, v1};
+use wire::codec::size::{self, field_bytes, message_bytes};
+use wire::v1;
 
 /// Maximum size of a piece of a large event, in bytes. With a key and a cursor, it fits into the lowest limit.
 const PIECE_BYTES: usize = 512 << 10;
 /// Maximum size of the tag and the length of the field `cursor`, in bytes.
 const CURSOR_OVERHEAD: usize = 4;
-
-/// The maximum size of the responses to a request, in bytes.
-pub(crate) fn limit_of(request: &v1::WatchRequest, headers: &MetadataMap) -> usize {
-    // The Rust client of release 0.2.0 accepts large messages without saying so, and skips unknown events.
-    let agent = headers.get("user-agent").and_then(|agent| agent.to_str().ok());
-    let is_tonic = agent.is_some_and(|agent| agent.contains("tonic/"));
-    let default = if is_tonic { MESSAGE_BYTES_MAX } else { RESPONSE_BYTES };
-    size::requested_limit(request.max_response_bytes).unwrap_or(default)
-}
 
 /// The responses of a watch that haven't been sent yet.
 pub(crate) struct Outbox {
@@ -110,6 +100,7 @@ impl Outbox {
 #[cfg(test)]
 mod tests {
     use kvstore::command::ShardId;
+    use wire::codec::size::RESPONSE_BYTES;
 
     use super::*;
 
@@ -156,16 +147,5 @@ mod tests {
             let responses = responses(vec![put(1, bytes), put(2, 1)], limit);
             assert!(responses.iter().all(|response| message_bytes(response) <= limit), "{bytes}");
         }
-    }
-
-    #[test]
-    fn only_clients_that_accept_large_responses_get_them() {
-        let limit = |agent: &str, max_response_bytes| {
-            let mut headers = MetadataMap::new();
-            headers.insert("user-agent", agent.parse().unwrap());
-            limit_of(&v1::WatchRequest { max_response_bytes, ..v1::WatchRequest::default() }, &headers)
-        };
-        assert_eq!([0, 1, 20 << 20].map(|max| limit("grpc-python/1.60", max)), [4 << 20, 1 << 20, 20 << 20]);
-        assert_eq!([0, 4 << 20].map(|max| limit("tonic/0.14.2", max)), [64 << 20, 4 << 20]);
     }
 }
