@@ -220,8 +220,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// The same as [`Client::put`]. [`ErrorKind::Invalid`] if `ttl` is zero or more than 10 years, and
-    /// [`ErrorKind::Unavailable`] while a node of the cluster runs a release without expiry.
+    /// The same as [`Client::put`]. [`ErrorKind::Invalid`] if `ttl` is zero or more than 10 years.
     pub async fn put_for(&self, key: &[u8], value: &[u8], ttl: Duration) -> Result<Written, Error> {
         let shard = self.shard(key, value)?;
         let op = Op::PutFor { key, value, ttl_ms: millis(ttl)? };
@@ -354,8 +353,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Unavailable`] if no node accepts the watch in time. This is also the case while a node of the
-    /// cluster runs a release without watches.
+    /// [`ErrorKind::Unavailable`] if no node accepts the watch in time.
     pub async fn watch(&self, keys: WatchedKeys, options: WatchOptions) -> Result<Watch, Error> {
         Watch::begin(self.connection.clone(), keys, options).await
     }
@@ -377,7 +375,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ErrorKind::NoLeader`] if any group is down, [`ErrorKind::Busy`] if the cluster keeps two snapshots until the
-    /// timeout, [`ErrorKind::Precondition`] if a node runs a release without snapshots.
+    /// timeout.
     pub async fn snapshot(&self, options: SnapshotOptions) -> Result<Snapshot, Error> {
         Snapshot::take(self.connection.clone(), options).await
     }

@@ -135,8 +135,7 @@ impl Shardmaster {
     /// checks whether the change is possible.
     ///
     /// # Errors
-    /// [`ErrorKind::Precondition`] if the node is unknown, or another node runs a release that doesn't know
-    /// drained nodes. Otherwise the same as for a write.
+    /// [`ErrorKind::Precondition`] if the node is unknown. Otherwise the same as for a write.
     pub async fn drain(&self, node: u32, drained: bool, dry_run: bool) -> Result<(), Error> {
         let request = DrainRequest { node, drained, dry_run };
         let DrainResponse {} =
@@ -157,9 +156,8 @@ impl Shardmaster {
     /// the background. With `dry_run`, only returns what the result would be.
     ///
     /// # Errors
-    /// [`ErrorKind::Precondition`] if the group or a node is unknown, a new member is drained or doesn't answer, or
-    /// another node runs a release that doesn't know changes of members. [`ErrorKind::Unavailable`] if the group
-    /// has no leader or would have no majority. Otherwise the same as for a write.
+    /// [`ErrorKind::Precondition`] if the group or a node is unknown, or a new member is drained or doesn't answer.
+    /// [`ErrorKind::Unavailable`] if the group has no leader or would have no majority. Otherwise the same as for a write.
     pub async fn change_members(
         &self,
         group: u32,
