@@ -206,21 +206,14 @@ async fn an_idle_cluster_moves_several_chunks_in_one_log_entry() {
 }
 
 #[test]
-fn the_commands_that_import_names_for_a_backup_and_a_cursor_work() {
+fn the_command_that_import_names_for_a_backup_works() {
     let demo = Demo::start(&["--nodes", "1"]);
-    let dir = tempfile::tempdir().unwrap();
-    let [backup, cursor] =
-        ["backup", "cursor"].map(|name| dir.path().join(name).to_str().unwrap().to_owned());
-    let said = |file: &str| stderr(&demo.kvctl(&["import", file]));
+    let backup = demo.dir().join("backup").display().to_string();
     demo.ok(&["put", "a", "1"]);
     demo.ok(&["backup", "create", &backup]);
-    demo.ok(&["scan", "--snapshot", "--cursor", &cursor]);
     demo.ok(&["txn", "-c", "del a; put b 2"]);
-
-    assert!(said(&backup).contains(&format!("kvctl backup restore {backup}; add --prefix ''")));
+    let said = stderr(&demo.kvctl(&["import", &backup]));
+    assert!(said.contains(&format!("kvctl backup restore {backup}; add --prefix ''")), "{said}");
     demo.ok(&["backup", "restore", &backup, "--prefix", ""]);
     assert_eq!(demo.ok(&["scan"]), "a\t1\nb\t2\n");
-
-    assert!(said(&cursor).contains(&format!("kvctl watch --from @{cursor}")));
-    assert_eq!(demo.ok(&["watch", "--from", &format!("@{cursor}"), "--count", "1"]).lines().count(), 1);
 }

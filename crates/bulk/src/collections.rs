@@ -3,24 +3,19 @@
 //! Such a collection is a head and its pages. If they were written one by one, a writer or a sweeper could come in between,
 //! and a signal would leave half of them. So [`Collections`] takes them out of the stream of records, gives the collection
 //! a new id, and replaces the old one in a single commit.
-//!
-//! A gateway of release 0.4.0 can't read a staged collection. So while the cluster can go back to that release, a collection
-//! is staged only if no transaction holds it, and then with a warning.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use client::{Client, ClientOptions, KeyExpiry, Transaction};
 use cmdline::failure::{Exit, Failure};
-use cmdline::output::{self, plural, quoted};
-use connections::admin_v2;
-use connections::nodes::{CallOptions, Node};
+use cmdline::output::{plural, quoted};
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use paxos::rsm::formats::Formats;
 use redis_layout::assembly::Assembly;
-use redis_layout::head::{self, Head};
+use redis_layout::date;
+use redis_layout::head::Head;
 use redis_layout::keys::{Format, Id, PageKey, page_key};
 use redis_layout::messages;
 use redis_layout::stage::{self, Stage};
@@ -31,12 +26,6 @@ use crate::throttled::patiently;
 
 /// Maximum size of the pages that commit together with their head, in bytes. Larger collections are staged.
 const HELD_BYTES_MAX: usize = 512 << 10;
-/// The same while the cluster can go back to release 0.4.0, and the number of these pages. That release accepts 8 MiB and
-/// 4,096 keys in a transaction.
-const HELD_BYTES_MAX_FOR_0_4: usize = 7 << 20;
-const HELD_PAGES_MAX_FOR_0_4: usize = 4000;
-/// Maximum time for which the nodes are asked about a hold.
-const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of collections whose commits are in flight.
 const COMMITS_MAX: usize = 16;
 
@@ -51,42 +40,13 @@ pub struct Collections {
     /// Each ends with the number of its records.
     commits: FuturesUnordered<LocalBoxFuture<'static, Result<usize, Failure>>>,
     written: usize,
-    /// `None` until a collection depends on it.
-    way_back: Option<WayBack>,
-    has_warned: bool,
-}
-
-/// Whether the cluster runs release 0.4.0, or has a hold that keeps the way back to it open.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum WayBack {
-    Open,
-    Closed,
-    /// No node has answered, or the user may not monitor the cluster.
-    Unknown,
-}
-
-impl WayBack {
-    async fn of(target: &ClientOptions) -> WayBack {
-        let mut reach = CallOptions::plain(HOLD_TIMEOUT);
-        reach.access = target.access.clone();
-        let nodes = Vec::from_iter(
-            target.endpoints.iter().map(|address| Node { id: None, address: address.clone() }),
-        );
-        let mut way_back = WayBack::Unknown;
-        for status in admin_v2::statuses(&nodes, &reach).await.into_iter().flatten() {
-            let upgrade = status.and_then(|status| status.upgrade);
-            if upgrade.is_none_or(|it| it.held && it.formats_in_use < u32::from(Formats::ROOM.0)) {
-                return WayBack::Open;
-            }
-            way_back = WayBack::Closed;
-        }
-        way_back
-    }
 }
 
 struct Partial {
     head: Head,
     ttl_ms: Option<u64>,
+    /// The value of its date record, if that came before the last page.
+    date: Option<Vec<u8>>,
     assembly: Assembly,
     /// The pages that aren't written yet, with their numbers.
     held: Vec<(u64, Vec<u8>)>,
@@ -110,12 +70,14 @@ impl Collections {
     ///
     /// It drops the pages of deleted collections, and the last published messages, which subscribers would get again.
     pub async fn take(&mut self, record: &Record) -> Result<bool, Failure> {
+        if let Some(owner) = date::owner(&record.key) {
+            let Some(partial) = self.partial.get_mut(owner) else { return Ok(false) };
+            partial.date = (record.ttl_ms == partial.ttl_ms).then(|| record.value.clone());
+            return Ok(true);
+        }
         if let Some(page) = PageKey::of_collection(&record.key) {
             self.add_page(page, &record.value).await?;
             return Ok(true);
-        }
-        if head::has_groups(&record.value) {
-            self.warn_of_format(&record.key, "has consumer groups").await;
         }
         let Some(head) = Head::parse(&record.value) else {
             return Ok(messages::would_publish(&record.key, &record.value));
@@ -124,6 +86,7 @@ impl Collections {
         let partial = Partial {
             head,
             ttl_ms: record.ttl_ms,
+            date: None,
             assembly,
             held: Vec::new(),
             held_bytes: 0,
@@ -132,6 +95,11 @@ impl Collections {
         };
         self.partial.insert(record.key.clone(), partial);
         Ok(true)
+    }
+
+    /// Whether the collection with this key still lacks pages.
+    pub fn is_partial(&self, key: &[u8]) -> bool {
+        self.partial.contains_key(key)
     }
 
     /// Waits for all commits, also after one has failed.
@@ -179,7 +147,7 @@ impl Collections {
             && let Some(client) = &client
         {
             partial.hold(&key, page.number, value);
-            if self.must_write_ahead(&key, &partial).await {
+            if partial.outgrows_transaction() {
                 partial.write_ahead(client, &key).await.map_err(|failure| failure.at(quoted(&key)))?;
             }
         }
@@ -193,44 +161,6 @@ impl Collections {
             }
         }
         Ok(())
-    }
-
-    /// Whether the held pages go to a stage now. Warns before the first ones if that ends the way back.
-    async fn must_write_ahead(&mut self, key: &[u8], partial: &Partial) -> bool {
-        // Every release accepts a transaction with this number of keys.
-        if partial.holds_at_most(HELD_BYTES_MAX, BATCH_KEYS_MAX - 2) {
-            return false;
-        }
-        if partial.stage.is_some() || self.way_back().await == WayBack::Closed {
-            return true;
-        }
-        if partial.holds_at_most(HELD_BYTES_MAX_FOR_0_4, HELD_PAGES_MAX_FOR_0_4) {
-            return false;
-        }
-        self.warn_of_format(key, "is too large for one transaction").await;
-        true
-    }
-
-    /// Warns once that a collection gets a format which release 0.4.0 can't read, unless the way back is closed.
-    async fn warn_of_format(&mut self, key: &[u8], reason: &str) {
-        if self.has_warned || self.way_back().await == WayBack::Closed {
-            return;
-        }
-        self.has_warned = true;
-        output::message(format!(
-            "warning: the Redis collection {} {reason}, so a gateway of 0.4.0 can't read it; upgrade such gateways, and \
-             keep the new ones if the nodes go back",
-            quoted(key)
-        ));
-    }
-
-    /// Asks the nodes once. Collections that are only checked end no way back.
-    async fn way_back(&mut self) -> WayBack {
-        let Some(target) = &self.target else { return WayBack::Closed };
-        match self.way_back {
-            Some(known) => known,
-            None => *self.way_back.insert(WayBack::of(target).await),
-        }
     }
 
     async fn next_commit(&mut self) -> Result<(), Failure> {
@@ -254,8 +184,9 @@ impl Partial {
         self.records += 1;
     }
 
-    fn holds_at_most(&self, bytes: usize, pages: usize) -> bool {
-        self.held_bytes <= bytes && self.held.len() <= pages
+    /// Whether the held pages no longer fit into one batch with the head and its date record.
+    fn outgrows_transaction(&self) -> bool {
+        self.held_bytes > HELD_BYTES_MAX || self.held.len() > BATCH_KEYS_MAX - 2
     }
 
     /// Writes the held pages to the stage, which it opens first if necessary.
@@ -295,10 +226,18 @@ impl Partial {
                 (used.fold(Transaction::new(), put), id)
             }
         };
-        let transaction = transaction.put(key, self.head.with_id(id));
-        let expiry = || self.ttl_ms.map(|ttl_ms| KeyExpiry::new(key, Some(Duration::from_millis(ttl_ms))));
+        let mut transaction = transaction.put(key, self.head.with_id(id));
+        let ttl = self.ttl_ms.map(Duration::from_millis);
+        let mut expiries = Vec::from_iter(ttl.is_some().then(|| KeyExpiry::new(key, ttl)));
+        if let (Some(date), Some(_)) = (&self.date, ttl) {
+            let record = date::record_key(key, client.routing().await.shards);
+            expiries.push(KeyExpiry::new(&record, ttl));
+            transaction = transaction.put(record, date);
+            self.records += 1;
+        }
         let reply =
-            patiently(async || Ok(client.transact_with([], expiry(), transaction.clone()).await?)).await?;
+            patiently(async || Ok(client.transact_with([], expiries.clone(), transaction.clone()).await?))
+                .await?;
         check_open(reply.held).map(|()| self.records)
     }
 }

@@ -4,6 +4,7 @@
 pub mod collections;
 pub mod export;
 pub mod import;
+pub mod owners;
 pub mod pipeline;
 pub mod records;
 pub mod spreadsheet;

@@ -18,13 +18,9 @@ pub fn toml<T: DeserializeOwned>(path: &Path) -> Result<T, Failure> {
     toml_file::parse(&text(path)?).map_err(|error| Failure::usage(error.to_string()).at(shown(path)))
 }
 
-/// Explains why a file can't be used, and names the command that converts it, if there is one.
+/// Explains why a file can't be used.
 pub fn refusal(why: &NotText, path: &Path) -> Failure {
-    let failure = Failure::usage(&why.reason).at(shown(path));
-    match why.converter {
-        Some(converter) => failure.hint(format!("{converter} {} prints it as text", shell_word(path))),
-        None => failure,
-    }
+    Failure::usage(&why.reason).at(shown(path))
 }
 
 /// Formats a path for a message. Control characters are escaped.
@@ -59,12 +55,12 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_no_text_is_refused_with_a_way_on() {
+    fn a_file_that_is_no_text_is_refused() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("script.txn");
         std::fs::write(&path, b"\x1f\x8b\x08\0").unwrap();
         let report = text(&path).unwrap_err().report();
-        assert!(report.contains("script.txn: is compressed with gzip\nhint: gzip -dc "), "{report}");
+        assert!(report.contains("script.txn: has a zero byte in line 1"), "{report}");
         std::fs::write(&path, "\u{feff}get a\r\n").unwrap();
         assert_eq!(text(&path).unwrap(), "get a\r\n");
     }

@@ -17,11 +17,6 @@ pub const GROUPS_VERSION: u8 = 1;
 const ID_START: usize = MARKER.len() + 1;
 const ID_END: usize = ID_START + 1 + size_of::<u64>();
 
-/// Whether a value is a stream with consumer groups or counters, which release 0.4.0 can't read.
-pub fn has_groups(value: &[u8]) -> bool {
-    value.strip_prefix(MARKER).and_then(<[u8]>::first) == Some(&STREAM_WITH_GROUPS)
-}
-
 /// The head of a collection that has pages.
 #[derive(Clone, Debug)]
 pub struct Head {

@@ -8,8 +8,7 @@ pub const MARKER: &[u8] = b"\xffsynod\x00\xfe";
 pub enum Format {
     /// The first pages committed together with the head.
     Plain = 1,
-    /// The first pages were written before the head. Their keys end with a further byte, because the sweeper of release
-    /// 0.4.0 would otherwise take them for garbage.
+    /// The first pages were written before the head. Their keys end with a further byte, the number of this format.
     Staged = 2,
 }
 

@@ -161,7 +161,7 @@ impl Settings {
             ca: read("tls.ca", &self.tls.ca, certificates)?,
             client_ca: read("tls.client_ca", &self.tls.client_ca, certificates)?,
             access: read("auth.file", &self.auth.file, textfile::read)?,
-            tokens: read("auth.token_file", &self.auth.token_file, textfile::read_lossy)?,
+            tokens: read("auth.token_file", &self.auth.token_file, textfile::read)?,
             settings: self,
         })
     }

@@ -25,9 +25,8 @@ const SIGNS_OF_MIXED_ENCODINGS: [char; 3] = ['\0', '\u{2d2d}', '\u{fffe}'];
 /// # Errors
 /// The same as [`crate::read`], and if the file has no such block, or one that can't be used.
 pub fn read_pem(path: &Path, what: &str) -> Result<Vec<u8>, NotText> {
-    let text =
-        crate::read(path).map_err(|why| if is_der(path) { NotText::new(DER_REFUSAL, None) } else { why })?;
-    Ok(parse(&text, what).map_err(|reason| NotText::new(reason, None))?.into_bytes())
+    let text = crate::read(path).map_err(|why| if is_der(path) { NotText::new(DER_REFUSAL) } else { why })?;
+    Ok(parse(&text, what).map_err(NotText::new)?.into_bytes())
 }
 
 /// Whether a file that isn't text begins with the tag of a `SEQUENCE`. A pipe can't be read again.

@@ -55,7 +55,10 @@ impl Cluster {
 
     /// Compares all records and configurations with those that the release reported, and writes a key.
     fn assert_whole(&self) {
-        assert_eq!(sha256(&stdout(self.command(&["export", "--format", "tsv"]))), self.data.export_sha256);
+        assert_eq!(
+            sha256(&stdout(self.command(&["export", "--format", "tsv", "--no-ttls"]))),
+            self.data.export_sha256
+        );
         let history = self.json(&["config", "history"]);
         let change = |config: &Value| format!("{} {}", config["config"], config["change"].as_str().unwrap());
         let changes: Vec<String> = history["configs"].as_array().unwrap().iter().map(change).collect();
@@ -97,9 +100,9 @@ impl Cluster {
     }
 
     fn assert_mirror_switches_over(&self) {
-        let records = stdout(self.command(&["export", "--format", "tsv"]));
+        let records = stdout(self.command(&["export", "--format", "tsv", "--no-ttls"]));
         self.kvmirror(&["switchover", "--to", "target", "--max-pause", "40s"]);
-        let export = ["--endpoints", "127.0.0.1:27451", "export", "--format", "tsv"];
+        let export = ["--endpoints", "127.0.0.1:27451", "export", "--format", "tsv", "--no-ttls"];
         assert!(stdout(kvctl(self.data.dir.path(), &export)) == records);
     }
 
@@ -283,8 +286,10 @@ fn released_backups_restore_the_same_records() {
     for data in WITH_BACKUPS.map(Release::data) {
         stdout(kvctl(data.dir.path(), &["backup", "verify", "all.backup"]));
         let demo = ["demo", "--nodes", "1", "--base-port", "0", "--no-console", "--restore", "all.backup"];
-        let export =
-            stdout(kvctl(data.dir.path(), &[&demo[..], &["--exec", "export --format tsv"]].concat()));
+        let export = stdout(kvctl(
+            data.dir.path(),
+            &[&demo[..], &["--exec", "export --format tsv --no-ttls"]].concat(),
+        ));
         assert_eq!(sha256(&export), data.export_sha256);
     }
 }

@@ -83,6 +83,40 @@ def test_an_import_refuses_a_collection_without_all_its_pages(kvctl, start, clie
     assert read_all(start)["large"] == elements("large", b"new")
 
 
+def test_pages_without_their_key_are_neither_imported_nor_exported(kvctl, shared, start, client, root, tmp_path):
+    fill(client, b"old")
+    lines = kvctl("export", f"{root}/0/small").splitlines(keepends=True)
+    (tmp_path / "headless").write_bytes(b"".join(lines[1:]))
+    assert b"--allow-incomplete" in kvctl("import", "headless", code=1)
+    kvctl("import", "headless", "--allow-incomplete")
+    assert read_all(start)["small"] == elements("small", b"old")
+    # No sweeper looks outside the root.
+    with Client(shared.endpoints, timeout=TIMEOUT_S) as store:
+        key = f"{root}-other".encode()
+        store.put(key + MARKER + b"{" + key + b"}" + bytes(range(16)), b"page")
+        assert kvctl("export", f"{root}-other") == b""
+
+
+def test_the_dates_of_keys_survive_an_export_and_an_import(kvctl, client, root, tmp_path):
+    fill(client, b"old")
+    # More keys than a page of a scan has lie between "k" and its date. The braces give a date its second form.
+    strings = ["k", "k{", *(f"k{number}" for number in range(1200))]
+    client.multi(*(("SET", name, "v") for name in strings))
+    date_ms = (int(time.time()) + 3600) * 1000
+    names = [*strings[:3], *SIZES]
+    dates = {}
+    for name in names:
+        assert client("PEXPIREAT", name, date_ms) == 1
+        dates[name] = client("PEXPIRETIME", name)
+    (tmp_path / "keys").write_bytes(kvctl("export", f"{root}/"))
+    client("FLUSHALL")
+    # Without its date, a key would now live longer.
+    time.sleep(1)
+    kvctl("import", "keys")
+    assert {name: client("PEXPIRETIME", name) for name in names} == dates
+    assert client("DBSIZE") == len(strings) + len(SIZES)
+
+
 def test_an_edited_page_is_noticed(shared, start, client, root):
     fill(client, b"old")
     with Client(shared.endpoints, timeout=TIMEOUT_S) as store:

@@ -4,17 +4,20 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-use client::{Client, ShardId, Transaction};
+use client::{Client, KeyExpiry, ShardId, Transaction};
 use kvstore::key::shard_of;
+use redis_layout::date;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::outbox::Entry;
 use super::progress::FilePosition;
-use super::reader::Entry;
 use crate::pipeline::{BATCH_BYTES_MAX, Size};
+use crate::records::Record;
 
 /// Consecutive records, in batches.
 pub(super) struct Block {
     entries: Vec<Entry>,
+    shards: u16,
     /// In the order of their first records.
     pub(super) batches: Vec<Batch>,
     pub(super) end: FilePosition,
@@ -54,9 +57,12 @@ impl Block {
         for (at, entry) in
             entries.iter().enumerate().filter(|(_, entry)| !left_out.contains(&(entry.end.records - 1)))
         {
-            let shard = shard_of(&entry.record.key, shards);
+            // The date record of a Redis key changes the deadline of that key.
+            let owner = date_owner(&entry.record);
+            let key = owner.unwrap_or(&entry.record.key);
+            let shard = shard_of(key, shards);
             let open: &mut Option<usize> = &mut open[usize::from(shard.0)];
-            let last_batch = last_batches.entry(&entry.record.key).or_default();
+            let last_batch = last_batches.entry(key).or_default();
             // A transaction that sets a time to live reads the old value, and fails if the values are too large. The next
             // run couldn't tell that from success.
             let goes_alone = entry.record.ttl_ms.is_some();
@@ -67,7 +73,14 @@ impl Block {
                     && keys < keys_max
                     && bytes + entry.bytes() <= BATCH_BYTES_MAX
             };
-            let index = open.filter(fits).unwrap_or(batches.len());
+            // A date joins its key, which is alone in its batch because it has the same time to live.
+            let of_owner = last_batch.filter(|index| {
+                let Batch { records, bytes, .. } = &batches[*index];
+                owner.is_some()
+                    && entries[records[0]].record.ttl_ms == entry.record.ttl_ms
+                    && *bytes <= BATCH_BYTES_MAX
+            });
+            let index = of_owner.or(open.filter(fits)).unwrap_or(batches.len());
             if index == batches.len() {
                 batches.push(Batch { shard, repeats_key: false, records: Vec::new(), bytes: 0 });
             }
@@ -75,12 +88,12 @@ impl Block {
                 *open = Some(index);
             }
             let batch = &mut batches[index];
-            batch.repeats_key |= last_batch.replace(index).is_some();
+            batch.repeats_key |= last_batch.replace(index).is_some() && of_owner.is_none();
             batch.records.push(at);
             batch.bytes += entry.bytes();
             hash = xxh3_64_with_seed(&(index as u64).to_le_bytes(), hash);
         }
-        Some(Block { entries, batches, end, hash })
+        Some(Block { entries, shards, batches, end, hash })
     }
 
     /// Number of the records, including those that are left out.
@@ -111,6 +124,18 @@ impl Block {
     pub(super) async fn write(&self, index: usize, client: &Client) -> Result<(), client::Error> {
         let records = &self.batches[index].records;
         let first = &self.entries[records[0]].record;
+        let last = &self.entries[records[records.len() - 1]].record;
+        if let Some(owner) = date_owner(last) {
+            // One transaction gives both keys the same deadline. The record's key depends on the number of shards.
+            let key = date::record_key(owner, self.shards);
+            let expiries =
+                [owner, &key].map(|key| KeyExpiry::new(key, last.ttl_ms.map(Duration::from_millis)));
+            let mut puts = Transaction::new().put(&key, &last.value);
+            if first.key == owner {
+                puts = puts.put(owner, &first.value);
+            }
+            return client.transact_with([], expiries, puts).await.map(drop);
+        }
         match first.ttl_ms {
             Some(ttl_ms) => {
                 client.put_for(&first.key, &first.value, Duration::from_millis(ttl_ms)).await.map(drop)
@@ -137,12 +162,16 @@ impl Block {
     }
 }
 
+/// Returns the Redis key whose date a record has.
+fn date_owner(record: &Record) -> Option<&[u8]> {
+    record.ttl_ms.and_then(|_| date::owner(&record.key))
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::records::Record;
 
     fn divide(records: &[(u8, usize, bool)], keys_max: usize, left_out: &[u64]) -> Block {
         let entry = |(&(key, bytes, expires), line): (&(u8, usize, bool), u64)| Entry {
@@ -160,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_of_one_have_the_sequences_of_earlier_releases() {
+    fn batches_of_one_have_the_sequences_of_progress_files_without_blocks() {
         let block = divide(&[0, 1, 2, 3, 0].map(|key| (key, 1, false)), 1, &[2]);
         assert_eq!(
             block.batches.into_iter().map(|batch| batch.records).collect::<Vec<_>>(),

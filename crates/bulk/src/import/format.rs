@@ -1,140 +1,147 @@
-//! The formats that `import` reads, and how they are recognized.
+//! Chooses the parser for an input: by `--format`, by the extension, or else by the shape of the first lines.
 
+use std::io::Read;
 use std::path::Path;
 
-use serde::{Deserialize, Serialize};
-use serde_json::Value as Json;
+use cmdline::failure::Failure;
+use cmdline::files::shell_word;
+use serde::de::IgnoredAny;
 
-use super::{document, redis};
+use super::header::{HEAD_LINES, Header};
+use super::options::{Format, ReadOptions};
+use super::outbox::{Flushing, Outbox, Parsed};
+use super::stop::{Stop, malformed};
+use super::text::{HEAD_BYTES, Text};
+use super::{json, redis, table, tsv};
 
-/// Format of a file to import.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Format {
-    /// {"key":…,"value":…} on lines or in an array, with {"b64":…} for bytes that aren't UTF-8; or the output of `kvctl -o json`
-    Jsonl,
-    /// JSON object whose names are the keys, or an array of [KEY, VALUE]
-    Pairs,
-    /// KEY TAB VALUE, with the escapes \t \n \r \\
-    Tsv,
-    /// Table with columns for key and value, as spreadsheets export it
-    Csv,
-    /// Output of `etcdctl get "" --prefix -w json`
-    Etcd,
-    /// Output of `consul kv export`, or a file for `consul kv import`
-    Consul,
-    /// "KEY","VALUE" as `redis-cli --csv` quotes them (see the example), or SET commands
-    Redis,
-}
-
-/// The arrangement of the records in a text.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Layout {
-    /// One record on each line.
-    Lines,
-    /// JSON values, side by side or in an array, over any number of lines.
-    Document,
-    /// Rows of a table whose fields may span lines.
-    Table,
-}
-
-/// Recognizes the format and layout of a text by its first line, `first`. Returns `None` if it can't.
-///
-/// `requested` is the format that the user chose. If `first` is cut off, it has at least `line_bytes_max`
-/// bytes.
-pub(super) fn recognize(
-    first: &[u8],
-    requested: Option<Format>,
-    path: Option<&Path>,
-    line_bytes_max: usize,
-) -> Option<(Format, Layout)> {
-    let extension = path.and_then(Path::extension).and_then(|extension| extension.to_str());
-    let extension = extension.map(str::to_ascii_lowercase);
-    let line = first.trim_ascii();
-    match requested {
-        Some(Format::Tsv) => return Some((Format::Tsv, Layout::Lines)),
-        Some(Format::Redis) => return Some((Format::Redis, Layout::Lines)),
-        Some(Format::Csv) => return Some((Format::Csv, Layout::Table)),
-        Some(format @ (Format::Etcd | Format::Consul | Format::Pairs)) => {
-            return Some((format, Layout::Document));
+/// Puts all records of an input into the outbox.
+pub(super) fn parse(
+    from: impl Read + 'static,
+    path: &Path,
+    options: &ReadOptions,
+    outbox: &Outbox,
+) -> Result<(), Stop> {
+    let mut text = Text::new(Flushing(from, outbox.clone()), options.windows_1252)?;
+    text.take_marks()?;
+    let first = text.head(1)?;
+    // The classic Mac OS ends lines with a carriage return. There, a line feed may still be inside a field.
+    let returns = first.windows(2).filter(|two| two[0] == b'\r' && !b"\r\n".contains(&two[1])).count();
+    if returns > usize::from(first.contains(&b'\n')) {
+        text.line_end = b'\r';
+    }
+    for _ in 0..options.skip {
+        if text.take_line()?.is_none() {
+            return Err(Failure::usage(format!("has fewer than the {} lines of --skip", options.skip)).into());
         }
-        Some(Format::Jsonl) | None => {}
     }
-    // The first key of a tab-separated file may be JSON.
-    let is_tsv = requested.is_none() && extension.as_deref() == Some("tsv") && first.contains(&b'\t');
-    if begins_json(line) && !is_tsv {
-        let value = serde_json::from_slice::<Json>(line);
-        let has = |name| value.as_ref().is_ok_and(|value| value.get(name).is_some());
-        if (has("header") || has("kvs")) && !has("key") {
-            // `etcdctl` prints all pairs as one object on one line.
-            return Some((Format::Etcd, Layout::Document));
+    check_not_binary(&mut text, path, options)?;
+    let format = match options.format {
+        Some(format) => format,
+        None => recognize(&mut text, path)?,
+    };
+    outbox.send(Parsed::Format(format));
+    match format {
+        Format::Jsonl | Format::Pairs | Format::Etcd | Format::Consul => json::parse(text, options, outbox),
+        Format::Redis => redis::parse(text, outbox),
+        Format::Csv => {
+            let header = find_header(&mut text, options)?;
+            table::parse(text, format, header, options, outbox)
         }
-        // A line that is cut off counts as a record, unless it begins like a response of etcd.
-        let is_whole = value.is_ok() || line.len() >= line_bytes_max && !line.starts_with(b"{\"header\"");
-        let is_record = line.first() == Some(&b'{') && is_whole && !document::begins_output(line);
-        return Some((Format::Jsonl, if is_record { Layout::Lines } else { Layout::Document }));
-    }
-    match (requested, extension.as_deref()) {
-        (Some(_), _) => Some((Format::Jsonl, Layout::Lines)),
-        (None, Some("csv")) => Some((Format::Csv, Layout::Table)),
-        (None, Some("tsv" | "tab")) => Some((Format::Tsv, Layout::Lines)),
-        (None, _) if first.contains(&b'\t') => Some((Format::Tsv, Layout::Lines)),
-        (None, _) if line.is_empty() => Some((Format::Jsonl, Layout::Lines)),
-        (None, _) if redis::is_set(line) => Some((Format::Redis, Layout::Lines)),
-        (None, _) if names_columns(line) => Some((Format::Csv, Layout::Table)),
-        (None, _) => None,
+        Format::Tsv => parse_tab_separated(text, options, outbox),
     }
 }
 
-/// Whether a line begins like JSON with records. The key `{user1}.name` doesn't.
-pub(super) fn begins_json(line: &[u8]) -> bool {
-    let next = || line[1..].trim_ascii_start().first();
-    match line.first() {
-        Some(b'{') => matches!(next(), None | Some(b'"' | b'}')),
-        Some(b'[') => matches!(next(), None | Some(b'{' | b'[' | b'"' | b']')),
-        _ => false,
+/// An export has escapes and any bytes. A spreadsheet's table has quotes, and shows itself by a header, a byte order mark or
+/// its line ends.
+fn parse_tab_separated(mut text: Text, options: &ReadOptions, outbox: &Outbox) -> Result<(), Stop> {
+    let header = find_header(&mut text, options)?;
+    // `export` writes a blank line before a record that looks like a header.
+    let is_announced = text.ready().starts_with(b"\n") && options.skip == 0;
+    let lines = if is_announced && header.is_some() { HEAD_BYTES } else { HEAD_LINES };
+    let is_export = text.mark.is_none() && tsv::is_export(text.head(lines)?);
+    let is_table = match &header {
+        Some(header) if is_export && (is_announced || header.follows_record) => false,
+        Some(header) if is_export && header.line == 1 && text.peek(header.end + 1)?.len() == header.end => {
+            let failure = malformed("the only line may be a header, or a record of an export");
+            return Err(Stop::at(text.line_at(0), failure.hint("if it is a record, add --no-header")));
+        }
+        Some(_) => true,
+        None if options.format.is_some() => false,
+        None => {
+            text.mark.is_some()
+                || text.head(1)?.contains(&b'\r')
+                || tsv::needs_quoting(text.head(HEAD_LINES)?)
+        }
+    };
+    if is_table {
+        table::parse(text, Format::Tsv, header, options, outbox)
+    } else {
+        tsv::parse(text, options, outbox)
     }
 }
 
-/// Whether a line is the header of a table with the columns `key` and `value`.
-fn names_columns(line: &[u8]) -> bool {
-    let line = String::from_utf8_lossy(line).to_lowercase();
-    [',', ';'].into_iter().any(|delimiter| {
-        let names: Vec<&str> = line.split(delimiter).map(|name| name.trim().trim_matches('"')).collect();
-        names.contains(&"key") && names.contains(&"value")
+fn find_header(text: &mut Text, options: &ReadOptions) -> Result<Option<Header>, Stop> {
+    let line_end = text.line_end;
+    Ok(if options.no_header { None } else { Header::find(text.head(HEAD_LINES)?, line_end) })
+}
+
+fn recognize(text: &mut Text, path: &Path) -> Result<Format, Stop> {
+    let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
+    let line = text.head(1)?.trim_ascii_start();
+    let has_tab = line.contains(&b'\t');
+    // The first key of a TSV file may begin like JSON, but then the line as a whole doesn't.
+    let is_json = json::begins(line)
+        && (!has_tab || serde_json::from_slice::<IgnoredAny>(line).err().is_none_or(|error| error.is_eof()));
+    let is_set = redis::is_set(line);
+    let is_empty = line.is_empty();
+    let has_tab = text.head(1)?.contains(&b'\t');
+    let line_end = text.line_end;
+    Ok(match extension.to_str().unwrap_or_default() {
+        "tsv" | "tab" if has_tab => Format::Tsv,
+        _ if is_json => Format::Jsonl,
+        "tsv" | "tab" => Format::Tsv,
+        "json" | "jsonl" | "ndjson" => Format::Jsonl,
+        "csv" => Format::Csv,
+        _ if has_tab => Format::Tsv,
+        _ if is_empty => Format::Jsonl,
+        _ if is_set => Format::Redis,
+        _ => match Header::find(text.head(HEAD_LINES)?, line_end) {
+            Some(header) if header.delimiter == b'\t' => Format::Tsv,
+            Some(_) => Format::Csv,
+            None => return Err(unrecognized(text)?),
+        },
     })
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// A hint names a format only if that can't misread the text.
+fn unrecognized(text: &mut Text) -> Result<Stop, Stop> {
+    let line = text.head(1)?;
+    let is_plain_row = line.iter().any(|byte| b",;".contains(byte))
+        && !line.iter().any(|byte| b"{[(<#=:'\"\\".contains(byte));
+    let hint = match json::skip_hint(text)? {
+        Some(hint) => hint,
+        None if is_plain_row => "if each line has a key and a value, add --format csv".to_owned(),
+        None => "--format names the format, and `kvctl import --help` lists those that it reads".to_owned(),
+    };
+    Ok(malformed("the format isn't recognized").hint(hint).into())
+}
 
-    #[track_caller]
-    fn check(first: &str, name: &str, expected: Option<(Format, Layout)>) {
-        assert_eq!(recognize(first.as_bytes(), None, Some(Path::new(name)), 1 << 20), expected, "{first}");
+/// Refuses an input whose first line has a zero byte, which of all formats only exports may have.
+fn check_not_binary(text: &mut Text, path: &Path, options: &ReadOptions) -> Result<(), Stop> {
+    if !text.head(1)?.contains(&0) {
+        return Ok(());
     }
-
-    #[test]
-    fn the_format_is_detected() {
-        check(r#"{"key":"a","value":"b"}"#, "-", Some((Format::Jsonl, Layout::Lines)));
-        check(r#"{"header":{},"kvs":[{"key":"YQ=="}]}"#, "-", Some((Format::Etcd, Layout::Document)));
-        check(r#"{"header":{}}"#, "-", Some((Format::Etcd, Layout::Document)));
-        check("[", "a.json", Some((Format::Jsonl, Layout::Document)));
-        check("a\tb", "-", Some((Format::Tsv, Layout::Lines)));
-        check("{user1}.name\tb", "-", Some((Format::Tsv, Layout::Lines)));
-        check("\"Key\";\"Value\"", "-", Some((Format::Csv, Layout::Table)));
-        check("a,b", "A.CSV", Some((Format::Csv, Layout::Table)));
-        check("SET a 1", "a.txt", Some((Format::Redis, Layout::Lines)));
-        check("a,b", "a.txt", None);
-        check("", "a.txt", Some((Format::Jsonl, Layout::Lines)));
+    let head = text.head(HEAD_LINES)?;
+    if tsv::is_valid(head) && (options.format.is_some() || !tsv::looks_encoded(head)) {
+        return Ok(());
     }
-
-    #[test]
-    fn an_explicit_format_overrides_detection() {
-        let requested = |format| recognize(b"a,b\tc", Some(format), None, 1 << 20).unwrap();
-        assert_eq!(requested(Format::Csv), (Format::Csv, Layout::Table));
-        assert_eq!(requested(Format::Tsv), (Format::Tsv, Layout::Lines));
-        assert_eq!(requested(Format::Etcd), (Format::Etcd, Layout::Document));
-        assert_eq!(requested(Format::Jsonl), (Format::Jsonl, Layout::Lines));
-    }
+    let failure = if head.starts_with(b"SYNODBAK") {
+        let hint =
+            format!("kvctl backup restore {}; add --prefix '' for a running cluster", shell_word(path));
+        Failure::usage("is a Synod backup").hint(hint)
+    } else {
+        Failure::usage("is a binary file, or UTF-16 without a byte order mark")
+            .hint("decompress it, or save it as text in UTF-8; `kvctl import --help` shows how to dump other stores")
+    };
+    Err(failure.into())
 }

@@ -1,235 +1,191 @@
-//! Reads JSON that differs from the lines of `export`: the output of `kvctl -o json`, and files of other programs.
-//!
-//! Keys and values are copied as text and never interpreted, so a number keeps all its digits.
+//! Streams JSON with `serde_json`, and hands each item to [`Items`]. An item is a value at the top, in an array at the top,
+//! or in the list of an etcd dump or of the output of `kvctl`. Only one item is in memory, however large the document is.
 
+use std::cell::RefCell;
 use std::fmt;
-use std::path::Path;
 
-use cmdline::failure::Failure;
-use cmdline::files::shell_word;
-use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
-use serde_json::Value;
-use serde_json::value::RawValue;
+use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-use super::document::KVCTL_ARRAYS;
-use super::header::is_about_expiry;
-use super::notes::{Notes, Topic};
-use super::options::{Null, ReadOptions};
-use crate::records::{LineFormat, NOT_UTF8, Record, malformed, reason};
+use super::header::HEAD_LINES;
+use super::items::{Around, Items, KVCTL_LISTS};
+use super::options::{Format, ReadOptions};
+use super::outbox::Outbox;
+use super::stop::{Stop, malformed, reason};
+use super::text::{Cursor, Piece, Text};
+use crate::records::Record;
 
-/// The fields that `kvctl -o json` prints beside a key and its value.
-const KVCTL_FIELDS: [&str; 6] = ["v", "version", "found", "kind", "op", "previous"];
-
-/// The reason for refusing an item that `kvctl -o json` has printed.
-const NO_PAIR: &str = "this output of kvctl lacks a key or its value";
-
-/// The fields of an object in their order, with their values as they are written.
-pub(super) struct Fields<'a>(Vec<(String, &'a str)>);
-
-/// Converts objects into records.
-pub(super) struct Converter<'a> {
-    pub(super) options: &'a ReadOptions,
-    pub(super) notes: &'a mut Notes,
-    pub(super) line: u64,
+struct Document<'a> {
+    text: &'a RefCell<Text>,
+    items: Items<'a>,
 }
 
-impl<'a> Fields<'a> {
-    /// Returns `None` if the text isn't an object.
-    pub(super) fn of(json: &'a [u8]) -> Option<Fields<'a>> {
-        serde_json::from_slice(json).ok()
-    }
+/// Reads a value at the top.
+struct Top<'a, 'b>(&'a mut Document<'b>);
 
-    /// Whether the names of the fields could be keys, because they aren't those of a record.
-    pub(super) fn is_map(&self) -> bool {
-        !self.0.is_empty() && self.get("key").is_none() && self.get("value").is_none() && !self.is_of_kvctl()
-    }
-
-    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().map(|(name, _)| name.as_str())
-    }
-
-    /// Returns the items in the output of `kvctl -o json`. They are still in their object if `v` isn't its first field.
-    pub(super) fn output_items(&self) -> Option<Vec<&'a RawValue>> {
-        if !self.is_of_kvctl() || self.get("key").is_some() {
-            return None;
-        }
-        KVCTL_ARRAYS.iter().find_map(|name| serde_json::from_str(self.get(name)?).ok())
-    }
-
-    fn is_of_kvctl(&self) -> bool {
-        self.get("v") == Some("1")
-    }
-
-    fn get(&self, name: &str) -> Option<&'a str> {
-        self.0.iter().find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, value)| *value)
-    }
-
-    /// Whether this output of `kvctl` only describes its surroundings, like the cursor of a watch.
-    fn is_frame(&self) -> bool {
-        let is_event = matches!(self.get("kind"), Some("\"cursor\"" | "\"resync\"" | "\"synced\""));
-        is_event || KVCTL_ARRAYS.iter().any(|name| self.get(name) == Some("[]"))
-    }
+/// Reads the items of a list in an object, and keeps the text of the object before them.
+struct List<'a, 'b> {
+    document: &'a mut Document<'b>,
+    around: Around,
+    before: &'a mut Vec<u8>,
 }
 
-impl Converter<'_> {
-    /// Returns the record of an object, if it has one. `in_output` says whether it is in an array of `kvctl -o json`.
-    pub(super) fn record(&mut self, fields: &Fields, in_output: bool) -> Result<Option<Record>, Failure> {
-        let is_of_kvctl = in_output || fields.is_of_kvctl();
-        let (Some(key), Some(value)) = (fields.get("key"), fields.get("value")) else {
-            if is_of_kvctl {
-                return self.check_output_without_value(fields).map(|()| None);
-            }
-            let missing = if fields.get("key").is_none() { "key" } else { "value" };
-            return Err(malformed(format!("missing field `{missing}`; each record needs `key` and `value`")));
-        };
-        let mut unknown = Vec::new();
-        let mut seen = Vec::new();
-        for (name, _) in &fields.0 {
-            let lower = name.to_ascii_lowercase();
-            if matches!(lower.as_str(), "key" | "value" | "ttl_ms") {
-                if seen.contains(&lower) {
-                    return Err(malformed(format!("duplicate field `{name}`")));
-                }
-                seen.push(lower);
-            } else if !(is_of_kvctl && KVCTL_FIELDS.contains(&name.as_str())
-                || self.options.ignore_field.contains(name))
-            {
-                unknown.push(name.as_str());
-            }
-        }
-        check_unknown(&unknown)?;
-        if is_of_kvctl {
-            let text =
-                "this output of kvctl has no times to live, so the keys won't expire; an export has them";
-            self.notes.print(Topic::NoTtls, text);
-        } else if fields.0.iter().any(|(name, _)| name == "Value") && !self.notes.has(Topic::Format) {
-            self.notes
-                .print(Topic::Format, "the field `Value` is stored as it is, and not decoded from base64");
-        }
-        self.pair(key, value, fields.get("ttl_ms"))
+pub(super) fn parse(mut text: Text, options: &ReadOptions, outbox: &Outbox) -> Result<(), Stop> {
+    if !begins(text.head(1)?)
+        && let Some(hint) = skip_hint(&mut text)?
+    {
+        return Err(Stop::at(text.line_at(0), malformed("JSON allows no comment or title").hint(hint)));
     }
-
-    /// Returns the records among the items of [`Fields::output_items`].
-    pub(super) fn output_records(&mut self, items: &[&RawValue]) -> Result<Vec<Record>, Failure> {
-        let mut records = Vec::new();
-        for item in items {
-            let fields = Fields::of(item.get().as_bytes()).ok_or_else(|| malformed(NO_PAIR))?;
-            records.extend(self.record(&fields, true)?);
+    let text = RefCell::new(text);
+    let mut document = Document { text: &text, items: Items::new(options, outbox) };
+    while document.skip_space()? {
+        if !document.read_exported()? {
+            let line = text.borrow().line_at(0);
+            let mut from = serde_json::Deserializer::from_reader(Cursor(&text));
+            from.deserialize_any(Top(&mut document)).map_err(|error| document.explain(&error, line))?;
         }
-        Ok(records)
     }
+    document.items.finish()
+}
 
-    /// Returns the records of an object whose names are keys, or of an array with a key and its value.
-    pub(super) fn pairs(&mut self, json: &[u8], fields: Option<Fields>) -> Result<Vec<Record>, Failure> {
-        let pairs: Vec<(String, &str)> = match (fields, as_pair(json)) {
-            (Some(Fields(all)), _) => {
-                all.into_iter().map(|(name, value)| (Value::from(name).to_string(), value)).collect()
-            }
-            (None, Some([key, value])) => vec![(key.get().to_owned(), value.get())],
-            (None, None) => return Err(no_pairs(json)),
-        };
-        pairs.iter().filter_map(|(key, value)| self.pair(key, value, None).transpose()).collect()
-    }
+/// Whether a text begins like JSON with records. The key `{user1}.name` doesn't.
+pub(super) fn begins(text: &[u8]) -> bool {
+    let Some((first, rest)) = text.trim_ascii_start().split_first() else { return false };
+    matches!(
+        (first, rest.trim_ascii_start().first()),
+        (b'{', None | Some(b'"' | b'}')) | (b'[', None | Some(b'{' | b'[' | b'"' | b']'))
+    )
+}
 
-    fn check_output_without_value(&mut self, fields: &Fields) -> Result<(), Failure> {
-        if let (Some(key), Some("false")) = (fields.get("key"), fields.get("found")) {
-            self.notes.print(Topic::Absent, format!("absent keys are left out, such as {key}"));
-            return Ok(());
-        }
-        Err(malformed(match (fields.get("kind"), fields.get("error")) {
-            _ if fields.is_frame() => return Ok(()),
-            (Some(_), _) => "a watch reports the removal of a key, but an import can't remove keys",
-            (None, Some(_)) => "this is the error of a kvctl command, so its output is incomplete",
-            (None, None) => NO_PAIR,
-        }))
-    }
+/// Returns the hint for JSON below comments or titles. A line with a bracket or a quote may be a damaged record.
+pub(super) fn skip_hint(text: &mut Text) -> Result<Option<String>, Stop> {
+    let head = text.head(5 * HEAD_LINES)?;
+    let Some(first) = head.iter().position(|byte| b"{}[\"".contains(byte)) else { return Ok(None) };
+    let start = head[..first].iter().rposition(|byte| *byte == b'\n').map(|end| end + 1);
+    let start = start.filter(|start| begins(&head[*start..]));
+    Ok(start.map(|start| format!("--skip {} skips the lines above the JSON", text.line_at(start) - 1)))
+}
 
-    /// Builds a record from JSON texts.
-    fn pair(&mut self, key: &str, value: &str, ttl_ms: Option<&str>) -> Result<Option<Record>, Failure> {
-        let is_base64 = || {
-            Fields::of(value.as_bytes()).is_some_and(|it| matches!(&it.0[..], [(name, _)] if name == "b64"))
-        };
-        let value = if value == "null" {
-            let Some(action) = self.options.null else {
-                return Err(malformed(format!("the value of {key} is null"))
-                    .hint("--null empty stores empty values for such keys, --null skip leaves them out"));
+impl Document<'_> {
+    /// Skips what separates values, also those of joined files. Returns false at the end.
+    fn skip_space(&mut self) -> Result<bool, Stop> {
+        let text = &mut *self.text.borrow_mut();
+        loop {
+            text.take_marks()?;
+            let ready = text.peek(1)?;
+            match ready.len() - ready.trim_ascii_start().len() {
+                0 => return Ok(!ready.is_empty()),
+                spaces => text.take(spaces)?,
             };
-            if action == Null::Skip {
-                self.notes
-                    .print(Topic::Null, format!("keys with the value null are left out, such as {key}"));
-                return Ok(None);
+        }
+    }
+
+    /// A shortcut for a record as `export` writes it, if all of it is ready. Parsing a slice is several times faster than
+    /// parsing a stream, and [`Items`] would find the same record.
+    fn read_exported(&mut self) -> Result<bool, Stop> {
+        let text = &mut *self.text.borrow_mut();
+        if self.items.format() != Format::Jsonl || !text.ready().starts_with(b"{") {
+            return Ok(false);
+        }
+        let mut records = serde_json::Deserializer::from_slice(text.ready()).into_iter::<Record>();
+        let Some(Ok(record)) = records.next() else { return Ok(false) };
+        let length = records.byte_offset();
+        self.items.outbox.push(record, text.take(length)?.place).map(|()| true)
+    }
+
+    /// Passes on the text that `serde_json` has read since the last call. It stops at a closing bracket, and at most one
+    /// byte after a number.
+    fn take<E: de::Error>(
+        &mut self,
+        to: impl FnOnce(&mut Items, Piece) -> Result<(), Stop>,
+    ) -> Result<(), E> {
+        let text = &mut *self.text.borrow_mut();
+        let result = text.take(text.read_bytes()).and_then(|piece| to(&mut self.items, piece));
+        result.map_err(|stop| {
+            text.stop = Some(stop);
+            E::custom("stopped")
+        })
+    }
+
+    fn read_list<'de, A: SeqAccess<'de>>(&mut self, mut list: A, around: Around) -> Result<(), A::Error> {
+        while list.next_element::<IgnoredAny>()?.is_some() {
+            self.take(|items, Piece { bytes, place }| {
+                let bytes = bytes.trim_ascii_start();
+                items.read(bytes.strip_prefix(b",").unwrap_or(bytes), around, place)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Describes an error in the value that begins in `first_line`.
+    fn explain(&self, error: &serde_json::Error, first_line: u64) -> Stop {
+        let text = &mut *self.text.borrow_mut();
+        text.stop.take().unwrap_or_else(|| {
+            if error.is_eof() {
+                let why = "the JSON document ends too early; is the file cut off?";
+                return Stop::at(text.line_at(text.read_bytes()), malformed(why));
             }
-            "\"\"".to_owned()
-        } else if value.starts_with(['{', '[']) && !is_base64() {
-            let text = format!("line {}: objects and arrays are stored as their JSON text", self.line);
-            self.notes.print(Topic::JsonText, text);
-            Value::from(value).to_string()
-        } else {
-            value.to_owned()
-        };
-        // `kvctl -o json ttl` prints null for a permanent key.
-        let ttl_ms = ttl_ms.filter(|ttl_ms| *ttl_ms != "null").map(whole_ms).transpose()?;
-        let ttl = ttl_ms.map(|ttl_ms| format!(",\"ttl_ms\":{ttl_ms}")).unwrap_or_default();
-        LineFormat::Jsonl
-            .read(format!("{{\"key\":{key},\"value\":{value}{ttl}}}").as_bytes())
-            .map_err(malformed)
+            // The column is 0 if the wrong byte is the line feed of the previous line.
+            let line = first_line + error.line().saturating_sub(1 + usize::from(error.column() == 0)) as u64;
+            Stop::at(line, malformed(format!("invalid JSON: {}", reason(error))))
+        })
     }
 }
 
-/// Returns the two items of an array.
-pub(super) fn as_pair(json: &[u8]) -> Option<[&RawValue; 2]> {
-    serde_json::from_slice(json).ok()
-}
-
-fn no_pairs(json: &[u8]) -> Failure {
-    if std::str::from_utf8(json).is_err() {
-        return malformed(NOT_UTF8);
-    }
-    match serde_json::from_slice::<Fields>(json) {
-        Err(error) if json.starts_with(b"{") => malformed(reason(&error)),
-        _ => malformed("neither an object nor [KEY, VALUE]"),
-    }
-}
-
-/// Reads a time to live. Libraries for tables write a column with gaps as floats, such as `6000.0`.
-fn whole_ms(json: &str) -> Result<u64, Failure> {
-    match json.trim_matches('"').parse::<f64>() {
-        // The cast saturates, and both ends are invalid times to live.
-        Ok(ms) if ms.fract() == 0.0 => Ok(ms as u64),
-        _ => Err(malformed("ttl_ms must be a whole number of milliseconds, or null")),
-    }
-}
-
-fn check_unknown(names: &[&str]) -> Result<(), Failure> {
-    // Without this field, the keys would never expire. Its unit is unknown.
-    if let Some(name) = names.iter().find(|name| is_about_expiry(name.as_bytes())) {
-        return Err(malformed(format!("unknown field `{name}`"))
-            .hint("give the remaining time to live in milliseconds, in the field `ttl_ms`"));
-    }
-    let Some(first) = names.first() else { return Ok(()) };
-    let flags: Vec<String> =
-        names.iter().map(|name| format!("--ignore-field {}", shell_word(Path::new(name)))).collect();
-    Err(malformed(format!("unknown field `{first}`"))
-        .hint(format!("if you need only the keys and values, add {}", flags.join(" "))))
-}
-
-impl<'de> Deserialize<'de> for Fields<'de> {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Fields<'de>, D::Error> {
-        from.deserialize_map(Fields(Vec::new()))
-    }
-}
-
-impl<'de> Visitor<'de> for Fields<'de> {
-    type Value = Fields<'de>;
+impl<'de> Visitor<'de> for Top<'_, '_> {
+    type Value = ();
 
     fn expecting(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        to.write_str("an object")
+        to.write_str("an object or an array")
     }
 
-    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Fields<'de>, A::Error> {
-        while let Some((name, value)) = map.next_entry::<String, &RawValue>()? {
-            self.0.push((name, value.get()));
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<(), A::Error> {
+        self.0.take(|_, _| Ok(()))?;
+        self.0.read_list(list, Around::Array)?;
+        self.0.take(|_, _| Ok(()))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
+        let mut before = Vec::new();
+        let mut is_of_kvctl = false;
+        let mut may_have_list = self.0.items.format() != Format::Pairs;
+        while let Some(name) = map.next_key::<String>()? {
+            is_of_kvctl |= name == "v";
+            may_have_list &= !name.eq_ignore_ascii_case("key");
+            let around = match &name[..] {
+                "kvs" if may_have_list => Around::Etcd,
+                name if may_have_list && is_of_kvctl && KVCTL_LISTS.contains(&name) => Around::Kvctl,
+                _ => {
+                    map.next_value::<IgnoredAny>()?;
+                    continue;
+                }
+            };
+            map.next_value_seed(List { document: self.0, around, before: &mut before })?;
         }
-        Ok(self)
+        // The object is an item itself, without the items of its list.
+        self.0.take(|items, piece| items.read(&[&before, piece.bytes].concat(), Around::Nothing, piece.place))
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for List<'_, '_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<(), D::Error> {
+        from.deserialize_seq(self)
+    }
+}
+
+impl<'de> Visitor<'de> for List<'_, '_> {
+    type Value = ();
+
+    fn expecting(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        to.write_str("an array of records")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<(), A::Error> {
+        self.document.take(|_, piece| {
+            self.before.extend_from_slice(piece.bytes);
+            Ok(())
+        })?;
+        self.document.read_list(list, self.around)
     }
 }

@@ -1,46 +1,39 @@
 //! `import`: writes the records of a file, each exactly once. Many records are in flight at once, but records
 //! with the same key are written in file order.
 //!
-//! The input passes through `source` (bytes), `detect` (its format), `pieces` (lines, JSON values or rows),
-//! `parser` (records), `reader` (their positions), `block` (batches) and `writer` (the cluster and the progress file).
-//! `joined` finds the places where files were joined, and `recheck` the records that a failover or a restore has lost.
+//! A thread reads the `source` as `text`, chooses its `format`, and parses it with `json`, `table`, `tsv` or `redis`. Its
+//! `outbox` sends the records to the `reader`. The `writer` sends each `block` to the cluster, and saves the `progress`.
+//! `recheck` finds the records that a failover or a restore has lost.
 //!
-//! A user who follows a hint must not lose or change a record. So hints name flags instead of converters such as `jq`,
-//! which rounds numbers. The test `import_hints` of `kvctl` follows each of them.
+//! The parsers stop where they would drop or alter data, or where a text has two readings. A user who follows a hint must get
+//! the data of the file. So hints name flags instead of converters such as `jq`, which rounds numbers.
 
 mod block;
-mod consul;
-mod csv;
-mod detect;
-mod document;
-mod etcd;
-mod foreign;
+mod dumps;
 mod format;
-pub(crate) mod header;
-mod joined;
+mod header;
+mod items;
 mod json;
-mod maps;
-mod notes;
 mod options;
-mod parser;
-mod pieces;
+mod outbox;
 mod progress;
 mod reader;
 mod recheck;
 mod redis;
 mod source;
 mod speed;
+mod stop;
 mod table;
 #[cfg(test)]
 mod tests;
-mod windows_1252;
+mod text;
+mod tsv;
 mod writer;
-mod wrong_file;
 
 use std::path::PathBuf;
 
 use client::Client;
-use cmdline::failure::Failure;
+use cmdline::failure::{Exit, Failure};
 use cmdline::files;
 use cmdline::output::{self, human_bytes, message, plural};
 use connections::context::Context;
@@ -51,6 +44,7 @@ use options::{Changed, ReadOptions, WriteOptions};
 use progress::{Job, Progress, Timeline};
 use reader::{Reader, Records};
 use source::Input;
+pub(crate) use tsv::needs_blank_line;
 use writer::{Writer, interrupted};
 
 /// The text after the flags in the help of `import`.
@@ -65,8 +59,8 @@ pub const HELP: &str = r#"Examples:
   done | kvctl import --format redis -
 
 If two records have the same key, the later one wins. A CSV file needs two
-columns, or a header that names the columns `key` and `value`. The Redis example
-copies strings, without their TTLs.
+columns, or a header that names the columns `key`, `value` and optionally
+`ttl_ms`. The Redis example copies strings, without their TTLs.
 
 After an interruption or a malformed line, run the same command again. It
 continues where it stopped and applies each record once. The progress is in
@@ -129,13 +123,13 @@ pub async fn run(args: &ImportArgs, context: &Context) -> Result<(), Failure> {
 
 /// Reads all records, and prints their number and their size.
 async fn count(args: &ImportArgs, input: &Input, context: &Context) -> Result<(), Failure> {
-    let mut all = Records::begin(input.text(), args.reading.clone(), &args.file).await?;
+    let mut all = Records::begin(input.bytes(), args.reading.clone(), &args.file).await?;
     let mut records = 0;
     let mut bytes = 0;
     while let Some(entry) = all.next().await.map_err(|stop| stop.failure)? {
         records += 1;
         bytes += entry.bytes() as u64;
-        all.collections.take(&entry.record).await?;
+        all.take_part(&entry).await.map_err(|stop| stop.failure)?;
     }
     all.check_collections("nothing was written")?;
     if context.is_json() {
@@ -152,19 +146,32 @@ async fn prepare(
     input: &Input,
     context: &Context,
 ) -> Result<(Client, Progress, Records), Failure> {
-    let begin = || Records::begin(input.text(), args.reading.clone(), &args.file);
+    let begin = || Records::begin(input.bytes(), args.reading.clone(), &args.file);
     let mut records = begin().await?;
     let (client, timeline) = connect(context).await?;
-    let format = records.parser.format();
+    let format = records.format;
     let selection = args.reading.selection();
     let job = Job { timeline, mark: input.mark(), format, selection };
     let (mut progress, mut mismatch) = Progress::open(args.progress_path(input)?, job)?;
     if progress.restart_recheck() {
         mismatch.get_or_insert("the last run stopped while it looked for lost records");
     }
-    if !records.skip_to(progress.place).await {
+    let mut reached = records.skip_to(progress.place).await;
+    let done = plural(progress.place.records, "record");
+    if reached.is_some_and(|reached| progress.has_other_ttls(reached)) {
+        // The user may have corrected the times to live, or made a new export in which they have run down.
+        let Some(changed) = args.writing.changed else {
+            let why =
+                format!("an earlier run has imported {done} with other times to live than the input has now");
+            return Err(Failure::new(Exit::Precondition, "CHANGED", why)
+                .hint("--changed keep continues after them, --changed overwrite writes all records again"));
+        };
+        reached = reached.filter(|_| changed == Changed::Keep);
+    }
+    if let Some(reached) = reached {
+        progress.place = reached;
+    } else {
         if input.path().is_none() {
-            let done = plural(progress.place.records, "record");
             let why = format!("the input doesn't begin with the {done} of the progress file");
             return Err(Failure::usage(why).hint("remove the progress file to import all records"));
         }

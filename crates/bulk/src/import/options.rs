@@ -1,12 +1,33 @@
 //! The flags of `import` that decide which records a text contains, and how they are written.
 
-use super::format::Format;
+use serde::{Deserialize, Serialize};
+
 use crate::pipeline::IN_FLIGHT_KEYS;
+
+/// Format of a file to import.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Format {
+    /// {"key":…,"value":…} on lines or in an array, with {"b64":…} for bytes that aren't UTF-8; or the output of `kvctl -o json`
+    Jsonl,
+    /// JSON object whose names are the keys, or an array of [KEY, VALUE]
+    Pairs,
+    /// KEY TAB VALUE, with the escapes \t \n \r \\
+    Tsv,
+    /// Table with columns for key and value, as spreadsheets export it
+    Csv,
+    /// Output of `etcdctl get "" --prefix -w json`
+    Etcd,
+    /// Output of `consul kv export`, or a file for `consul kv import`
+    Consul,
+    /// "KEY","VALUE" as `redis-cli --csv` quotes them (see the example), or SET commands
+    Redis,
+}
 
 /// Options for reading the input.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(super) struct ReadOptions {
-    /// Format of the file [default: detected from its name and content]
+    /// Format of the file [default: from its extension, or else from its first lines]
     #[arg(long, value_enum)]
     pub(super) format: Option<Format>,
     /// Skip the first N lines, such as titles or a header
@@ -18,16 +39,19 @@ pub(super) struct ReadOptions {
     /// What to do with keys that have an etcd lease or a Consul session [default: stop]
     #[arg(long, value_enum, value_name = "ACTION")]
     pub(super) leased: Option<Leased>,
-    /// Import an etcd dump even if it lacks keys or has no values
+    /// Accept an etcd dump that lacks keys or values, an export without its last line break, and drop Redis pages without their key
     #[arg(long)]
     pub(super) allow_incomplete: bool,
+    /// Import the output of `kvctl -o json`, which has no TTLs, as permanent keys
+    #[arg(long)]
+    pub(super) allow_missing_ttls: bool,
     /// What to do with keys whose JSON value is null [default: stop]
     #[arg(long, value_enum, value_name = "ACTION")]
     pub(super) null: Option<Null>,
-    /// Import JSON records without this field; may be repeated
+    /// Import the records without this field or column; may be repeated
     #[arg(long, value_name = "NAME", allow_hyphen_values = true)]
     pub(super) ignore_field: Vec<String>,
-    /// Read text that isn't UTF-8 as Windows-1252
+    /// Read a file without a byte order mark as Windows-1252
     #[arg(long)]
     pub(super) windows_1252: bool,
 }
@@ -38,7 +62,7 @@ pub(super) struct WriteOptions {
     /// Maximum number of records in flight; fewer are sent if they would delay other clients
     #[arg(long, value_name = "N", default_value_t = IN_FLIGHT_KEYS, value_parser = clap::value_parser!(u16).range(1..=i64::from(IN_FLIGHT_KEYS)))]
     pub(super) in_flight: u16,
-    /// After a failover or a restore: what to do with keys that may have been imported before, and have other values now [default: stop]
+    /// When continuing: what to do with imported keys that have other values after a failover or a restore, or other TTLs in the file [default: stop]
     #[arg(long, value_enum, value_name = "ACTION")]
     pub(super) changed: Option<Changed>,
 }

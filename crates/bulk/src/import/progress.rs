@@ -16,11 +16,11 @@ use paxos::ids::{ClientId, Sequence};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::format::Format;
+use super::options::Format;
 
 /// Version of the file format. Version 1 didn't contain the cluster, version 2 had no checksum, and version 3
-/// gave each record a sequence. Version 4 had no timeline and no unsure records.
-const VERSION: u32 = 5;
+/// gave each record a sequence. Version 4 had no timeline and no unsure records, and version 5 no hashes of TTLs.
+const VERSION: u32 = 6;
 /// Maximum number of records that versions 2 and 3 may have written after their position.
 pub(super) const OLD_AHEAD_MAX: usize = 100_000;
 /// Maximum size of the file, in bytes.
@@ -36,8 +36,11 @@ pub(super) struct FilePosition {
     pub(super) lines: u64,
     /// Number of bytes before the position.
     pub(super) offset: u64,
-    /// Hash of the records before the position. It differs if the text contains other records.
+    /// Hash of the keys and values before the position. It differs if the text contains other records.
     pub(super) hash: u64,
+    /// Hash of their times to live, or 0 if they have none.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(super) ttls: u64,
 }
 
 /// Attributes of a file that show whether it was changed.
@@ -81,6 +84,8 @@ pub(super) struct Progress {
     job: Job,
     /// All records before this position are done.
     pub(super) place: FilePosition,
+    /// Whether `place` has the hash of the times to live. Files before version 6 lack it.
+    knows_ttls: bool,
     /// Number of records at the beginning that may have been written in another timeline.
     pub(super) unsure: u64,
     /// Numbers of later records that need no write: an earlier release has written them, or `recheck` has left them out.
@@ -98,6 +103,9 @@ pub(super) struct OpenBlock {
     pub(super) records: usize,
     pub(super) batch_keys: usize,
     pub(super) hash: u64,
+    /// The hash of the times to live up to its end, from version 6 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) ttls: Option<u64>,
     pub(super) repeats_keys: bool,
     /// The hashes of the batches that are done, by index.
     pub(super) done: BTreeMap<usize, u64>,
@@ -167,7 +175,17 @@ impl Progress {
     fn new(path: Option<PathBuf>, job: Job) -> Progress {
         let place = FilePosition::default();
         let also_done = BTreeSet::new();
-        Progress { path, is_written: false, job, place, unsure: 0, also_done, block: None, session: None }
+        Progress {
+            path,
+            is_written: false,
+            job,
+            place,
+            knows_ttls: true,
+            unsure: 0,
+            also_done,
+            block: None,
+            session: None,
+        }
     }
 
     /// Reads the file at `path`. If its position isn't valid for this job, starts over and returns the reason.
@@ -197,7 +215,7 @@ impl Progress {
             (Some(1), Some(_)) => {
                 return Ok((progress, Some("its progress file is from an earlier release")));
             }
-            (Some(2..=5), Some(_)) => {}
+            (Some(2..=6), Some(_)) => {}
             (Some(_), Some(_)) => return Err(unusable("the progress file is from a later release")),
             _ if text.get(6..).is_some_and(|rest| rest.starts_with(b",\"cluster\"")) => return Err(damaged()),
             // This may be a file that the user needs.
@@ -225,6 +243,7 @@ impl Progress {
         }
         progress.unsure = written.unsure;
         progress.place = written.done;
+        progress.knows_ttls = written.v >= 6;
         // Earlier releases name the records after the position only by their numbers. If the input or the flags have changed,
         // these numbers may belong to other records, so the records are written again. Version 2 has no flags,
         // but the hash of the records before the position shows whether the same lines are skipped.
@@ -242,6 +261,11 @@ impl Progress {
             }
         }
         Ok((progress, None))
+    }
+
+    /// Whether the finished records had other times to live than those before this position.
+    pub(super) fn has_other_ttls(&self, reached: FilePosition) -> bool {
+        self.knows_ttls && self.place.ttls != reached.ttls
     }
 
     /// Forgets the progress, so that all records are imported.
@@ -281,8 +305,7 @@ impl Progress {
         };
         let Timeline { origin, number: timeline, .. } = self.job.timeline;
         let written = Written {
-            // Release 0.3.0 can continue a file without the newer fields.
-            v: if timeline == 0 && self.unsure == 0 { 4 } else { VERSION },
+            v: VERSION,
             cluster: format!("{origin:032x}"),
             timeline,
             unsure: self.unsure,
@@ -355,7 +378,7 @@ mod tests {
         let path = Some(directory.path().join("a.kvctl-import"));
         let (mut progress, why) = Progress::open(path.clone(), job()).unwrap();
         assert_eq!((progress.place, progress.session, why), (FilePosition::default(), None, None));
-        progress.place = FilePosition { records: 3, lines: 4, offset: 50, hash: u64::MAX };
+        progress.place = FilePosition { records: 3, lines: 4, offset: 50, hash: u64::MAX, ttls: 0 };
         progress.also_done = [5].into();
         progress.session = Some((ClientId(u128::MAX - 1), Sequence(4)));
         progress.save().unwrap();
@@ -383,7 +406,7 @@ mod tests {
     #[test]
     fn a_switchover_keeps_the_position_and_the_session() {
         let directory = tempfile::tempdir().unwrap();
-        // In the second case, release 0.3.0 has written the file at the target of a mirror.
+        // In the second case, a file of version 4 was written at the target of a mirror.
         for (cluster, origin) in [(8, 7), (7, 6)] {
             let progress = open_in(saved(&directory), cluster, origin, 0);
             assert_eq!((progress.place.records, progress.unsure), (3, 0));
@@ -476,6 +499,21 @@ mod tests {
             (progress.place.records, progress.session, why),
             (3, Some((ClientId(10), Sequence(4))), None)
         );
+    }
+
+    #[test]
+    fn a_file_of_version_5_is_continued_whatever_ttls_its_records_have() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a.kvctl-import");
+        let old = r#"{"v":5,"cluster":"400000000000002764a4b367c2b6883b","unsure":3,
+            "input":{"bytes":145,"modified":[1799170936,730081927],"changed":[1799170936,730081927]},"format":"jsonl",
+            "done":{"records":3,"lines":3,"offset":138,"hash":11915504224942130283},"also_done":[],"session":null,
+            "selection":[0,false,false],"checksum":5090635963548109157}"#;
+        fs::write(&path, old).unwrap();
+        let cluster = 0x4000_0000_0000_0027_64a4_b367_c2b6_883b;
+        let progress = open_in(Some(path), cluster, cluster, 0);
+        assert_eq!((progress.place.records, progress.unsure), (3, 3));
+        assert!(!progress.has_other_ttls(FilePosition { ttls: 1, ..progress.place }));
     }
 
     #[test]

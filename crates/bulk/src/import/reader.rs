@@ -1,100 +1,120 @@
-//! Reads records from a text, a block ahead of those being sent, without loading the whole text.
+//! Receives the records from the parser's thread, a block ahead of those being sent, and keeps the Redis gateway's data whole.
 
 use std::cell::Cell;
-use std::collections::VecDeque;
+use std::io::Read;
 use std::path::Path;
 use std::rc::Rc;
 
 use client::ClientOptions;
-use cmdline::failure::Failure;
+use cmdline::failure::{Exit, Failure};
+use cmdline::files;
+use cmdline::output::{message, quoted};
 use futures_util::stream::{self, LocalBoxStream, StreamExt as _};
-use kvstore::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use tokio::sync::mpsc;
 
-use super::format::Format;
-use super::options::ReadOptions;
-use super::parser::Parser;
-use super::pieces::{Stop, too_large};
+use super::format;
+use super::options::{Format, ReadOptions};
+use super::outbox::{Entry, Outbox, Parsed};
 use super::progress::FilePosition;
-use super::source::Text;
+use super::stop::Stop;
 use crate::collections::Collections;
+use crate::owners::{Owners, Role};
 use crate::pipeline::Size;
-use crate::records::Record;
 
-/// Maximum size of the beginning of an etcd dump that is held back until the dump is known to be complete.
-const HELD_BYTES_MAX: u64 = 64 << 20;
+/// Maximum number of messages that wait for the writer. Each has the records of one read.
+const READ_AHEAD: usize = 1;
 
-/// A record with its position.
-#[derive(Debug)]
-pub(super) struct Entry {
-    pub(super) record: Record,
-    /// The line in which the record begins, from 1.
-    pub(super) line: u64,
-    /// The position after the record.
-    pub(super) end: FilePosition,
-}
-
-impl Entry {
-    pub(super) fn bytes(&self) -> usize {
-        self.record.key.len() + self.record.value.len()
-    }
-}
-
-/// The records of a text.
+/// The records of an input.
 pub(super) struct Records {
-    pub(super) parser: Parser,
-    /// The position after the last record that was parsed.
-    place: FilePosition,
-    held: VecDeque<Entry>,
-    pub(super) collections: Collections,
+    pub(super) format: Format,
+    parsed: mpsc::Receiver<Parsed>,
+    entries: std::vec::IntoIter<Entry>,
+    has_ended: bool,
+    allows_orphans: bool,
+    owners: Owners,
+    collections: Collections,
 }
 
 impl Records {
-    /// Examines the beginning of a text. Fails if it isn't text or contains no records.
-    pub(super) async fn begin(text: Text, options: ReadOptions, path: &Path) -> Result<Records, Failure> {
-        let parser = Parser::begin(text, options, path).await?;
+    /// Starts the parser. Fails if the input has no known format.
+    pub(super) async fn begin(
+        from: impl Read + Send + 'static,
+        options: ReadOptions,
+        path: &Path,
+    ) -> Result<Records, Failure> {
+        let (send, mut parsed) = mpsc::channel(READ_AHEAD);
+        let allows_orphans = options.allow_incomplete;
+        let name = path.to_owned();
+        std::thread::spawn(move || {
+            let outbox = Outbox::new(send);
+            outbox.finish(format::parse(from, &name, &options, &outbox));
+        });
+        let format = match parsed.recv().await {
+            Some(Parsed::Format(format)) => format,
+            Some(Parsed::End(Err(stop))) => {
+                let place = if path.as_os_str() == "-" { "stdin".to_owned() } else { files::shown(path) };
+                return Err(stop.failure.at(place));
+            }
+            _ => unreachable!("the parser begins with the format or a failure"),
+        };
         Ok(Records {
-            parser,
-            place: FilePosition::default(),
-            held: VecDeque::new(),
+            format,
+            parsed,
+            entries: Vec::new().into_iter(),
+            has_ended: false,
+            allows_orphans,
+            owners: Owners::default(),
             collections: Collections::default(),
         })
     }
 
-    /// Skips to `place`. Returns whether the records before it are the same as when the position was saved.
-    pub(super) async fn skip_to(&mut self, place: FilePosition) -> bool {
+    /// Skips to `place`. Returns the position there, if the keys and values before it are the same as when it was saved.
+    pub(super) async fn skip_to(&mut self, place: FilePosition) -> Option<FilePosition> {
         let mut reached = FilePosition::default();
         while reached.records < place.records {
-            match self.next().await {
-                // A head before the position may have its pages after it.
-                Ok(Some(entry)) if self.collections.take(&entry.record).await.is_ok() => reached = entry.end,
-                Ok(_) | Err(_) => return false,
-            }
+            let entry = self.next().await.ok()??;
+            // A head before the position may have its pages after it. An earlier run has decided about the orphans.
+            self.owners.add(&entry.record);
+            self.collections.take(&entry.record).await.ok()?;
+            reached = entry.end;
         }
-        reached.hash == place.hash
+        (reached.hash == place.hash).then_some(reached)
     }
 
     /// Returns the next record, or `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<Entry>, Stop> {
-        if let Some(entry) = self.held.pop_front() {
-            return Ok(Some(entry));
-        }
-        let entry = self.parse().await?;
-        if self.place.records == 1 && entry.is_some() && self.parser.format() == Format::Etcd {
-            while self.place.offset < HELD_BYTES_MAX
-                && let Some(later) = self.parse().await?
-            {
-                self.held.push_back(later);
+        while self.entries.len() == 0 && !self.has_ended {
+            match self.parsed.recv().await.expect("the parser reports its end") {
+                Parsed::Entries(entries) => self.entries = entries.into_iter(),
+                Parsed::Note(text) => message(text),
+                Parsed::End(result) => {
+                    self.has_ended = true;
+                    result?;
+                }
+                Parsed::Format(_) => unreachable!("the format comes first"),
             }
-            self.parser.check_so_far()?;
         }
-        // The first row of a table must not be written as pairs.
-        while self.parser.maps.are_in_doubt()
-            && let Some(later) = self.parse().await?
-        {
-            self.held.push_back(later);
+        Ok(self.entries.next())
+    }
+
+    /// Takes a record of the Redis gateway that must not be written by itself, and returns whether it did.
+    pub(super) async fn take_part(&mut self, entry: &Entry) -> Result<bool, Stop> {
+        match self.owners.add(&entry.record) {
+            Role::Orphan { owner } if !self.collections.is_partial(owner) => {
+                if self.allows_orphans {
+                    return Ok(true);
+                }
+                let why =
+                    format!("a page or the date of the Redis key {} comes without that key", quoted(owner));
+                let hint = "keep all lines of an export in their order; if the key was deleted, add --allow-incomplete";
+                Err(Stop::at(entry.line, Failure::new(Exit::Failed, "INCOMPLETE", why).hint(hint)))
+            }
+            // The gateway ignores a date whose key has got another time to live.
+            Role::Date { ttl_ms, .. } if ttl_ms.is_none() || ttl_ms != entry.record.ttl_ms => Ok(true),
+            Role::Owner | Role::Page | Role::Date { .. } | Role::Orphan { .. } => {
+                Ok(self.collections.take(&entry.record).await?)
+            }
         }
-        Ok(entry)
     }
 
     /// Fails if the text has ended without all pages of a Redis collection.
@@ -115,28 +135,11 @@ impl Records {
 
     async fn pass_collections(&mut self) -> Result<Option<Entry>, Stop> {
         while let Some(entry) = self.next().await? {
-            if !self.collections.take(&entry.record).await? {
+            if !self.take_part(&entry).await? {
                 return Ok(Some(entry));
             }
         }
         Ok(None)
-    }
-
-    async fn parse(&mut self) -> Result<Option<Entry>, Stop> {
-        let Some(record) = self.parser.next().await? else { return Ok(None) };
-        let line = self.parser.pieces.line();
-        for (bytes, most, what) in
-            [(&record.key, KEY_BYTES_MAX, "key"), (&record.value, VALUE_BYTES_MAX, "value")]
-        {
-            if bytes.len() > most {
-                let why = format!("the {what} has {} bytes, at most {most} are allowed", bytes.len());
-                return Err(Stop::at(line, too_large(why)));
-            }
-            self.place.hash = xxh3_64_with_seed(bytes, self.place.hash.wrapping_add(bytes.len() as u64));
-        }
-        self.place.records += 1;
-        (self.place.lines, self.place.offset) = self.parser.pieces.position();
-        Ok(Some(Entry { record, line, end: self.place }))
     }
 }
 

@@ -9,10 +9,11 @@ use client::{Client, Consistency};
 use cmdline::failure::{Exit, Failure};
 use cmdline::output::plural;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use redis_layout::date;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::options::Changed;
-use super::reader::Entry;
+use super::outbox::Entry;
 use crate::throttled::patiently;
 
 /// Maximum number of reads in flight.
@@ -78,6 +79,13 @@ impl Recheck {
     fn decide(&mut self, unsure: &[Entry], found: &[Found]) -> BTreeSet<u64> {
         let mut left_out = BTreeSet::new();
         for (entry, found) in unsure.iter().zip(found) {
+            // Writing a date sets the time to live of its key, so it goes with that key.
+            if let Some(owner) = date::owner(&entry.record.key) {
+                if self.differing.contains_key(&xxh3_128(owner)) {
+                    left_out.insert(entry.end.records - 1);
+                }
+                continue;
+            }
             let key = xxh3_128(&entry.record.key);
             if self.imported.contains(&key) {
                 continue;

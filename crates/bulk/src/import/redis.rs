@@ -2,21 +2,22 @@
 
 use cmdline::output::quoted;
 
+use super::outbox::Outbox;
+use super::stop::{Stop, malformed};
+use super::text::{Piece, Text};
 use crate::records::Record;
 
-/// Returns the hint that names the command for a dump. No single command of Redis prints keys with values.
-pub(super) fn hint() -> String {
-    "`kvctl import --help` shows how to print each key of Redis with its value".to_owned()
-}
-
-/// Returns the hint for a line that isn't a record. `file` is quoted for a shell.
-pub(super) fn hint_for(line: &[u8], file: &str) -> String {
-    if line.starts_with(b"ERROR,") || line.trim_ascii_end().ends_with(b"\",NULL") {
-        return format!(
-            "to import only the existing strings: grep -aEv '^ERROR,|\",NULL[[:space:]]*$' {file} | kvctl import --format redis -"
-        );
+pub(super) fn parse(mut text: Text, outbox: &Outbox) -> Result<(), Stop> {
+    loop {
+        text.take_marks()?;
+        let Some(Piece { bytes, place }) = text.take_line()? else { return Ok(()) };
+        if !bytes.trim_ascii().is_empty() {
+            let hint = "`kvctl import --help` shows how to print each string of Redis with its key";
+            outbox
+                .push(read(bytes).map_err(|why| Stop::at(place.line, malformed(why).hint(hint)))?, place)?;
+            outbox.note("ttls", || "this format has no times to live, so the keys won't expire".to_owned());
+        }
     }
-    hint()
 }
 
 /// Whether a line is the command that sets a key.
@@ -25,7 +26,7 @@ pub(super) fn is_set(line: &[u8]) -> bool {
 }
 
 /// Parses a line of `redis-cli --csv`, or a command `SET key value`. Strings are quoted as in C.
-pub(super) fn read(line: &[u8]) -> Result<Record, String> {
+fn read(line: &[u8]) -> Result<Record, String> {
     let mut rest = line.trim_ascii();
     if let Some(mut error) = rest.strip_prefix(b"ERROR,") {
         return Err(format!("an error of Redis: {}", quoted(&field(&mut error, b',')?)));

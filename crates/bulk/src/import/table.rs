@@ -1,238 +1,344 @@
-//! Turns the rows of a table (CSV) into records: finds its delimiter, its header and its columns.
+//! Reads a table with the `csv` crate: CSV, and TSV as spreadsheets save it.
+//!
+//! That crate never reports a misplaced quote, and an unclosed one swallows the rows below it. So each row with a quote is
+//! compared with its text.
 
-use std::cmp::Reverse;
+use std::cell::RefCell;
+use std::path::Path;
 
-use cmdline::output::quoted;
+use cmdline::failure::Failure;
+use cmdline::files::shell_word;
+use csv::ByteRecord;
 
-use super::csv::{Field, Rows};
-use super::header::{is_about_expiry, is_named};
-use crate::records::{NOT_UTF8, Record};
+use super::header::{self, HEAD_LINES, Header, Meaning, is_blank, is_named, names_columns};
+use super::options::{Format, ReadOptions};
+use super::outbox::Outbox;
+use super::stop::{Stop, cut_off, malformed, not_utf8};
+use super::text::{Cursor, MARK, Piece, Place, Text};
+use super::tsv::{self, ExportShape};
+use crate::records::{Record, unescape};
 use crate::spreadsheet;
 
-/// Number of rows examined to find the delimiter.
-const SAMPLE_ROWS: usize = 20;
-
-/// A table that is read row by row.
-pub(super) struct Table {
-    dialect: Dialect,
-    /// Number of rows so far.
-    rows: usize,
-    may_have_header: bool,
-    /// Whether the next row may have the empty key.
-    allows_empty_key: bool,
+struct Table<'a> {
+    options: &'a ReadOptions,
+    outbox: &'a Outbox,
+    delimiter: u8,
+    /// Whether the first lines have the delimiter.
+    has_delimiters: bool,
+    /// Whether the file is named TSV, a format in which quotes may be data, and backslashes escapes.
+    is_tsv: bool,
+    expects_header: bool,
+    begins_like_export: bool,
+    shape: ExportShape,
     columns: Option<Columns>,
 }
 
-/// The meaning of a row.
-pub(super) enum Row {
-    Record(Record),
-    Blank,
-    /// The header of a joined file.
-    RepeatedHeader,
-    /// The row has no record, for this reason.
-    Skipped(String),
-}
-
-/// The positions of key and value in a row.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The positions of the fields in a row.
+#[derive(Clone, Copy, PartialEq, Eq)]
 struct Columns {
     key: usize,
     value: usize,
+    ttl_ms: Option<usize>,
     /// Number of fields in each row.
     count: usize,
     /// Number of fields that may have data. Spreadsheets pad rows with empty fields.
     used: usize,
-    has_header: bool,
     /// Whether a space follows each delimiter, as in `key, value`.
     has_spaces: bool,
+    /// Whether the header has quotes, which shows that its program writes more of them than it needs.
+    has_quotes: bool,
 }
 
-impl Table {
-    /// Creates a table that begins with `head`. `is_marked` says whether a byte order mark preceded that.
-    pub(super) fn new(head: &[u8], is_marked: bool, may_have_header: bool) -> Table {
-        // This is how `export` begins. The empty key sorts first; anywhere else, a key was forgotten.
-        let allows_empty_key = is_marked && head.starts_with(b"key,value\r\n,");
-        let dialect = Dialect::of(head, may_have_header);
-        Table { dialect, rows: 0, may_have_header, allows_empty_key, columns: None }
-    }
-
-    pub(super) fn delimiter(&self) -> u8 {
-        self.dialect.delimiter
-    }
-
-    /// Whether a header names the columns.
-    pub(super) fn has_header(&self) -> bool {
-        self.columns.is_some_and(|columns| columns.has_header)
-    }
-
-    /// Whether the rows below the header have the same meaning without it.
-    pub(super) fn has_plain_header(&self) -> bool {
-        let plain = Columns { key: 0, value: 1, count: 2, used: 2, has_header: true, has_spaces: false };
-        self.columns == Some(plain) && !self.dialect.is_named
-    }
-
-    /// Whether a row would assign other columns to key and value if it were a header.
-    pub(super) fn would_move_columns(&self, fields: &[Field]) -> bool {
-        let Some(old) = self.columns.filter(|_| is_header(fields)) else { return false };
-        Columns::named(fields).is_ok_and(|new| (new.key, new.value) != (old.key, old.value))
-    }
-
-    /// Interprets the next row. `may_begin_file` says whether the header of a joined file may stand there.
-    pub(super) fn read(&mut self, fields: &[Field], may_begin_file: bool) -> Result<Row, String> {
-        if self.dialect.is_ambiguous {
-            return Err("the delimiter is ambiguous; name it in a new first line, such as sep=;".to_owned());
+pub(super) fn parse(
+    mut text: Text,
+    format: Format,
+    header: Option<Header>,
+    options: &ReadOptions,
+    outbox: &Outbox,
+) -> Result<(), Stop> {
+    let headers = [&b"key,value\r\n"[..], b"key,value,ttl_ms\r\n"];
+    let begins_like_export = text.mark == Some(encoding_rs::UTF_8)
+        && headers.iter().any(|header| text.ready().starts_with(header));
+    let delimiter = match &header {
+        Some(header) => skip_titles(&mut text, header, outbox).map(|()| header.delimiter)?,
+        None if format == Format::Tsv => b'\t',
+        None => find_delimiter(&mut text)?,
+    };
+    let mut table = Table {
+        options,
+        outbox,
+        delimiter,
+        has_delimiters: text.head(HEAD_LINES)?.contains(&delimiter),
+        is_tsv: format == Format::Tsv && delimiter == b'\t',
+        expects_header: header.is_some(),
+        begins_like_export,
+        shape: ExportShape::new(begins_like_export),
+        columns: None,
+    };
+    text.take_marks()?;
+    let text = RefCell::new(text);
+    let mut rows = header::rows(delimiter).from_reader(Cursor(&text));
+    let mut row = ByteRecord::new();
+    let mut taken = 0;
+    let stop = |_| text.borrow_mut().stop.take().expect("only reading can fail");
+    while rows.read_byte_record(&mut row).map_err(stop)? {
+        let text = &mut *text.borrow_mut();
+        let length = (rows.position().byte() - taken) as usize;
+        taken = rows.position().byte();
+        // The crate also ends a row at a carriage return in the middle of a line.
+        let is_split = text.line_end == b'\n'
+            && text.ready()[..length].ends_with(b"\r")
+            && text.peek(length + 1)?.get(length).is_some_and(|next| !b"\r\n".contains(next));
+        let Piece { bytes, place } = text.take(length)?;
+        let read = if is_split {
+            Err(malformed("a carriage return outside quotes"))
+        } else {
+            table.read(&row, bytes, place)
+        };
+        if let Some(record) = read.map_err(|failure| Stop::at(place.line, failure))? {
+            outbox.push(record, place)?;
         }
-        self.rows += 1;
-        let names_delimiter =
-            self.dialect.is_named && (self.rows == 1 || fields[0].bytes == b"sep=" && used(fields) == 1);
-        let is_blank = fields.iter().all(Field::is_blank);
-        if names_delimiter || is_blank && !self.allows_empty_key {
-            return Ok(Row::Blank);
+    }
+    Ok(())
+}
+
+fn skip_titles(text: &mut Text, header: &Header, outbox: &Outbox) -> Result<(), Stop> {
+    let line = text.line_at(header.start);
+    if header.follows_record {
+        let hint = format!("--skip {} skips the lines above it, --no-header imports all lines", line - 1);
+        return Err(Stop::at(line, malformed("a header below lines that may be records").hint(hint)));
+    }
+    if text.take(header.start)?.bytes.iter().any(u8::is_ascii_alphanumeric) {
+        outbox.note("title", || format!("line {line}: skipped the title above this header"));
+    }
+    Ok(())
+}
+
+/// Returns the delimiter of a table without a header: the one that gives most rows two columns.
+fn find_delimiter(text: &mut Text) -> Result<u8, Stop> {
+    let head = text.head(HEAD_LINES)?;
+    // Excel understands this line, and some programs write it.
+    if let [b's', b'e', b'p', b'=', delimiter, b'\r' | b'\n', ..] = *head {
+        text.take_line()?;
+        return Ok(delimiter);
+    }
+    let mut scores = [b'\t', b',', b';'].map(|delimiter| {
+        let rows = header::rows(delimiter).from_reader(head).into_byte_records().take(HEAD_LINES).flatten();
+        let pairs = rows.filter(|row| row.len() >= 2 && used(row) <= 2).count();
+        // Tabs are rare in text, and lines with more columns get a clearer message from their own delimiter.
+        (pairs, pairs > 0 && delimiter == b'\t', pairs == 0 && head.contains(&delimiter), delimiter)
+    });
+    scores.sort_unstable();
+    let [_, (next_pairs, ..), (pairs, is_tab, _, delimiter)] = scores;
+    if pairs > 0 && pairs == next_pairs && !is_tab {
+        let failure =
+            malformed("the delimiter is ambiguous").hint("name it in a new first line, such as sep=;");
+        return Err(Stop::at(text.line_at(0), failure));
+    }
+    Ok(delimiter)
+}
+
+impl Table<'_> {
+    /// Interprets a row that was parsed from `text`.
+    fn read(&mut self, row: &ByteRecord, text: &[u8], place: Place) -> Result<Option<Record>, Failure> {
+        // The text begins with the line ends above the row.
+        let text = &text[text.iter().position(|byte| !b"\r\n".contains(byte)).unwrap_or(0)..];
+        let has_mark = row[0].starts_with(MARK) && text.starts_with(MARK);
+        self.shape.holds &= !has_mark;
+        if memchr::memchr(b'"', text).is_some() {
+            check_quotes(row, text)?;
         }
-        if self.rows <= self.dialect.above_header {
-            return Ok(Row::Skipped("skipped a title above the header".to_owned()));
+        str::from_utf8(text).map_err(|_| not_utf8())?;
+        let first = if has_mark { &row[0][MARK.len()..] } else { &row[0] };
+        if is_blank(first) && used(row) <= 1 {
+            return Ok(None);
+        }
+        if self.begins_like_export
+            && !matches!(text.last(), Some(b'\r' | b'\n'))
+            && !self.options.allow_incomplete
+        {
+            return Err(cut_off());
         }
         let columns = match self.columns {
             Some(columns) => columns,
-            None if self.may_have_header && is_header(fields) => return self.read_header(fields),
-            None => *self.columns.insert(Columns::unnamed(fields)?),
+            None if self.expects_header => {
+                self.columns = Some(self.named_columns(row, text)?);
+                return Ok(None);
+            }
+            None => *self.columns.insert(unnamed_columns(row, self.has_delimiters.then_some(place.line))?),
         };
-        if may_begin_file && self.may_have_header && is_header(fields) {
-            self.read_header(fields)?;
-            return Ok(Row::RepeatedHeader);
+        let is_header = !self.options.no_header && names_columns((0..row.len()).map(|index| &row[index]));
+        if is_header {
+            self.shape.add(row.get(columns.key).unwrap_or_default());
         }
-        let record = columns.record(fields)?;
-        if !std::mem::take(&mut self.allows_empty_key) && fields[columns.key].bytes.is_empty() {
-            return Err("a value without a key".to_owned());
+        if is_header && !self.shape.holds {
+            if !self.expects_header || self.named_columns(row, text)? != columns {
+                return Err(tsv::late_header());
+            }
+            self.outbox.note("header", || format!("line {}: skipped a repeated header", place.line));
+            return Ok(None);
         }
-        Ok(Row::Record(record))
+        self.check_width(row, columns)?;
+        self.check_dialect(row, text, columns)?;
+        // A space inside quotes is data.
+        let is_padded =
+            columns.has_spaces && !text.windows(3).any(|three| three == [self.delimiter, b'"', b' ']);
+        let cell = |index: usize| match index {
+            0 => first,
+            _ => row[index].strip_prefix(b" ").filter(|_| is_padded).unwrap_or(&row[index]),
+        };
+        let is_first = self.outbox.records() == 0;
+        // Some exports begin with the empty key as an empty field. Anywhere else, a key was forgotten.
+        if cell(columns.key).is_empty() && !(is_first && self.begins_like_export) {
+            return Err(malformed("a value without a key"));
+        }
+        let is_of_windows = text.ends_with(b"\r");
+        let ttl_ms = columns.ttl_ms.map(|index| String::from_utf8_lossy(cell(index).trim_ascii()));
+        let ttl_ms = ttl_ms.filter(|text| !text.is_empty()).map(|text| header::parse_ttl(&text));
+        let record = Record {
+            key: self.field(cell(columns.key), is_of_windows)?,
+            value: self.field(cell(columns.value), is_of_windows)?,
+            ttl_ms: ttl_ms.transpose().map_err(malformed)?,
+        };
+        if !is_header {
+            self.shape.add(&record.key);
+        }
+        if is_first && !self.expects_header {
+            let lines = place.line + row.as_slice().iter().filter(|byte| **byte == b'\n').count() as u64;
+            tsv::check_first_record(&record, lines, &self.shape, self.options, self.outbox)?;
+        }
+        Ok(Some(record))
     }
 
-    fn read_header(&mut self, fields: &[Field]) -> Result<Row, String> {
-        let columns = *self.columns.insert(Columns::named(fields)?);
-        let is_ignored = |index: &usize| ![columns.key, columns.value].contains(index);
-        let ignored = (0..columns.used).filter(is_ignored).map(|index| &fields[index].bytes[..]);
-        let mut names = ignored.clone().map(quoted).collect::<Vec<_>>().join(", ");
-        if ignored.into_iter().any(is_about_expiry) {
-            names += "; the keys won't expire, because only JSON has times to live";
-        }
-        Ok(if names.is_empty() { Row::Blank } else { Row::Skipped(format!("ignoring the columns {names}")) })
-    }
-}
-
-fn is_header(fields: &[Field]) -> bool {
-    ["key", "value"].iter().all(|name| fields.iter().any(|field| is_named(&field.bytes, name)))
-}
-
-fn used(fields: &[Field]) -> usize {
-    fields.iter().rposition(|field| !field.is_blank()).map_or(0, |last| last + 1)
-}
-
-impl Columns {
-    fn named(header: &[Field]) -> Result<Columns, String> {
+    fn named_columns(&self, header: &ByteRecord, text: &[u8]) -> Result<Columns, Failure> {
         let find = |name: &str| {
-            let mut found = (0..header.len()).filter(|index| is_named(&header[*index].bytes, name));
-            found.next().filter(|_| found.next().is_none()).ok_or(format!("two columns are named `{name}`"))
+            let mut found = (0..header.len()).filter(|index| is_named(&header[*index], name));
+            let first = found.next();
+            found.next().map_or(Ok(first), |_| Err(malformed(format!("two columns are named `{name}`"))))
         };
-        let key = find("key")?;
-        let value = find("value")?;
-        let has_spaces = header.iter().skip(1).all(|field| field.bytes.starts_with(b" "));
-        Ok(Columns { key, value, count: header.len(), used: used(header), has_header: true, has_spaces })
+        let (Some(key), Some(value)) = (find("key")?, find("value")?) else {
+            return Err(malformed("the names `key` and `value` are inside one field in quotes"));
+        };
+        let ttl_ms = find("ttl_ms")?;
+        let is_other = |index: &usize| ![Some(key), Some(value), ttl_ms].contains(&Some(*index));
+        let others = (0..used(header))
+            .filter(is_other)
+            .map(|index| String::from_utf8_lossy(header[index].trim_ascii()));
+        let others: Vec<_> =
+            others.filter(|name| !self.options.ignore_field.iter().any(|it| it == name)).collect();
+        if let Some((name, meaning)) = others.iter().find_map(|name| Some((name, Meaning::of(name)?))) {
+            let word = shell_word(Path::new(name.as_ref()));
+            let why = format!(
+                "the column `{name}` may change what the records mean; only --ignore-field {word} drops it"
+            );
+            return Err(malformed(why).hint(meaning.hint()));
+        }
+        if !others.is_empty() {
+            self.outbox.note("columns", || format!("ignoring the columns {others:?}"));
+        }
+        let has_spaces = header.iter().skip(1).all(|field| field.starts_with(b" "));
+        let has_quotes = text.contains(&b'"');
+        Ok(Columns { key, value, ttl_ms, count: header.len(), used: used(header), has_spaces, has_quotes })
     }
 
-    fn unnamed(first: &[Field]) -> Result<Columns, String> {
-        match (first.len(), used(first)) {
-            (..2, _) => Err("one column, where a key and a value are expected".to_owned()),
-            (count, ..=2) => {
-                Ok(Columns { key: 0, value: 1, count, used: 2, has_header: false, has_spaces: false })
+    fn check_width(&self, row: &ByteRecord, columns: Columns) -> Result<(), Failure> {
+        let model = if self.expects_header { "the header" } else { "the first row" };
+        // Editors add and remove tabs at the ends of lines.
+        let widths =
+            if self.delimiter == b'\t' { columns.used..=usize::MAX } else { columns.count..=columns.count };
+        let (found, expected) = match row.len() {
+            count if count < *widths.start() => {
+                return Err(malformed(format!("only {count} of the {} columns of {model}", columns.count)));
             }
-            (_, used) => Err(format!("{used} columns, but no header that names `key` and `value`")),
-        }
-    }
-
-    fn record(self, fields: &[Field]) -> Result<Record, String> {
-        let model = if self.has_header { "the header" } else { "the first row" };
-        let too_many = |found, expected| {
-            format!("{found} columns, but {model} has {expected}; a field with a delimiter needs quotes")
+            count if count > *widths.end() => (count, columns.count),
+            _ if used(row) > columns.used => (used(row), columns.used),
+            _ => return Ok(()),
         };
-        if fields.len() > self.count {
-            return Err(too_many(fields.len(), self.count));
+        Err(malformed(format!(
+            "{found} columns, but {model} has {expected}; a field with a delimiter needs quotes"
+        )))
+    }
+
+    /// Refuses a row that means something else in a similar format.
+    fn check_dialect(&self, row: &ByteRecord, text: &[u8], columns: Columns) -> Result<(), Failure> {
+        let may_be_redis = self.options.format.is_none() && !self.expects_header && self.delimiter == b',';
+        let is_reply =
+            text.starts_with(b"\"") && (text.contains(&b'\\') || text.trim_ascii_end().ends_with(b"\",NULL"));
+        if may_be_redis && (is_reply || text.starts_with(b"ERROR,\"")) {
+            return Err(malformed(
+                "a backslash, NULL or ERROR, which has a special meaning in the output of redis-cli",
+            )
+            .hint("--format redis reads that output, --format csv reads plain CSV"));
         }
-        if fields.len() < self.count {
-            return Err(format!("only {} of the {} columns of {model}", fields.len(), self.count));
+        // Quotes that no program needs, in a file in which nothing else has any, may belong to a JSON string.
+        let is_plain =
+            self.is_tsv && !columns.has_quotes && !text.starts_with(b"\"") && !text.ends_with(b"\r");
+        let needs_quotes = |field: &[u8]| field.iter().any(|byte| b"\t\r\n\",".contains(byte));
+        if is_plain && text.contains(&b'"') && !row.iter().any(needs_quotes) {
+            return Err(malformed("a field in quotes, which may belong to it")
+                .hint("--format csv removes them; --format tsv keeps them if --skip N skips the header"));
         }
-        if used(fields) > self.used {
-            return Err(too_many(used(fields), self.used));
+        Ok(())
+    }
+
+    fn field(&self, cell: &[u8], is_of_windows: bool) -> Result<Vec<u8>, Failure> {
+        if !self.is_tsv {
+            return Ok(spreadsheet::unquote(cell));
         }
-        let text = |index: usize| {
-            let Field { bytes, is_quoted } = &fields[index];
-            let is_padded = self.has_spaces && index > 0 && !is_quoted;
-            let bytes = bytes.strip_prefix(b" ").filter(|_| is_padded).unwrap_or(bytes);
-            std::str::from_utf8(bytes).map(|_| spreadsheet::unquote(bytes)).map_err(|_| NOT_UTF8)
-        };
-        Ok(Record::new(text(self.key)?, text(self.value)?))
+        match unescape(cell) {
+            Some(bytes) if bytes.len() == cell.len() => Ok(bytes),
+            Some(bytes) if self.options.format.is_some() && !is_of_windows => Ok(bytes),
+            Some(_) => Err(tsv::backslashes(is_of_windows)),
+            None => Ok(cell.to_vec()),
+        }
     }
 }
 
-/// The dialect of a table.
-struct Dialect {
-    delimiter: u8,
-    /// Number of rows above the header.
-    above_header: usize,
-    /// Whether the first line names the delimiter.
-    is_named: bool,
-    /// Whether another delimiter fits equally well.
-    is_ambiguous: bool,
-}
-
-/// The fit of a delimiter, from best to worst.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Fit {
-    Header,
-    TwoColumns,
-    EqualRows,
-    /// The rows differ. This many of them contain the delimiter.
-    Uneven(Reverse<usize>),
-}
-
-impl Dialect {
-    /// Determines the dialect of a table that begins with `head`.
-    fn of(head: &[u8], may_have_header: bool) -> Dialect {
-        let with = |delimiter| Dialect::with(delimiter, head, may_have_header);
-        // Excel understands this line, and some programs write it.
-        if let [b's', b'e', b'p', b'=', delimiter, b'\r' | b'\n', ..] = head {
-            return Dialect { is_named: true, ..with(*delimiter).1 };
+/// `title_line` is the line of the row, if a table follows whose title it may be.
+fn unnamed_columns(first: &ByteRecord, title_line: Option<u64>) -> Result<Columns, Failure> {
+    match (first.len(), used(first)) {
+        (..2, _) => {
+            let hint = title_line.map(|line| format!("if this line is a title, --skip {line} skips it"));
+            Err(hint
+                .into_iter()
+                .fold(malformed("one column, where a key and a value are expected"), Failure::hint))
         }
-        let mut all = [b',', b';', b'\t'].map(with);
-        all.sort_by_key(|(fit, _)| *fit);
-        let [(fit, best), (next_fit, _), _] = all;
-        Dialect { is_ambiguous: fit == next_fit && !matches!(fit, Fit::Uneven(_)), ..best }
+        (count, ..=2) => Ok(Columns {
+            key: 0,
+            value: 1,
+            ttl_ms: None,
+            count,
+            used: 2,
+            has_spaces: false,
+            has_quotes: false,
+        }),
+        (_, used) => Err(malformed(format!("{used} columns, but no header that names `key` and `value`"))),
     }
+}
 
-    fn with(delimiter: u8, mut head: &[u8], may_have_header: bool) -> (Fit, Dialect) {
-        let mut parser = Rows::new(delimiter);
-        let mut rows = Vec::new();
-        while rows.len() < SAMPLE_ROWS {
-            match parser.push(&mut head) {
-                Ok(Some(row)) => rows.push(row),
-                // The head may end in the middle of a row, so that row counts only if it is the only one.
-                Ok(None) if rows.iter().all(|row| used(row) == 0) => {
-                    rows.extend(parser.finish().ok().flatten());
-                    break;
-                }
-                Ok(None) | Err(_) => break,
+/// Number of fields up to the last one that isn't blank.
+fn used(row: &ByteRecord) -> usize {
+    (0..row.len()).rfind(|index| !is_blank(&row[*index])).map_or(0, |last| last + 1)
+}
+
+/// Fails unless each field that begins with a quote is quoted as RFC 4180 says.
+fn check_quotes(row: &ByteRecord, mut text: &[u8]) -> Result<(), Failure> {
+    for field in row {
+        let mut length = field.len();
+        if text.starts_with(b"\"") {
+            // The crate has dropped the opening quote, one of each pair, and the closing quote if it found one.
+            length += 2 + memchr::memchr_iter(b'"', field).count();
+            let inner = text.get(1..length).and_then(|rest| rest.strip_suffix(b"\""));
+            let parts = field.split(|byte| *byte == b'"').collect::<Vec<_>>();
+            if inner != Some(&parts.join(&b"\"\""[..])[..]) {
+                return Err(malformed(
+                    "a quote is never closed, or text follows it; a quote inside quotes is doubled",
+                ));
             }
+        } else if field.strip_prefix(MARK).unwrap_or(field).trim_ascii_start().starts_with(b"\"") {
+            return Err(malformed("a space or a byte order mark before a quote"));
         }
-        // Only titles may precede a header: rows with at most one field that isn't blank.
-        let first_full = rows.iter().position(|row| row.iter().filter(|field| !field.is_blank()).count() > 1);
-        let header = first_full.filter(|index| may_have_header && is_header(&rows[*index]));
-        let counts: Vec<usize> = rows.iter().filter(|row| used(row) > 0).map(Vec::len).collect();
-        let fit = match counts.first().filter(|first| counts.iter().all(|count| count == *first)) {
-            _ if header.is_some() => Fit::Header,
-            Some(2) => Fit::TwoColumns,
-            Some(3..) => Fit::EqualRows,
-            _ => Fit::Uneven(Reverse(counts.iter().filter(|count| **count > 1).count())),
-        };
-        (fit, Dialect { delimiter, above_header: header.unwrap_or(0), is_named: false, is_ambiguous: false })
+        text = text.get(length + 1..).unwrap_or_default();
     }
+    Ok(())
 }

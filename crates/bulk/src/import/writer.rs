@@ -21,8 +21,9 @@ use tokio::time::timeout;
 
 use super::block::{Batch, Block};
 use super::options::WriteOptions;
+use super::outbox::Entry;
 use super::progress::{OLD_AHEAD_MAX, OpenBlock, Progress};
-use super::reader::{Entry, Reader};
+use super::reader::Reader;
 use super::recheck::Recheck;
 use super::speed::ImportSpeed;
 use crate::pipeline::{Event, Pipeline, Size};
@@ -30,7 +31,7 @@ use crate::throttled::should_repeat;
 
 /// Maximum size of a new block.
 const BLOCK_MAX: Size = Size { keys: 100_000, bytes: 16 << 20 };
-/// Maximum size of a block that is continued. Earlier releases saved no blocks, but their position five times a second.
+/// Maximum size of a block that is continued. Progress files before version 4 have no blocks.
 const CONTINUED_MAX: Size = Size { keys: OLD_AHEAD_MAX, bytes: 128 << 20 };
 /// Maximum number of batches from the first one in flight to the last. A shard remembers more sequences than that per
 /// session, so a batch never waits for room there and takes its sequence at once.
@@ -128,7 +129,11 @@ impl<'a> Writer<'a> {
             return Ok(None);
         };
         match saved {
-            Some(saved) if saved.hash == block.hash => Ok(Some(block)),
+            Some(saved)
+                if saved.hash == block.hash && saved.ttls.is_none_or(|ttls| ttls == block.end.ttls) =>
+            {
+                Ok(Some(block))
+            }
             Some(saved) => {
                 self.bar.suspend(|| {
                     message(
@@ -208,6 +213,7 @@ impl<'a> Writer<'a> {
             records: block.records(),
             batch_keys,
             hash: block.hash,
+            ttls: Some(block.end.ttls),
             repeats_keys: block.repeats_keys(),
             done: BTreeMap::new(),
         });

@@ -4,9 +4,11 @@ use std::io::IsTerminal as _;
 use std::time::Instant;
 
 use bulk::collections::Collections;
-use bulk::export::Format;
+use bulk::export::{Format, Ttls};
+use bulk::owners::{Owners, Role};
 use bulk::records::Record;
-use client::SnapshotEntry;
+use bulk::throttled::patiently;
+use client::{Consistency, SnapshotEntry};
 use cmdline::durable;
 use connections::context::Context;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -25,30 +27,49 @@ pub(crate) struct ExportArgs {
     /// Format of the records
     #[arg(long, value_enum, default_value = "jsonl")]
     format: Format,
+    /// Leave out the times to live, so that an import makes all keys permanent
+    #[arg(long)]
+    no_ttls: bool,
     #[command(flatten)]
     pub(crate) source: SnapshotFlags,
 }
 
 pub(crate) async fn run(args: &ExportArgs, context: &Context) -> Result<(), Failure> {
-    let selection = Selection { prefix: &args.prefix.0, limit: None, keys_only: false, ttls: true };
-    list(selection, &args.source, context, async |scan| print(scan, args).await).await
+    let selection = Selection { prefix: &args.prefix.0, limit: None, keys_only: false, ttls: !args.no_ttls };
+    list(selection, &args.source, context, async |scan| print(scan, args, context).await).await
 }
 
-async fn print(mut scan: Listing<'_>, args: &ExportArgs) -> Result<(), Failure> {
+async fn print(mut scan: Listing<'_>, args: &ExportArgs, context: &Context) -> Result<(), Failure> {
     let progress = progress();
     let began = Instant::now();
-    let mut lines = Vec::from(args.format.header());
+    let ttls = if args.no_ttls { Ttls::LeftOut } else { Ttls::Kept };
+    let mut lines = Vec::from(args.format.header(ttls));
     let mut is_first = true;
-    let mut lost = 0;
+    let mut owners = Owners::default();
     let mut collections = Collections::default();
     while let Some(page) = scan.next_page().await? {
-        progress.inc(page.len() as u64);
+        let mut printed = 0;
         for SnapshotEntry { key, value, ttl_ms, .. } in page {
-            lost += u64::from(ttl_ms.is_some() && args.format != Format::Jsonl);
-            let record = Record { ttl_ms, ..Record::new(key, value) };
+            let mut record = Record { key, value, ttl_ms: ttl_ms.filter(|_| ttls == Ttls::Kept) };
+            match owners.add(&record) {
+                Role::Owner | Role::Page => {}
+                Role::Date { owner, ttl_ms: Some(ttl_ms) }
+                    if record.ttl_ms == Some(ttl_ms)
+                        || !args.source.snapshot && expire_together(owner, &record.key, context).await? =>
+                {
+                    // `import` recognizes a valid date by the equal times to live.
+                    record.ttl_ms = Some(ttl_ms);
+                }
+                // The owner may exist outside the prefix.
+                Role::Orphan { owner } if !owner.starts_with(&args.prefix.0) => {}
+                // The gateway ignores cancelled dates and the parts of deleted keys, and its sweeper removes them.
+                Role::Date { .. } | Role::Orphan { .. } => continue,
+            }
             collections.take(&record).await?;
-            args.format.write(&record, &mut lines)?;
+            args.format.write(&record, ttls, &mut lines)?;
+            printed += 1;
         }
+        progress.inc(printed);
         is_first = is_first && !args.format.mark_beginning(&mut lines, false);
         if !is_first {
             scan.write(&mut lines, write).await?;
@@ -64,10 +85,6 @@ async fn print(mut scan: Listing<'_>, args: &ExportArgs) -> Result<(), Failure> 
     let seconds = began.elapsed().as_secs_f64();
     let rate = if seconds > 0.0 { records as f64 / seconds } else { 0.0 };
     let records = plural(records, "record");
-    if lost > 0 {
-        let keys = plural(lost, "key");
-        message(format!("warning: the time to live of {keys} is left out; only --format jsonl keeps it"));
-    }
     message(format!("exported {records} in {seconds:.3} s, {rate:.0} records/s"));
     match collections.check_complete("`import` refuses such a collection") {
         // The cluster has the damage, and no other export would be better.
@@ -75,6 +92,21 @@ async fn print(mut scan: Listing<'_>, args: &ExportArgs) -> Result<(), Failure> 
         checked => checked.map_err(Collections::advise_snapshot)?,
     }
     Ok(())
+}
+
+/// Whether a key and its date record have the same deadline. Their times to live differ if two pages of a scan had them.
+async fn expire_together(key: &[u8], date: &[u8], context: &Context) -> Result<bool, Failure> {
+    let client = context.client().await?;
+    let keys = [key, date];
+    let read =
+        patiently(async || Ok(client.read_keys_without_values(&keys, Consistency::Linearizable).await?))
+            .await?;
+    Ok(match &read.states[..] {
+        [Some(key), Some(date)] => key.deadline == date.deadline,
+        // Both have expired meanwhile, which the date says.
+        [None, None] => true,
+        _ => false,
+    })
 }
 
 /// Writes lines to stdout. On a terminal, control characters are escaped.

@@ -39,7 +39,7 @@ fn records_are_the_same_however_they_were_saved() {
         ("trailing-tab.tsv", format!("\t\nkey\tvalue\n{RECORDS}").replace('\n', "\t\n").into()),
         ("capitals.jsonl", lines.replace("key", "Key").replace("value", "Value").into()),
         ("lines.jsonl", lines.into()),
-        ("lines-utf16.jsonl", utf16(lines)),
+        ("lines-utf16.jsonl", utf16(&format!("\u{feff}{lines}"))),
         ("array.json", r#"[{"key":"a","value":1},{"key":"b","value":"Z\u00fcrich"}]"#.into()),
         (
             "pretty.json",
@@ -101,7 +101,8 @@ fn json_output_can_be_imported() {
         json(&["get", "a"]) + &json(&["scan", "none"]) + &json(&["get", "--prefix", "b"]),
     ] {
         let cluster = Fake::start(1);
-        let (code, _, stderr) = run_with(&cluster, &["import", "-"], printed.as_bytes());
+        let (code, _, stderr) =
+            run_with(&cluster, &["import", "-", "--allow-missing-ttls"], printed.as_bytes());
         assert_eq!((code, run(&cluster, &["scan"]).1.as_str()), (0, RECORDS), "{printed}: {stderr}");
     }
     let (code, _, stderr) = run_with(&source, &["import", "-"], json(&["scan", "--keys-only"]).as_bytes());
@@ -117,7 +118,7 @@ fn a_table_for_spreadsheets_comes_back_as_it_was() {
     let before = run(&cluster, &["scan"]).1;
     let (code, table, stderr) = run(&cluster, &["export", "--format", "csv"]);
     assert_eq!(code, 0, "{stderr}");
-    assert!(table.starts_with("\u{feff}key,value\r\n"), "{table}");
+    assert!(table.starts_with("\u{feff}key,value,ttl_ms\r\n"), "{table}");
     assert!(table.contains("\"=\"\"007\"\"\""), "{table}");
     let other = Fake::start(1);
     let (code, _, stderr) = run_with(&other, &["import", "-"], table.as_bytes());
@@ -129,22 +130,32 @@ fn a_table_for_spreadsheets_comes_back_as_it_was() {
 }
 
 #[test]
+fn an_export_keeps_a_ttl_or_fails() {
+    let cluster = Fake::start(1);
+    assert_eq!(run(&cluster, &["put", "a", "1", "--ttl", "1h"]).0, 0);
+    let (code, stdout, stderr) = run(&cluster, &["export", "--format", "tsv"]);
+    assert_eq!((code, stdout.as_str()), (1, ""), "{stderr}");
+    assert!(stderr.contains("--no-ttls"), "{stderr}");
+    assert_eq!(run(&cluster, &["export", "--format", "tsv", "--no-ttls"]).1, "a\t1\n");
+    assert_eq!(run(&cluster, &["export", "--format", "csv", "--no-ttls"]).1, "\u{feff}key,value\r\na,1\r\n");
+    let other = Fake::start(1);
+    let table = run(&cluster, &["export", "--format", "csv"]).1;
+    assert_eq!(run_with(&other, &["import", "-"], table.as_bytes()).0, 0);
+    assert!(run(&other, &["export"]).1.contains("\"ttl_ms\":3"));
+}
+
+#[test]
 fn malformed_files_are_rejected_before_any_write() {
     let cluster = Fake::start(1);
     let directory = tempfile::tempdir().unwrap();
     for (name, saved, reason) in [
-        (
-            "a.tsv.gz",
-            &b"\x1f\x8b\x08\0\0\0\0\0\0\x03a\tb\nc\td\n"[..],
-            "is compressed with gzip\nhint: gzip -dc ",
-        ),
+        ("a.tsv.gz", &b"\x1f\x8b\x08\0\0\0\0\0\0\x03a\tb\nc\td\n"[..], "is a binary file"),
         ("excel.tsv", b"a\tZ\xfcrich\r\n", "line 1: isn't UTF-8"),
-        ("excel.txt", b"a\t\"b \"\"c\"\"\"\r\n", "as Excel writes it"),
-        ("table.txt", b"a,b\n", "hint: for a table with commas or semicolons: kvctl import --format csv "),
+        ("table.txt", b"a,b\n", "add --format csv"),
         ("latin1.csv", b"key,value\r\nb,Z\xfcrich\r\n", "line 2: isn't UTF-8"),
         ("three.csv", b"a,b,c\n", "line 1: 3 columns"),
-        ("open-quote.csv", b"a,\"b\nc,d\n", "line 1: a quote is opened and never closed"),
-        ("redis.csv", br#""a","b\nc""#, "--format redis reads escapes"),
+        ("open-quote.csv", b"a,\"b\nc,d\n", "line 1: a quote is never closed"),
+        ("redis.csv", br#""a","b\nc""#, "--format redis reads that output"),
         ("cut.json", b"[{\"key\":\"a\",\n", "line 2: the JSON document ends too early"),
         ("strings.jsonl", br#"["a","b"]"#, "line 1: not a record"),
         ("pairs.json", br#"[["a","b"]]"#, "hint: --format pairs "),
@@ -215,7 +226,7 @@ fn a_key_with_any_bytes_can_be_read_and_removed() {
 fn an_exported_record_that_looks_like_a_header_is_imported_again() {
     let directory = tempfile::tempdir().unwrap();
     for (records, mark) in
-        [("key\tvalue\n", ""), ("key\tvalue\nz\t1\n", "\n"), ("Title\t\nkey\tvalue\n", "\n")]
+        [("key\tvalue\n", "\n"), ("key\tvalue\nz\t1\n", "\n"), ("Title\t\nkey\tvalue\n", "\n")]
     {
         let export = |cluster: &Fake| run(cluster, &["export", "--format", "tsv"]).1;
         let first = Fake::start(1);

@@ -253,6 +253,24 @@ fn after_a_line_is_fixed_it_goes_on() {
 }
 
 #[test]
+fn other_ttls_in_the_finished_records_need_a_decision() {
+    for action in ["keep", "overwrite"] {
+        let cluster = Fake::start(1);
+        let job = Job::new(0);
+        fs::write(job.file(), "key\tvalue\tttl_ms\na\t1\t3600000\nbroken\n").unwrap();
+        assert_eq!(result_of(&job.command(&cluster).output().unwrap()).0, 2);
+        fs::write(job.file(), "a\t1\nb\t2\n").unwrap();
+        let (code, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
+        assert_eq!(code, 4, "{stderr}");
+        assert!(stderr.contains("1 record with other times to live"), "{stderr}");
+        assert_eq!(result_of(&job.command(&cluster).args(["--changed", action]).output().unwrap()).0, 0);
+        let exported = run(&cluster, &["export"]).1;
+        assert_eq!(exported.lines().count(), 2);
+        assert_eq!(exported.contains("ttl_ms"), action == "keep", "{exported}");
+    }
+}
+
+#[test]
 fn a_record_over_a_limit_is_named_wherever_it_stands() {
     let cluster = Fake::start(1);
     let job = Job::new(0);

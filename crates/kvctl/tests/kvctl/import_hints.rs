@@ -45,10 +45,9 @@ const ETCD_PAGE: &str = r#"{"kvs":[{"key":"YQ==","value":"MQ==","create_revision
 const ETCD_KEYS: &str =
     r#"{"kvs":[{"key":"YQ==","create_revision":1,"mod_revision":1,"version":1}],"count":1}"#;
 const DUMP_AGAIN: &str = "etcdctl get '' --prefix -w json | kvctl import -";
-/// Stand-ins for the programs of other stores, which have the records of [`BOTH`].
+/// A stand-in for `etcdctl`, which has the records of [`BOTH`].
 const OTHER_STORES: &str = r#"
     etcdctl() { printf '{"key":"%s","value":"%s","create_revision":1,"mod_revision":1,"version":1}\n' YQ== MQ== Yg== Mg==; }
-    consul() { echo '[{"key":"a","flags":0,"value":"MQ=="},{"key":"b","flags":0,"value":"Mg=="}]'; }
 "#;
 
 const CASES: &[Case] = &[
@@ -61,15 +60,11 @@ const CASES: &[Case] = &[
         "--ignore-field 'my note' --ignore-field id",
         "a\t1.50\n",
     ),
-    case(
-        "f",
-        r#"{"a":12345678901234567890,"b":{"c":1.0}}"#,
-        "--format pairs",
-        "a\t12345678901234567890\nb\t{\"c\":1.0}\n",
-    ),
+    case("f", r#"{"a":12345678901234567890,"b":1.0}"#, "--format pairs", "a\t12345678901234567890\nb\t1.0\n"),
     case("f", r#"[["a",1],["b","2"]]"#, "--format pairs", BOTH),
-    case("f", r#"# users,\tall\n\n{"key":"a","value":1}\n{"key":"b","value":2}\n"#, "--skip 2", BOTH),
-    case("f", r#"{"key":"a","value":"\374"}\n{"key":"b","value":"ü"}\n"#, "--windows-1252", "a\tü\nb\tü\n"),
+    case("f.json", r#"# users,\tall\n\n{"key":"a","value":1}\n{"key":"b","value":2}\n"#, "--skip 2", BOTH),
+    case("f", r#"{"key":"a","value":"\374"}\n"#, "--windows-1252", "a\tü\n"),
+    case("f", r#"{"v":1,"key":"a","value":"1","version":1}"#, "--allow-missing-ttls", "a\t1\n"),
     Case {
         instead: r#"sed 's/"ttl":600/"ttl_ms":600000/' f | kvctl import - && kvctl export | grep ttl_ms"#,
         ..case("f", r#"{"key":"a","value":1,"ttl":600}\n"#, "`ttl_ms`", "a\t1\n")
@@ -92,59 +87,59 @@ const CASES: &[Case] = &[
     case("f", ETCD_KEYS, "--allow-incomplete", "a\t\n"),
     Case { instead: DUMP_AGAIN, ..case("f", ETCD_PAGE, ETCD_DUMP, BOTH) },
     Case { instead: DUMP_AGAIN, ..case("f", r#"{"header":{},"count":2}"#, ETCD_DUMP, BOTH) },
-    case("f", r"%16s\355\332\014\355\0", DUMP_AGAIN, BOTH),
-    case("f", r"meta.json%248sustar\0", "consul kv export | kvctl import -", BOTH),
-    case("f", r#""a","x\\ny"\n"#, "--format redis", "a\tx\\ny\n"),
-    case("f", r#""a","x\\y"\n"#, "--format csv", "a\tx\\\\y\n"),
+    case("f", r#"[{"key":"a","flags":7,"value":"MQ=="}]"#, "--ignore-field flags", "a\t1\n"),
+    case(
+        "f",
+        r#"[{"key":"a","value":"MQ=="},{"key":"b","flags":0,"value":"Mg=="}]"#,
+        "--format consul",
+        BOTH,
+    ),
+    Case {
+        instead: DUMP_AGAIN,
+        ..case("f", r#"{"key":"YQ==","value":"MQ==","mod_revision":1}"#, ETCD_DUMP, BOTH)
+    },
     case("f.csv", r#""a","x\\ny"\n"#, "--format redis", "a\tx\\ny\n"),
     case("f.csv", r#""a","x\\y"\n"#, "--format csv", "a\tx\\\\y\n"),
-    case(
-        "f --format redis",
-        r#""x",NULL\r\n"a","1"\r\nERROR,"WRONGTYPE"\r\nSET b 2,NULL\r\n"#,
-        r#"grep -aEv '^ERROR,|",NULL[[:space:]]*$' f | kvctl import --format redis -"#,
-        "a\t1\nb\t2,NULL\n",
-    ),
     // Tables
-    case("f", r"a;1\nb;2\n", "kvctl import --format csv f", BOTH),
-    case("f --format jsonl", r"a\t1\nb\t2\n", "--format tsv", BOTH),
-    case("f", r"value\tkey\n1\ta\n2\tb\n", "--format csv", BOTH),
-    case("f", r"id\tkey\tvalue\n7\ta\t1,5\n", "--format csv", "a\t1,5\n"),
+    case("f", r"a;1\nb;2\n", "--format csv", BOTH),
     case("f", r#""a"\t"x,""y"""\n"#, "--format csv", "a\tx,\"y\"\n"),
     case("f", r#""a"\t1\n"#, "--format tsv", "\"a\"\t1\n"),
-    case("f", r#"a\t"1,5"\r\n"#, "--format csv", "a\t1,5\n"),
+    case("f --format tsv", r#"a\t"1,5"\r\n"#, "--format csv", "a\t1,5\n"),
+    case("f", r#"key\tvalue\na\t"1"\n"#, "--format csv", "a\t1\n"),
+    Case {
+        instead: "kvctl import f --format tsv --skip 1",
+        ..case("f", r#"key\tvalue\na\t"1"\n"#, "--skip N", "a\t\"1\"\n")
+    },
     case("f", r"a\tC:\\temp\n", "--format csv", "a\tC:\\\\temp\n"),
-    case("f", r"a\t1\nb\t\001", "--format tsv", "a\t1\nb\t\u{1}\n"),
-    case("f", r"a\t\001", "--format tsv", "a\t\u{1}\n"),
-    case("f", r"a/1\t\200\n", "--windows-1252", "a/1\t€\n"),
-    case("f.csv", r"key,value\na,\374\nb,ü\n", "--windows-1252", "a\tü\nb\tü\n"),
+    case("f", r"a\tC:\\temp\n", "--format tsv", "a\tC:\\temp\n"),
+    case("f", r"a\tC:\\temp,1\r\n", "--format csv", "a\tC:\\\\temp,1\n"),
+    case("f", r"a\tC:\\dir\n", "--format csv", "a\tC:\\\\dir\n"),
+    case("f", r"a/1\t5 \200\n", "--windows-1252", "a/1\t5 €\n"),
+    case("f.csv", r"key,value,ttl\na,1,5\n", "--ignore-field ttl", "a\t1\n"),
+    case("f", r"\357\273\277key,value\r\na,1", "--allow-incomplete", "a\t1\n"),
     Case {
         instead: "{ echo 'sep=;'; cat f.csv; } | kvctl import --format csv -",
         ..case("f.csv", r"a;1,5\n", "sep=;", "a\t1,5\n")
     },
     // Headers and titles
     case("f.tsv", r"Report\na\t1\nb\t2\n", "--skip 1", BOTH),
-    Case { instead: "kvctl import f --skip 1", ..case("f", r"Report\na\t1\nb\t2\n", "--skip N", BOTH) },
+    case("f.csv", r"Report\na,1\nb,2\n", "--skip 1", BOTH),
     case("f.csv", r#"name,"two\nlines"\na,1\nb,2\n"#, "--skip 2", BOTH),
     case("f.csv", r"name,count\ra,1\rb,2\r", "--skip 1", BOTH),
-    case("f", r"key\tvalue\na\t1\n", "--no-header", "a\t1\nkey\tvalue\n"),
-    case("f.tsv", r"Report\nkey\tvalue\na\t1\nkey\tvalue\n", "--skip 2 --no-header", "a\t1\nkey\tvalue\n"),
-    case("f.csv", r"\nkey,value\na,1\nvalue,key\n", "--skip 2 --no-header", "a\t1\nvalue\tkey\n"),
-    case("f.csv", r"a,1\n\357\273\277key,value\n", "--no-header", "a\t1\nkey\tvalue\n"),
+    case("f.csv", r"Report, May\nkey,value\na,1\nb,2\n", "--skip 1", BOTH),
+    case("f.csv", r"Key,Val\na,1\nb,2\n", "--skip 1", BOTH),
+    case("f.csv", r"Key,Val\n", "--no-header", "Key\tVal\n"),
+    case("f.csv", r"a,1\nkey,value\n", "--no-header", "a\t1\nkey\tvalue\n"),
+    case("f", r"key\tvalue\n", "--no-header", "key\tvalue\n"),
     Case {
-        instead: r"head -n1 f | kvctl import - && tail -n1 f | kvctl import -",
-        ..case("f", r"a\t1\n\357\273\277b\t2\n", "import each by itself", BOTH)
+        instead: "head -n2 f.csv | kvctl import - && tail -n2 f.csv | kvctl import -",
+        ..case("f.csv", r"key,value\na,1\nvalue,key\n2,b\n", "import each file by itself", BOTH)
     },
     Case {
-        instead: "head -n1 f | kvctl import - && tail -c +5 f | kvctl import -",
-        ..case("f --format tsv", r"a\t1\n\377\376b\0\t\0\062\0\n\0", "import each file by itself", BOTH)
+        before: "gzip f",
+        instead: "gzip -dc f.gz | kvctl import -",
+        ..case("f.gz", "", "decompress it", BOTH)
     },
-    // Other files
-    Case { before: "gzip f", ..case("f.gz", "", "gzip -dc f.gz | kvctl import -", BOTH) },
-    Case {
-        before: "iconv -f UTF-8 -t UTF-32 f > g",
-        ..case("g", "", "iconv -f UTF-32 -t UTF-8 g | kvctl import -", BOTH)
-    },
-    Case { before: "mv f NAME; tar -cf g NAME", ..case("g", "", "tar -xOf g NAME | kvctl import -", BOTH) },
     // Progress files
     Case {
         before: r#"echo '{"v":99,"done":{}}' > f.kvctl-import"#,
@@ -170,10 +165,6 @@ const CASES: &[Case] = &[
         instead: "rm p && kvctl import - --progress p < f",
         ..case("/dev/stdin --progress p < f", "", "remove the progress file", BOTH)
     },
-    Case {
-        instead: "kvctl import f",
-        ..case("g", r#"{"v":5,"also_done":[]}"#, "import the original file", BOTH)
-    },
 ];
 
 /// Parts of the messages that no case follows, with the reasons.
@@ -181,12 +172,12 @@ const NOT_FOLLOWED: &[(&str, &str)] = &[
     ("--changed", "`import::after_a_restore_it_writes…` follows both actions"),
     ("`kvctl import --help` shows how", "it only names the help"),
     ("lines of --skip", "it is no advice"),
-    ("--skip applies only to the first", "it is no advice"),
+    ("--format names the format", "it only names the help"),
     ("name a file", "it is no advice about a text"),
+    ("in one encoding", "it names no flag or command"),
+    ("import joined files one by one", "it names no flag or command"),
     ("kvctl backup restore", "the file has no records; `system::bulk` follows it"),
-    ("kvctl watch --from", "the file has no records; `system::bulk` follows it"),
-    ("kvctl console", "the file has no records, and the command only shows it"),
-    ("`kvserver salvage`", "the file has no records, and the hint is no whole command"),
+    ("keep all lines of an export", "`test_tools.py` of the gateway follows it"),
 ];
 
 /// Runs a script in a directory, and returns its exit code and stderr.
@@ -267,9 +258,9 @@ fn every_hint_is_followed_and_none_loses_or_changes_a_record() {
     let said: String = CASES.iter().map(follow).collect();
     let bulk = Path::new(env!("CARGO_MANIFEST_DIR")).join("../bulk/src");
     let sources = fs::read_dir(bulk.join("import")).unwrap().map(|entry| entry.unwrap().path());
-    let sources = sources.filter(|path| !path.ends_with("tests.rs")).chain([bulk.join("records.rs")]);
+    let sources = sources.filter(|path| !path.ends_with("tests.rs"));
     let hints: Vec<String> = sources.flat_map(|path| hints_in(&fs::read_to_string(path).unwrap())).collect();
-    assert!(hints.len() > 40, "the search has missed hints: {hints:#?}");
+    assert!(hints.len() > 30, "the search has missed hints: {hints:#?}");
     // The odd parts are placeholders.
     let is_followed = |hint: &str| hint.split(['{', '}']).step_by(2).all(|part| said.contains(part));
     let is_exempt = |hint: &str| NOT_FOLLOWED.iter().any(|(part, _)| hint.contains(part));
