@@ -1,13 +1,16 @@
-//! Applies the chosen entries of the shard groups to the shipped state machine, one request at a time, so
-//! that each phase change of a copy and each answer becomes an event of its own. Batches whose end has an effect are
-//! applied whole.
+//! Applies the chosen entries of the shard groups to the shipped state machine, so that each phase change of a copy and
+//! each answer becomes an event of its own.
+//!
+//! A change that a command of a move causes has its exact place among the answers of its batch. Any other activation
+//! comes before them, and any other change after them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kvstore::command::is_group_request;
 use kvstore::command::{Op, Reply, Request, ShardId};
+use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::genesis::Genesis;
-use kvstore::handoff::CopyPhase;
+use kvstore::handoff::{CopyPhase, HandoffCommand};
 use kvstore::store::Store;
 use kvstore::txn::{Attempt, TxnState};
 use paxos::codec;
@@ -16,9 +19,9 @@ use paxos::message::{Entry, Payload};
 use paxos::quorum::Membership;
 use paxos::rsm::assembled::BatchedStateMachine;
 use paxos::rsm::batch::{BatchBuilder, BatchView};
-use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use shardmaster::ids::{Epoch, GroupRef, SHARDMASTER};
+use shardmaster::orders::Order;
 
 use crate::checkers::p8::serves;
 use crate::figures::BundleFigures;
@@ -40,6 +43,13 @@ pub struct Reference {
 struct Group {
     state: BatchedStateMachine<Store>,
     copies: Copies,
+}
+
+/// The phase of a copy directly after a command in a batch.
+struct Turn {
+    command: RequestId,
+    shard: ShardId,
+    after: Option<(Epoch, CopyPhase)>,
 }
 
 /// An event that owns its data.
@@ -164,30 +174,11 @@ impl Reference {
     fn apply_batch(&mut self, group: GroupRef, slot: Slot, batch: &[u8], derived: &mut Vec<Derived>) {
         let Some(Group { state, .. }) = self.groups.get_mut(&group) else { return };
         let batch = state.whole(batch);
-        // A batch that can't be decoded is applied as a whole, because the store counts it. So is one with a
-        // tick, because keys expire only at its end. Bundles begin only there, too.
-        let has_bundles = state.machine().has_bundles();
-        let is_divisible =
-            |view: &BatchView<'_>| view.tick.is_none() && view.formats < Formats::BUNDLES && !has_bundles;
-        let whole = BatchView::new(&batch).and_then(|view| Ok((view, view.collect::<Result<Vec<_>, _>>()?)));
-        match whole {
-            Ok((view, requests)) if is_divisible(&view) && !requests.is_empty() => {
-                for request in requests {
-                    self.note(request);
-                    let mut alone = BatchBuilder::default();
-                    alone.push(request);
-                    alone.need(view.formats);
-                    self.apply_bytes(group, slot, &alone.finish(view.time), derived);
-                }
-            }
-            Ok((_, requests)) => {
-                for request in requests {
-                    self.note(request);
-                }
-                self.apply_bytes(group, slot, &batch, derived);
-            }
-            Err(_) => self.apply_bytes(group, slot, &batch, derived),
+        let turns = turns_within(state.machine(), slot, &batch);
+        for request in BatchView::new(&batch).into_iter().flatten().flatten() {
+            self.note(request);
         }
+        self.apply_bytes(group, slot, &batch, turns, derived);
     }
 
     /// Remembers the kind of a request.
@@ -209,8 +200,15 @@ impl Reference {
         });
     }
 
-    fn apply_bytes(&mut self, group: GroupRef, slot: Slot, batch: &[u8], derived: &mut Vec<Derived>) {
-        let Some(Group { state, .. }) = self.groups.get_mut(&group) else { return };
+    fn apply_bytes(
+        &mut self,
+        group: GroupRef,
+        slot: Slot,
+        batch: &[u8],
+        mut turns: VecDeque<Turn>,
+        derived: &mut Vec<Derived>,
+    ) {
+        let Some(Group { state, copies: known }) = self.groups.get_mut(&group) else { return };
         let store = state.machine_mut();
         let mut replies = Vec::new();
         let undecided = bundles(store);
@@ -222,6 +220,13 @@ impl Reference {
         drop((store.due(), store.discarded()));
         let from = derived.len();
         for (id, reply) in replies {
+            if is_applied_handoff(&reply)
+                && let Some(Turn { shard, after, .. }) = turns.pop_front_if(|turn| turn.command == id)
+            {
+                let before = known.remove(&shard);
+                known.extend(after.map(|after| (shard, after)));
+                derived.extend((before != after).then_some(Derived::Turned { group, shard, before, after }));
+            }
             if !matches!(reply, Reply::Refused(_))
                 && let Some(op) = self.pending.remove(&id)
             {
@@ -231,9 +236,12 @@ impl Reference {
                 derived.push(Derived::Answered { group, shard, id, recorded, reply });
             }
         }
-        self.turns(group, derived);
+        let mut others = Vec::new();
+        self.turns(group, &mut others);
         // A shard may begin to be served in the middle of a batch, and answer in the rest of it.
-        derived[from..].sort_by_key(|it| !is_activation(it));
+        let (activations, rest): (Vec<_>, Vec<_>) = others.into_iter().partition(is_activation);
+        derived.splice(from..from, activations);
+        derived.extend(rest);
     }
 
     fn turns(&mut self, group: GroupRef, derived: &mut Vec<Derived>) {
@@ -252,6 +260,55 @@ impl Reference {
         }
         *known = now;
     }
+}
+
+/// Finds the phases within a batch. A clone of the store applies the batch up to each command that can freeze or
+/// activate a copy.
+fn turns_within(store: &Store, slot: Slot, batch: &[u8]) -> VecDeque<Turn> {
+    let Ok(view) = BatchView::new(batch) else { return VecDeque::new() };
+    let requests: Vec<&[u8]> = view.flatten().collect();
+    let mut turns = VecDeque::new();
+    for (index, request) in requests.iter().enumerate() {
+        let Some((command, shard)) = turning_command(request) else { continue };
+        let mut prefix = BatchBuilder::default();
+        prefix.need(view.formats);
+        if let Some(tick) = view.tick {
+            prefix.tick(tick);
+        }
+        if let Some(room) = view.room {
+            prefix.limit(room);
+        }
+        for request in &requests[..=index] {
+            prefix.push(request);
+        }
+        let mut clone = store.clone();
+        let mut replies = Vec::new();
+        clone.apply(slot, &prefix.finish(view.time), &mut replies);
+        let Some(at) = replies.iter().rposition(|(id, _)| *id == command) else { continue };
+        let after = copies(&clone).get(&shard).copied();
+        // The end of the prefix may finish the transactions for which a freeze waits. In the whole batch, they end later.
+        let may_be_early = serves(after).is_none() && at + 1 < replies.len();
+        if is_applied_handoff(&replies[at].1) && !may_be_early {
+            turns.push_back(Turn { command, shard, after });
+        }
+    }
+    turns
+}
+
+/// The id and the shard of a request that can freeze or activate a copy.
+fn turning_command(request: &[u8]) -> Option<(RequestId, ShardId)> {
+    let request = GroupRequest::decode(request).ok()?;
+    let GroupCommand::Handoff(command) = &request.command else { return None };
+    let shard = match command {
+        HandoffCommand::Freeze { shard, .. } | HandoffCommand::Order(Order::Thaw { shard, .. }) => *shard,
+        HandoffCommand::Chunk(chunk) => chunk.shard,
+        HandoffCommand::Start { .. } | HandoffCommand::Order(_) => return None,
+    };
+    Some((request.id(), shard))
+}
+
+fn is_applied_handoff(reply: &Reply) -> bool {
+    matches!(reply, Reply::Handoff(reply) if reply.applied)
 }
 
 /// The undecided attempts with several members.
@@ -292,12 +349,10 @@ fn is_activation(derived: &Derived) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use kvstore::entry::GroupRequest;
-    use kvstore::handoff::HandoffCommand;
     use kvstore::key::shard_of;
     use kvstore::limits::Limits;
     use paxos::ids::{ClientId, GroupId, LogTime, Sequence};
-    use shardmaster::orders::Order;
+    use paxos::rsm::formats::Formats;
 
     use super::*;
 
@@ -322,6 +377,7 @@ mod tests {
 
     fn entry(requests: &[Vec<u8>]) -> Entry<Payload> {
         let mut batch = BatchBuilder::default();
+        batch.need(Formats::NEWEST);
         for request in requests.iter() {
             batch.push(request);
         }
@@ -329,12 +385,13 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_followed_request_by_request_to_the_state_that_it_makes_whole() {
+    fn a_freeze_and_a_thaw_have_their_places_among_the_answers_of_their_batch() {
         let genesis = Genesis::spread(Limits::default(), 2, &[GroupId(1)]).unwrap();
         let to = GroupRef { group: GroupId(2), generation: Generation(1) };
         let shard = shard_of(b"k", 2);
         let epoch = Epoch(2);
         let batch = entry(&[
+            genesis.store(GroupId(1)).first_request().unwrap(),
             put(1),
             put(1),
             handoff(1, HandoffCommand::Start { shard, epoch, to }),
@@ -358,8 +415,8 @@ mod tests {
             }
         });
         let begins = [
-            "serving", "serving", "executed", "answered", "answered", "moving", "frozen", "refused",
-            "serving", "reached",
+            "serving", "serving", "executed", "answered", "answered", "frozen", "refused", "serving",
+            "reached",
         ];
         assert_eq!(words.collect::<Vec<_>>(), begins);
     }
