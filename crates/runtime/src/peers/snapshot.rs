@@ -292,5 +292,9 @@ fn check<S: StateMachine>(summary: Summary, state: S) -> Result<(Slot, S), Fetch
     if state.state_hash() != summary.hash {
         return Err(FetchError::Invalid("the snapshot's hash doesn't match its state".to_string()));
     }
+    // An old checkpoint may hold a state that has skipped unreadable entries.
+    if let Some(trouble) = state.trouble() {
+        return Err(FetchError::Invalid(format!("the snapshot's state isn't whole: {trouble}")));
+    }
     Ok((summary.end, state))
 }
