@@ -2,7 +2,7 @@
 
 use client::Authorized;
 use cmdline::failure::{Exit, Failure};
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 use wire::v2::admin_client::AdminClient;
 use wire::v2::{
     DisconnectRequest, DisconnectResponse, SetHoldRequest, StatusRequest, StatusResponse, Upgrade,
@@ -10,8 +10,8 @@ use wire::v2::{
 
 use crate::nodes::{CallOptions, Node};
 
-/// The answer of a node. It is `None` if the node's release doesn't know the call.
-pub type Answer<T> = Result<Option<T>, Failure>;
+/// The answer of a node.
+pub type Answer<T> = Result<T, Failure>;
 
 /// Returns the status of each of these nodes.
 pub async fn statuses(nodes: &[Node], reach: &CallOptions) -> Vec<Answer<StatusResponse>> {
@@ -36,11 +36,10 @@ where
 {
     let call = move |node: Node, reach: CallOptions| async move {
         let answered = reach.limit(async {
-            match ask(reach.admin_v2(&node).await?).await {
-                Ok(response) => Ok(Some(response.into_inner())),
-                Err(status) if status.code() == Code::Unimplemented => Ok(None),
-                Err(status) => Err(Failure::of_call(&node.address, &reach.access, status)),
-            }
+            let response = ask(reach.admin_v2(&node).await?).await;
+            response
+                .map(Response::into_inner)
+                .map_err(|it| Failure::of_call(&node.address, &reach.access, it))
         });
         answered.await
     };

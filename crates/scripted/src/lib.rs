@@ -34,5 +34,5 @@ pub mod violation;
 pub mod walk;
 mod words;
 
-// Re-exported for programs outside this repository.
+// The types of both appear in the interface of this crate.
 pub use ::history::{self, prng};

@@ -75,13 +75,12 @@ impl Reports {
         if statuses.iter().all(Result::is_err) {
             return Err(nodes::nobody(&all, nodes::reason(&statuses)));
         }
-        let upgrades =
-            details.into_iter().map(|answer| Ok(answer?.and_then(|status| status.upgrade))).collect();
+        let upgrades = details.into_iter().map(|answer| Ok(answer?.upgrade.unwrap_or_default())).collect();
         Ok(Reports { nodes: all, statuses, upgrades })
     }
 
     fn releases(&self) -> Releases {
-        Releases::new(self.statuses.iter().flatten(), self.upgrades.iter().flatten().flatten())
+        Releases::new(self.statuses.iter().flatten(), self.upgrades.iter().flatten())
     }
 
     /// Sends a decision to all nodes. One is enough, because it passes the decision on. Returns whether it was in force
@@ -126,7 +125,7 @@ impl Reports {
 
     fn rows(&self) -> impl Iterator<Item = (&Node, Option<&StatusResponse>, Option<&Upgrade>)> {
         let statuses = self.statuses.iter().map(|status| status.as_ref().ok());
-        let upgrades = self.upgrades.iter().map(|upgrade| upgrade.as_ref().ok()?.as_ref());
+        let upgrades = self.upgrades.iter().map(|upgrade| upgrade.as_ref().ok());
         self.nodes.iter().zip(statuses).zip(upgrades).map(|((node, status), upgrade)| (node, status, upgrade))
     }
 
@@ -183,8 +182,7 @@ mod tests {
     fn with_holders(holders: u32) -> Reports {
         let nodes = (1..=3).map(|id| Node { id: Some(id), address: format!("h:{id}") }).collect();
         let statuses = (1..=3).map(|node| Ok(StatusResponse { node, ..StatusResponse::default() })).collect();
-        let upgrades =
-            (1..=3).map(|id| Ok(Some(Upgrade { held: id <= holders, ..Upgrade::default() }))).collect();
+        let upgrades = (1..=3).map(|id| Ok(Upgrade { held: id <= holders, ..Upgrade::default() })).collect();
         Reports { nodes, statuses, upgrades }
     }
 

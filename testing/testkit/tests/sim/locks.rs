@@ -321,7 +321,6 @@ async fn past_the_bound_a_waiter_gets_the_lock_without_a_place() -> Result<()> {
     waiters.finish_in_order(2 * SECOND).await
 }
 
-/// A node of release 0.5.0 refuses waiters like a full one.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: fills a node with waiters"]
 async fn refused_waiters_join_the_queue_when_it_accepts_them() -> Result<()> {

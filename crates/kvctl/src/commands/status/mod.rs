@@ -108,7 +108,7 @@ impl ClusterStatus {
         let mut faults: Vec<_> = faults.into_iter().map(Result::ok).collect();
         let others = match &registered {
             Some(registered) => nodes::others(&nodes, registered),
-            None => unlisted(&nodes, details.iter().flatten().flatten()),
+            None => unlisted(&nodes, details.iter().flatten()),
         };
         let (more_answers, more_details) =
             tokio::join!(nodes::statuses(&others, &reach), admin_v2::statuses(&others, &reach));
@@ -122,7 +122,7 @@ impl ClusterStatus {
             }
         }
         let drained = registered.map(|all| all.iter().filter(|it| it.drained).map(|it| it.node).collect());
-        let details = details.into_iter().map(|answer| answer.ok().flatten()).collect();
+        let details = details.into_iter().map(Result::ok).collect();
         Ok(ClusterStatus { nodes, answers, details, routing, migrations, faults, drained, members })
     }
 
