@@ -40,6 +40,9 @@ pub(super) fn parse(
         None => recognize(&mut text, path)?,
     };
     outbox.send(Parsed::Format(format));
+    if options.ignore_field.iter().any(|name| name.eq_ignore_ascii_case("ttl_ms")) {
+        outbox.drop_ttls();
+    }
     match format {
         Format::Jsonl | Format::Pairs | Format::Etcd | Format::Consul => json::parse(text, options, outbox),
         Format::Redis => redis::parse(text, outbox),

@@ -55,6 +55,7 @@ struct State {
     held_until: u64,
     end: FilePosition,
     noted: BTreeSet<&'static str>,
+    drops_ttls: bool,
 }
 
 impl Outbox {
@@ -67,8 +68,14 @@ impl Outbox {
         self.state.borrow().end.records
     }
 
-    pub(super) fn push(&self, record: Record, place: Place) -> Result<(), Stop> {
-        let State { groups, end, .. } = &mut *self.state.borrow_mut();
+    /// Makes all further records permanent.
+    pub(super) fn drop_ttls(&self) {
+        self.state.borrow_mut().drops_ttls = true;
+    }
+
+    pub(super) fn push(&self, mut record: Record, place: Place) -> Result<(), Stop> {
+        let State { groups, end, drops_ttls, .. } = &mut *self.state.borrow_mut();
+        record.ttl_ms.take_if(|_| *drops_ttls);
         let Place { line, lines, offset } = place;
         for (bytes, most, what) in
             [(&record.key, KEY_BYTES_MAX, "key"), (&record.value, VALUE_BYTES_MAX, "value")]

@@ -243,7 +243,9 @@ impl Progress {
         }
         progress.unsure = written.unsure;
         progress.place = written.done;
-        progress.knows_ttls = written.v >= 6;
+        // Before version 6, an import of a table dropped all times to live, so their hash is that of none.
+        let is_table = matches!(written.format, Format::Csv | Format::Tsv);
+        progress.knows_ttls = written.v >= 6 || is_table;
         // Earlier releases name the records after the position only by their numbers. If the input or the flags have changed,
         // these numbers may belong to other records, so the records are written again. Version 2 has no flags,
         // but the hash of the records before the position shows whether the same lines are skipped.
@@ -255,6 +257,9 @@ impl Progress {
         // A block has a hash of its own.
         if written.block.is_some() || is_same_input && has_same_numbers {
             progress.block = written.block;
+            if let Some(block) = progress.block.as_mut().filter(|_| is_table) {
+                block.ttls.get_or_insert(0);
+            }
             progress.also_done = written.also_done;
             if let Some(session) = written.session {
                 progress.session = Some((ClientId(number(&session.client)?), Sequence(session.sequence)));
@@ -514,6 +519,19 @@ mod tests {
         let progress = open_in(Some(path), cluster, cluster, 0);
         assert_eq!((progress.place.records, progress.unsure), (3, 3));
         assert!(!progress.has_other_ttls(FilePosition { ttls: 1, ..progress.place }));
+    }
+
+    #[test]
+    fn a_table_that_version_5_has_imported_had_no_ttls() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a.kvctl-import");
+        let old = r#"{"v":5,"cluster":"07","input":null,"format":"csv","also_done":[],"session":null,
+            "done":{"records":3,"lines":4,"offset":50,"hash":1},"selection":[0,false,false]}"#;
+        let old: Written = serde_json::from_str(old).unwrap();
+        fs::write(&path, serde_json::to_vec(&old.with_checksum()).unwrap()).unwrap();
+        let progress = open_in(Some(path), 7, 7, 0);
+        assert!(!progress.has_other_ttls(progress.place));
+        assert!(progress.has_other_ttls(FilePosition { ttls: 1, ..progress.place }));
     }
 
     #[test]

@@ -283,7 +283,8 @@ impl Table<'_> {
 
     fn field(&self, cell: &[u8], is_of_windows: bool) -> Result<Vec<u8>, Failure> {
         if !self.is_tsv {
-            return Ok(spreadsheet::unquote(cell));
+            // No export has formulas between tabs.
+            return Ok(if self.delimiter == b'\t' { cell.to_vec() } else { spreadsheet::unquote(cell) });
         }
         match unescape(cell) {
             Some(bytes) if bytes.len() == cell.len() => Ok(bytes),

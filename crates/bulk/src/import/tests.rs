@@ -157,6 +157,10 @@ fn a_text_with_two_readings_is_refused() {
         ("f.tsv", "key\tvalue\n", "line 1: the only line may be a header"),
         ("f.tsv", "\"a\"\t\"1\"\n", "line 1: a field in quotes"),
         ("f.tsv", "key\tvalue\na\t\"1\"\n", "line 2: a field in quotes"),
+        ("f.tsv", "z\tCORP\\tom\nb\t1\n", "line 1: a backslash that may begin an escape"),
+        ("f.tsv", "z\t\"x, y\"\nb\t1\n", "line 1: a field in quotes"),
+        ("f.tsv", "Name\tValue\na\t1\n", "may be a title, a header without"),
+        ("f.csv", "val,key\n1,a\n", "keys in its second column"),
         ("f.tsv", "a\tC:\\temp\\new\n", "line 1: a backslash that may begin an escape"),
         ("f.tsv", "a\t\\\\server\\new\r\n", "line 1: a backslash that may begin an escape"),
         ("f.tsv", "key\tvalue\na\t.\\temp\n", "line 2: a backslash that may begin an escape"),
@@ -165,6 +169,7 @@ fn a_text_with_two_readings_is_refused() {
     ] {
         refuses(arguments, text, 0, reason);
     }
+    accepts("f.tsv --format csv", "key\tvalue\na\t=\"007\"\n", &[("a", "=\"007\"")]);
     accepts("- --format tsv", "key\tvalue\na\tx\\ty\n", &[("a", "x\ty")]);
     accepts("-", r#"[{"key":"a","value":"MQ=="},{"key":"b","value":"2"}]"#, &[("a", "MQ=="), ("b", "2")]);
     assert!(read("f.csv", "name,email\nann,a@b\n").notes.contains("if it is a header, use --skip 1"));
@@ -227,6 +232,8 @@ fn a_ttl_is_kept_or_refused() {
         refuses("-", table(wrong), 0, "ttl_ms");
     }
     refuses("f.csv", "key,value,TTL\na,1,60\n", 0, "--ignore-field TTL");
+    accepts("f.csv --ignore-field ttl_ms", "key,value,ttl_ms\na,1,60\n", &[("a", "1")]);
+    accepts("- --ignore-field ttl_ms", r#"{"key":"a","value":"1","ttl_ms":60}"#, &[("a", "1")]);
     accepts("f.csv --ignore-field TTL", "key,value,TTL\na,1,60\n", &[("a", "1")]);
 }
 

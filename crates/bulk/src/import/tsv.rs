@@ -83,8 +83,9 @@ impl Lines<'_> {
             return Ok(None);
         }
         let (key, value) = split(line).ok_or_else(|| not_a_pair(line, place, is_first && self.has_tabs))?;
+        // The dialect of a field depends on whether its own key is still in order.
+        self.shape.add(&unescape(key).unwrap_or_default());
         let record = Record::new(self.field(key, is_of_windows)?, self.field(value, is_of_windows)?);
-        self.shape.add(&record.key);
         self.check_encoding([key, value], is_of_windows)?;
         if !self.shape.holds && !self.options.no_header && names_columns([key, value].into_iter()) {
             return Err(late_header());
@@ -108,7 +109,8 @@ impl Lines<'_> {
             return Err(malformed("a field in quotes, in a line from Windows")
                 .hint("--format csv removes the quotes"));
         }
-        if !is_named && is_quoted(text) && text[1..text.len() - 1].windows(2).any(|two| two == b"\"\"") {
+        let has_doubled_quote = || text[1..text.len() - 1].windows(2).any(|two| two == b"\"\"");
+        if !is_named && is_quoted(text) && (!self.shape.holds || has_doubled_quote()) {
             return Err(quotes());
         }
         let bytes = unescape(text).ok_or_else(|| {
@@ -116,7 +118,8 @@ impl Lines<'_> {
                 .hint("if the file has no escapes, --format csv keeps its backslashes")
         })?;
         let is_path = matches!(text, [b'A'..=b'Z' | b'a'..=b'z', b':', b'\\', b't' | b'n' | b'r', ..]);
-        if bytes.len() < text.len() && (is_of_windows || is_path && !is_named) {
+        let may_be_literal = !is_named && (is_path || !self.shape.holds);
+        if bytes.len() < text.len() && (is_of_windows || may_be_literal) {
             return Err(backslashes(is_of_windows));
         }
         Ok(bytes)
@@ -202,7 +205,18 @@ pub(super) fn check_first_record(
     }
     let [key, value] = fields.map(|bytes| quoted(bytes));
     let has_name = ["key", "value"].iter().any(|name| fields.iter().any(|field| is_named(field, name)));
-    if !shape.holds && (has_name || record.value.is_empty()) {
+    if is_named(&record.key, "value") != is_named(&record.value, "key") && !shape.holds {
+        return Err(malformed(format!(
+            "{key} and {value} may be a header with the keys in its second column"
+        ))
+        .hint("name the columns `key` and `value`; if it is a record, add --no-header"));
+    }
+    // A capital letter sorts a header before the keys, so that its table looks like an export.
+    let has_capital_name =
+        fields.iter().any(|field| [&b"Key"[..], b"KEY", b"Value", b"VALUE"].contains(&&field[..]));
+    if (has_capital_name && options.format.is_none())
+        || (!shape.holds && (has_name || record.value.is_empty()))
+    {
         return Err(malformed(format!(
             "{key} and {value} may be a title, a header without `key` or `value`, or a record"
         ))
