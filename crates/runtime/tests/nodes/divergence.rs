@@ -458,6 +458,8 @@ async fn start_with_outvoted_replica(saved_end: Slot) -> Cluster {
         cluster.replica(1, GROUP).await.is_some_and(|replica| replica.checkpoint_end >= saved_end)
     };
     cluster.until("no checkpoint", has_checkpoint).await;
+    // A lagging replica could fetch the damaged state, and so give it a majority.
+    cluster.settle().await;
     // With real timers, the leader may change during the write.
     let request = || write(2, &[DAMAGE, 1, 99]);
     cluster.ask_leader(GROUP, request, |result| matches!(result, CallResult::Reply(_)).then_some(())).await;
