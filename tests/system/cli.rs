@@ -264,7 +264,7 @@ fn bad_usage_and_limits() {
     std::fs::write(&malformed, "{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\n").unwrap();
     let output = demo.kvctl(&["import", &malformed.display().to_string()]);
     assert_eq!(code(&output), 2, "{}", stderr(&output));
-    assert!(stderr(&output).contains('2'), "names the line: {}", stderr(&output));
+    assert!(stderr(&output).contains("line 2:"), "names the line: {}", stderr(&output));
 }
 
 #[test]

@@ -122,7 +122,8 @@ impl Document<'_> {
         text.stop.take().unwrap_or_else(|| {
             if error.is_eof() {
                 let why = "the JSON document ends too early; is the file cut off?";
-                return Stop::at(text.line_at(text.read_bytes()), malformed(why));
+                let end = text.ready()[..text.read_bytes()].trim_ascii_end().len();
+                return Stop::at(text.line_at(end), malformed(why));
             }
             // The column is 0 if the wrong byte is the line feed of the previous line.
             let line = first_line + error.line().saturating_sub(1 + usize::from(error.column() == 0)) as u64;

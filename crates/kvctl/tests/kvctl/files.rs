@@ -156,7 +156,7 @@ fn malformed_files_are_rejected_before_any_write() {
         ("three.csv", b"a,b,c\n", "line 1: 3 columns"),
         ("open-quote.csv", b"a,\"b\nc,d\n", "line 1: a quote is never closed"),
         ("redis.csv", br#""a","b\nc""#, "--format redis reads that output"),
-        ("cut.json", b"[{\"key\":\"a\",\n", "line 2: the JSON document ends too early"),
+        ("cut.json", b"[{\"key\":\"a\",\n", "line 1: the JSON document ends too early"),
         ("strings.jsonl", br#"["a","b"]"#, "line 1: not a record"),
         ("pairs.json", br#"[["a","b"]]"#, "hint: --format pairs "),
     ] {
