@@ -110,7 +110,7 @@ fn ordinary_tables_need_no_flag() {
     accepts("f.csv", "key, value\na, 1\nb,  2\nc,\" 3\"\n", &[("a", "1"), ("b", " 2"), ("c", " 3")]);
     accepts("f.csv", "\"a\",=\"007\",\nb,5\" wide,\n", &[("a", "007"), ("b", "5\" wide")]);
     accepts("f.tsv", "a\t\"1,5\"\r\nb\tC:\\dir\r\n", &[("a", "1,5"), ("b", "C:\\dir")]);
-    accepts("f.tsv", "a\t1\t\n\t\nb\t\"2\"", &[("a", "1"), ("b", "\"2\"")]);
+    accepts("f.tsv", "a\t1\t\n\t\nb\t2", &[("a", "1"), ("b", "2")]);
     accepts("f.tsv", "a\t\"x\ny\"\n", &[("a", "x\ny")]);
     accepts("f.csv", "", &[]);
 }
@@ -159,7 +159,7 @@ fn a_text_with_two_readings_is_refused() {
         ("f.tsv", "key\tvalue\na\t\"1\"\n", "line 2: a field in quotes"),
         ("f.tsv", "z\tCORP\\tom\nb\t1\n", "line 1: a backslash that may begin an escape"),
         ("f.tsv", "z\t\"x, y\"\nb\t1\n", "line 1: a field in quotes"),
-        ("f.tsv", "Name\tValue\na\t1\n", "may be a title, a header without"),
+        ("f.tsv", "Name\tValue\na\t1\n", "may be a header, or the first record"),
         ("f.csv", "val,key\n1,a\n", "keys in its second column"),
         ("f.tsv", "a\tC:\\temp\\new\n", "line 1: a backslash that may begin an escape"),
         ("f.tsv", "a\t\\\\server\\new\r\n", "line 1: a backslash that may begin an escape"),

@@ -214,9 +214,13 @@ pub(super) fn check_first_record(
     // A capital letter sorts a header before the keys, so that its table looks like an export.
     let has_capital_name =
         fields.iter().any(|field| [&b"Key"[..], b"KEY", b"Value", b"VALUE"].contains(&&field[..]));
-    if (has_capital_name && options.format.is_none())
-        || (!shape.holds && (has_name || record.value.is_empty()))
-    {
+    if shape.holds && has_capital_name && options.format.is_none() {
+        return Err(malformed(format!(
+            "{key} and {value} may be a header, or the first record of an export"
+        ))
+        .hint("name the columns `key` and `value`; if it is an export, add --format tsv"));
+    }
+    if !shape.holds && (has_name || record.value.is_empty()) {
         return Err(malformed(format!(
             "{key} and {value} may be a title, a header without `key` or `value`, or a record"
         ))

@@ -129,6 +129,7 @@ const CASES: &[Case] = &[
     case("f.csv", r"Report, May\nkey,value\na,1\nb,2\n", "--skip 1", BOTH),
     case("f.csv", r"Key,Val\na,1\nb,2\n", "--skip 1", BOTH),
     case("f.csv", r"Key,Val\n", "--no-header", "Key\tVal\n"),
+    case("f.tsv", r"Name\tValue\n", "--format tsv", "Name\tValue\n"),
     case("f.csv", r"val,key\n", "--no-header", "val\tkey\n"),
     case("f.csv", r"a,1\nkey,value\n", "--no-header", "a\t1\nkey\tvalue\n"),
     case("f", r"key\tvalue\n", "--no-header", "key\tvalue\n"),
