@@ -114,7 +114,7 @@ fn json_output_can_be_imported() {
 fn a_table_for_spreadsheets_comes_back_as_it_was() {
     let cluster = Fake::start(1);
     let records = "=1+1\t007\n\"\t,;\na\t x\\ty\\r\\n\\\\\nb\t\nc\t-5\n";
-    assert_eq!(run_with(&cluster, &["import", "-"], records.as_bytes()).0, 0);
+    assert_eq!(run_with(&cluster, &["import", "-", "--format", "tsv"], records.as_bytes()).0, 0);
     let before = run(&cluster, &["scan"]).1;
     let (code, table, stderr) = run(&cluster, &["export", "--format", "csv"]);
     assert_eq!(code, 0, "{stderr}");
