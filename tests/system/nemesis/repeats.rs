@@ -308,6 +308,8 @@ fn incr(client: u128, sequence: u64, sent_at: u64) -> v1::IncrRequest {
 fn a_duplicate_after_its_session_expired_is_refused() {
     const HOUR_MS: u64 = 3_600_000;
     const AHEAD_MS: u64 = 60_000;
+    /// Until the sweep has removed the expired session, a duplicate still gets its reply.
+    const SWEEP_MS: u64 = 600_000;
     let mut plan = Plan::new(3);
     plan.groups = 1;
     let mut nodes = Nodes::start(plan);
@@ -335,7 +337,7 @@ fn a_duplicate_after_its_session_expired_is_refused() {
     // an hour.
     let began = log_time(&nodes);
     let mut sequence = 0;
-    while log_time(&nodes) <= began + HOUR_MS {
+    while log_time(&nodes) <= began + HOUR_MS + SWEEP_MS {
         sequence += 1;
         ask(&nodes, incr(2, sequence, log_time(&nodes) + AHEAD_MS - 1_000)).unwrap();
         assert!(sequence < 200, "log time stands still");
