@@ -215,7 +215,8 @@ fn a_service_whose_replicas_differ_refuses_calls_until_the_wrong_one_is_removed(
         nodes.kill(2);
         expect(run(std::process::Command::new("sh").args(["-ec", script]).current_dir(&dir)), 0, "");
     };
-    let applied_end = |nodes: &Nodes| nodes.status().nodes[0].applied_end;
+    // The status may come from node 2, whose knowledge of node 1 lags.
+    let applied_end = |nodes: &Nodes| nodes.metric(1, r#"synod_replica_applied_end{group="1"}"#) as u64;
     shell(&mut nodes, "mkdir common wrong; cp -R n1 n2 common");
 
     // Node 1 gets the checkpoint of another history, in which the list has one element instead of two.
