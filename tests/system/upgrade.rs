@@ -167,7 +167,8 @@ fn use_kvctl(programs: &Path, endpoints: &[String]) {
     run(&["put", "typed", "by hand", "--ttl", "1h"]);
     assert_eq!(run(&["get", "typed"]), "by hand\n");
     assert_eq!(run(&["lock", "job", "--", "echo", "alone"]), "alone\n");
-    assert_eq!(run(&["export", "typed", "--snapshot", "--format", "tsv"]), "typed\tby hand\n");
+    let exported = run(&["export", "typed", "--snapshot"]);
+    assert!(exported.starts_with(r#"{"key":"typed","value":"by hand","ttl_ms":"#), "{exported}");
     run(&["tenant", "list"]);
     run(&["status"]);
 }
