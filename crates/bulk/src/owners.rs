@@ -8,7 +8,7 @@ use redis_layout::keys::{PageKey, find_marker};
 
 use crate::records::Record;
 
-/// What a record is to the gateway.
+/// The role of a record in the gateway's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role<'a> {
     /// It is no part of another key.

@@ -27,7 +27,7 @@ pub(crate) enum Limit {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Shortage {
     pub(crate) limit: Limit,
-    /// What it counts. `None` if the node doesn't say.
+    /// The unit of the limit, or `None` if the node's refusal names no unit.
     pub(crate) unit: Option<StorageLimit>,
 }
 
