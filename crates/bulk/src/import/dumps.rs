@@ -1,5 +1,7 @@
 //! Reads the items in dumps of etcd and Consul, and refuses a dump that lacks keys, values or times to live.
 
+use std::borrow::Cow;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use cmdline::failure::Failure;
@@ -28,10 +30,11 @@ pub(super) struct Etcd {
 /// A pair of etcd, which omits empty values.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct EtcdPair {
-    key: String,
-    #[serde(default)]
-    value: String,
+struct EtcdPair<'a> {
+    #[serde(borrow)]
+    key: Cow<'a, str>,
+    #[serde(borrow, default)]
+    value: Cow<'a, str>,
     #[serde(rename = "create_revision")]
     _create_revision: IgnoredAny,
     #[serde(rename = "mod_revision")]

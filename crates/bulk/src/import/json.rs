@@ -17,6 +17,8 @@ use crate::records::Record;
 struct Document<'a> {
     text: &'a RefCell<Text>,
     items: Items<'a>,
+    /// Number of the lines that the stream's parser hasn't seen.
+    unseen_lines: u64,
 }
 
 /// Reads a value at the top.
@@ -36,12 +38,12 @@ pub(super) fn parse(mut text: Text, options: &ReadOptions, outbox: &Outbox) -> R
         return Err(Stop::at(text.line_at(0), malformed("JSON allows no comment or title").hint(hint)));
     }
     let text = RefCell::new(text);
-    let mut document = Document { text: &text, items: Items::new(options, outbox) };
+    let mut document = Document { text: &text, items: Items::new(options, outbox), unseen_lines: 0 };
     while document.skip_space()? {
         if !document.read_exported()? {
-            let line = text.borrow().line_at(0);
+            document.unseen_lines = text.borrow().line_at(0) - 1;
             let mut from = serde_json::Deserializer::from_reader(Cursor(&text));
-            from.deserialize_any(Top(&mut document)).map_err(|error| document.explain(&error, line))?;
+            from.deserialize_any(Top(&mut document)).map_err(|error| document.explain(&error))?;
         }
     }
     document.items.finish()
@@ -107,8 +109,10 @@ impl Document<'_> {
     }
 
     fn read_list<'de, A: SeqAccess<'de>>(&mut self, mut list: A, around: Around) -> Result<(), A::Error> {
-        while list.next_element::<IgnoredAny>()?.is_some() {
+        let mut follows_object = false;
+        while follows_object && self.pass_ready_object() || list.next_element::<IgnoredAny>()?.is_some() {
             self.take(|items, Piece { bytes, place }| {
+                follows_object = bytes.ends_with(b"}");
                 let bytes = bytes.trim_ascii_start();
                 items.read(bytes.strip_prefix(b",").unwrap_or(bytes), around, place)
             })?;
@@ -116,8 +120,21 @@ impl Document<'_> {
         Ok(())
     }
 
-    /// Describes an error in the value that begins in `first_line`.
-    fn explain(&self, error: &serde_json::Error, first_line: u64) -> Stop {
+    /// The same shortcut in a list: passes a comma and an object, if all of it is ready. The stream's parser must stand
+    /// after an object, where it hasn't looked ahead. It then sees a shorter list.
+    fn pass_ready_object(&mut self) -> bool {
+        let text = &mut *self.text.borrow_mut();
+        debug_assert_eq!(text.read_bytes(), 0);
+        let rest = text.ready().strip_prefix(b",").filter(|rest| rest.trim_ascii_start().starts_with(b"{"));
+        let mut values = serde_json::Deserializer::from_slice(rest.unwrap_or_default()).into_iter();
+        let Some(Ok(IgnoredAny)) = values.next() else { return false };
+        let length = 1 + values.byte_offset();
+        self.unseen_lines += text.line_at(length) - text.line_at(0);
+        text.pass(length);
+        true
+    }
+
+    fn explain(&self, error: &serde_json::Error) -> Stop {
         let text = &mut *self.text.borrow_mut();
         text.stop.take().unwrap_or_else(|| {
             if error.is_eof() {
@@ -126,7 +143,8 @@ impl Document<'_> {
                 return Stop::at(text.line_at(end), malformed(why));
             }
             // The column is 0 if the wrong byte is the line feed of the previous line.
-            let line = first_line + error.line().saturating_sub(1 + usize::from(error.column() == 0)) as u64;
+            let line = self.unseen_lines
+                + error.line().saturating_sub(usize::from(error.column() == 0)).max(1) as u64;
             Stop::at(line, malformed(format!("invalid JSON: {}", reason(error))))
         })
     }

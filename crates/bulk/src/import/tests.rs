@@ -172,6 +172,8 @@ fn a_text_with_two_readings_is_refused() {
     accepts("f.tsv --format csv", "key\tvalue\na\t=\"007\"\n", &[("a", "=\"007\"")]);
     accepts("- --format tsv", "key\tvalue\na\tx\\ty\n", &[("a", "x\ty")]);
     accepts("-", r#"[{"key":"a","value":"MQ=="},{"key":"b","value":"2"}]"#, &[("a", "MQ=="), ("b", "2")]);
+    assert!(read("f.tsv", "a/1\t1\na/2\tx\\ny\n").notes.contains("line 2: decoding the escapes"));
+    assert_eq!(read("f.tsv --format tsv", "a/1\t1\na/2\tx\\ny\n").notes, "");
     assert!(read("f.csv", "name,email\nann,a@b\n").notes.contains("if it is a header, use --skip 1"));
 }
 
@@ -275,6 +277,9 @@ fn a_syntax_error_is_named_with_its_line() {
             refuses(arguments, text, 0, reason);
         }
     }
+    let records = "{\"key\":\"a\",\n\"value\":\"!\"},\n".repeat(3);
+    refuses("-", format!("\n[\n{records}{{\"key\" 1}}]"), 3, "line 9: invalid JSON: expected `:`");
+    refuses("-", format!("[\n{records},{records}]"), 3, "line 8: invalid JSON: expected value");
     refuses("-", "[\n{\"key\":\"a\",\"value\":1},\n\n{\n\"key\":\"b\"}]", 1, "line 4: not a record");
 }
 

@@ -104,6 +104,11 @@ impl Text {
         self.cursor - self.start
     }
 
+    /// Makes a [`Cursor`] skip ready bytes.
+    pub(super) fn pass(&mut self, bytes: usize) {
+        self.cursor += bytes;
+    }
+
     /// Returns at least `bytes` ready bytes, or fewer at the end.
     pub(super) fn peek(&mut self, bytes: usize) -> Result<&[u8], Stop> {
         while self.ready().len() < bytes && self.read_more()? {}

@@ -97,6 +97,12 @@ impl Lines<'_> {
         {
             return Err(cut_off());
         }
+        if self.options.format.is_none() && record.key.len() + record.value.len() < key.len() + value.len() {
+            self.outbox.note("escapes", || {
+                let line = place.line;
+                format!("line {line}: decoding the escapes of an export; --format csv would keep backslashes")
+            });
+        }
         if is_first {
             check_first_record(&record, place.line, &self.shape, self.options, self.outbox)?;
         }
