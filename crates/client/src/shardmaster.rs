@@ -61,12 +61,30 @@ impl Shardmaster {
         self.ask(!dry_run, request, |mut node, request| async move { node.join(request).await }).await
     }
 
+    /// Like [`Shardmaster::join`], but the group must be new.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Precondition`] also if the group exists with the same members, unless an attempt of this call may have
+    /// created it.
+    pub async fn join_new(&self, group: u32, nodes: &[u32]) -> Result<ChangeResponse, Error> {
+        let request = JoinRequest { group, nodes: nodes.to_vec(), dry_run: false };
+        let join = |mut node: ShardmasterClient<_>, request| async move { node.join(request).await };
+        let (change, may_have_run) = self.ask_nodes(true, request, join).await?;
+        if change.already && !may_have_run {
+            return Err(Error::not_executed(
+                ErrorKind::Precondition,
+                format!("group {group} already exists"),
+            ));
+        }
+        Ok(change)
+    }
+
     /// Assigns the shards of a group to the other groups, and then removes it. Its nodes are needed until
     /// [`Shardmaster::members`] no longer lists it, even if the response lists no shard. With `dry_run`, only reports what would
     /// change.
     ///
     /// # Errors
-    /// [`ErrorKind::Precondition`] if the group doesn't exist or is the only one. Otherwise the same as for a
+    /// [`ErrorKind::Precondition`] if the group doesn't exist, or no other one is active. Otherwise the same as for a
     /// write.
     pub async fn leave(&self, group: u32, dry_run: bool) -> Result<ChangeResponse, Error> {
         let request = LeaveRequest { group, dry_run };
@@ -253,6 +271,20 @@ impl Shardmaster {
         F: Fn(ShardmasterClient<Authorized>, Q) -> Answering,
         Answering: Future<Output = Result<Response<T>, Status>>,
     {
+        Ok(self.ask_nodes(changes, request, ask).await?.0)
+    }
+
+    /// Like [`Shardmaster::ask`]. Also returns whether an earlier attempt may have made the change.
+    async fn ask_nodes<Q: Clone, T, F, Answering>(
+        &self,
+        changes: bool,
+        request: Q,
+        ask: F,
+    ) -> Result<(T, bool), Error>
+    where
+        F: Fn(ShardmasterClient<Authorized>, Q) -> Answering,
+        Answering: Future<Output = Result<Response<T>, Status>>,
+    {
         let (timeout, access) =
             self.shared.with(|engine| (engine.options.timeout, engine.options.access.clone()));
         let end = Instant::now() + timeout;
@@ -272,7 +304,7 @@ impl Shardmaster {
                 }
                 let ask = |node| ask(node, request.clone());
                 let refused = match try_once(&self.shared, &address, within, &access, ask).await {
-                    Ok(answer) => return Ok(answer),
+                    Ok(answer) => return Ok((answer, lost)),
                     Err(refused) => refused,
                 };
                 lost |= changes && refused.lost;

@@ -1,6 +1,6 @@
 //! `group add`: chooses ids and nodes for new groups, and creates them.
 
-use client::{ErrorKind, Shardmaster};
+use client::{ErrorKind, Outcome, Shardmaster};
 use connections::context::Context;
 use connections::nodes;
 use connections::tally::Work;
@@ -16,6 +16,9 @@ use crate::deadline::Deadline;
 use crate::failure::{Exit, Failure};
 use crate::output;
 
+/// The id of a group that no command adds, for dry runs.
+const UNUSED_ID: u32 = u32::MAX;
+
 /// A group that the command adds.
 struct NewGroup {
     id: u32,
@@ -29,16 +32,14 @@ pub(super) async fn run(count: u32, args: &ChangeArgs, context: &Context) -> Res
     let shardmaster = deadline.retry(async || context.client().await).await?.shardmaster();
     let cluster = deadline.retry(async || survey(&shardmaster, context).await).await?;
     let spare = cluster.spare_groups();
-    let groups = plan(cluster, count)?;
+    let mut groups = Vec::new();
+    let created =
+        create_all(plan(cluster, count)?, &mut groups, args, &deadline, &shardmaster, context).await;
     if !context.is_json() {
         output::data(announcement(&groups, spare).as_bytes())?;
     }
-    let mut config = 0;
-    for (index, group) in groups.iter().enumerate() {
-        let created = create(group, args.dry_run, &deadline, &shardmaster).await;
-        let has_begun = index > 0 && !args.dry_run;
-        config = created.map_err(|failure| if has_begun { failure.partly() } else { failure })?.config;
-    }
+    let has_begun = !groups.is_empty() && !args.dry_run;
+    let config = created.map_err(|failure| if has_begun { failure.partly() } else { failure })?;
     if args.wait {
         context.tally.begin(Work::Waiting);
         let ids = groups.iter().map(|group| group.id).collect();
@@ -72,10 +73,9 @@ async fn survey(shardmaster: &Shardmaster, context: &Context) -> Result<Cluster,
     let usable = statuses.iter().flatten().filter(|status| is_registered(status.node));
     let mut cluster = placement::cluster(usable, is_drained, &members);
     // A removed node is listed until its groups have let it go. Only the answer to a join shows that it is removed.
-    let id = next_id(&cluster);
     let is_wanted = |node: &u32| members.groups.iter().any(|group| group.desired.contains(node));
     for node in registered.iter().map(|entry| entry.node).filter(|node| !is_wanted(node)) {
-        let trial = shardmaster.join(id, &[node], true).await;
+        let trial = shardmaster.join(UNUSED_ID, &[node], true).await;
         if trial.is_err_and(|error| error.kind == ErrorKind::Precondition) {
             cluster.nodes.remove(&NodeId(node));
         }
@@ -124,19 +124,58 @@ fn announcement(groups: &[NewGroup], spare: usize) -> String {
     text
 }
 
-/// Joins a group and unpins it, so that the cluster may move it like its first groups.
-async fn create(
+/// Creates the planned groups, and adds them to `created`. Returns the number of the last shard map.
+///
+/// If another command takes an id first, the remaining groups are planned again. The maximum number of groups ends that.
+async fn create_all(
+    mut planned: Vec<NewGroup>,
+    created: &mut Vec<NewGroup>,
+    args: &ChangeArgs,
+    deadline: &Deadline,
+    shardmaster: &Shardmaster,
+    context: &Context,
+) -> Result<u64, Failure> {
+    let mut config = 0;
+    while let Some(group) = planned.first() {
+        let id = group.id;
+        match join(group, args.dry_run, deadline, shardmaster).await {
+            Ok(joined) => config = joined.config,
+            Err(failure) if failure.exit() == Exit::Precondition => {
+                let cluster = deadline.retry(async || survey(shardmaster, context).await).await?;
+                if next_id(&cluster) <= id {
+                    return Err(failure);
+                }
+                planned = plan(cluster, planned.len() as u32)?;
+                continue;
+            }
+            Err(failure) => return Err(failure),
+        }
+        created.push(planned.remove(0));
+        if !args.dry_run {
+            // The cluster may move the group like its first groups.
+            let unpinned = deadline.retry(async || Ok(shardmaster.pin(id, false).await?)).await;
+            let hint = format!("group {id} exists; `kvctl member unpin --group {id}` completes it");
+            unpinned.map_err(|failure| failure.hint(hint))?;
+        }
+    }
+    Ok(config)
+}
+
+/// Joins a group. Fails if another command has created it.
+async fn join(
     group: &NewGroup,
     dry_run: bool,
     deadline: &Deadline,
     shardmaster: &Shardmaster,
 ) -> Result<ChangeResponse, Failure> {
-    let joined =
-        deadline.retry(async || Ok(shardmaster.join(group.id, &group.nodes, dry_run).await?)).await?;
-    if !dry_run {
-        let hint = format!("group {0} exists; `kvctl member unpin --group {0}` completes it", group.id);
-        let unpinned = deadline.retry(async || Ok(shardmaster.pin(group.id, false).await?)).await;
-        unpinned.map_err(|failure| failure.partly().hint(hint))?;
-    }
-    Ok(joined)
+    let mut may_have_run = false;
+    let attempt = async || {
+        if dry_run || may_have_run {
+            return Ok(shardmaster.join(group.id, &group.nodes, dry_run).await?);
+        }
+        let joined = shardmaster.join_new(group.id, &group.nodes).await;
+        may_have_run = joined.as_ref().is_err_and(|error| error.outcome != Outcome::NotExecuted);
+        Ok(joined?)
+    };
+    deadline.retry(attempt).await
 }
