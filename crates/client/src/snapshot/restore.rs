@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use kvstore::backup::{Header, Part, RestoreCommand, RestoreRefusal, RestoreReply};
 use kvstore::cluster_snapshot::ClusterSnapshotId;
@@ -10,10 +11,18 @@ use kvstore::command::Reply;
 use kvstore::entry::GroupCommand;
 use paxos::ids::{Generation, GroupId};
 use shardmaster::ids::{GroupRef, ShardId};
+use tokio::time::{Instant, sleep};
+use wire::v1::Migration;
 
 use crate::call::{Shared, unexpected};
 use crate::error::{Cause, Error, ErrorKind};
+use crate::shardmaster::Shardmaster;
 use crate::snapshot::calls::Calls;
+
+/// Pause before a part is sent to a full group again.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum time after the end of the last move until the nodes report the memory that it has freed.
+const FREEING_TIME: Duration = Duration::from_secs(2);
 
 /// A restore in progress, see [`crate::Client::restore`].
 pub struct Restore {
@@ -40,7 +49,10 @@ impl Restore {
         let groups: BTreeSet<GroupId> = first.map(|group| group.id).collect();
         let mut is_bound = false;
         for at in groups.into_iter().map(|group| GroupRef { group, generation: Generation(1) }) {
-            match restore.send(at, RestoreCommand::Begin { backup: header.id, revision, log_time }).await? {
+            match restore
+                .send_with_room(at, RestoreCommand::Begin { backup: header.id, revision, log_time })
+                .await?
+            {
                 RestoreReply::Waiting(shards) => {
                     is_bound = true;
                     restore.waiting.extend(shards.into_iter().map(|(shard, loaded)| (shard, (at, loaded))));
@@ -59,7 +71,8 @@ impl Restore {
         self.waiting.is_empty()
     }
 
-    /// Loads the next part of the backup. Returns `false` if the cluster had it already.
+    /// Loads the next part of the backup. Returns `false` if the cluster had it already. All shards are loaded into the
+    /// cluster's first groups, so a full group makes the call wait while shards move to groups that were added.
     ///
     /// # Errors
     /// The same as for a write, except that the part may have been loaded whatever the error's outcome says. The
@@ -69,7 +82,8 @@ impl Restore {
         let is_last = part.last;
         let lacking = self.waiting.get(&shard).filter(|(_, loaded)| is_last || *loaded < part.end());
         let Some((at, _)) = lacking else { return Ok(false) };
-        match self.send(*at, RestoreCommand::Load { backup: self.backup, part: Box::new(part) }).await? {
+        let command = RestoreCommand::Load { backup: self.backup, part: Box::new(part) };
+        match self.send_with_room(*at, command).await? {
             RestoreReply::Loaded if is_last => {
                 self.waiting.remove(&shard);
             }
@@ -80,8 +94,37 @@ impl Restore {
         Ok(true)
     }
 
+    /// Sends a command. If the group is full, waits for as long as moves make progress, because they may free memory.
+    async fn send_with_room(&self, to: GroupRef, command: RestoreCommand) -> Result<RestoreReply, Error> {
+        let time_limit = self.calls.shared.with(|engine| engine.options.timeout);
+        let mut moves = None;
+        let mut changed = Instant::now();
+        loop {
+            let error = match self.send(to, command.clone()).await {
+                Err(error) if error.kind == ErrorKind::TooLarge => error,
+                result => return result,
+            };
+            let Ok(now) = self.loaded_moves().await else { return Err(with_next_step(error)) };
+            let limit = if now.is_empty() { FREEING_TIME } else { time_limit };
+            if moves.as_ref() != Some(&now) {
+                moves = Some(now);
+                changed = Instant::now();
+            } else if changed.elapsed() >= limit {
+                return Err(with_next_step(error));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// The pending moves of the shards that are loaded. The other shards can't move yet.
+    async fn loaded_moves(&self) -> Result<Vec<Migration>, Error> {
+        let mut moves = Shardmaster::new(self.calls.shared.clone()).migrations().await?.migrations;
+        moves.retain(|it| self.waiting.keys().all(|shard| u32::from(shard.0) != it.shard));
+        Ok(moves)
+    }
+
     async fn send(&self, to: GroupRef, command: RestoreCommand) -> Result<RestoreReply, Error> {
-        match self.calls.command(to, GroupCommand::Restore(command)).await.map_err(with_next_step)? {
+        match self.calls.command(to, GroupCommand::Restore(command)).await? {
             Reply::Restore(reply) => Ok(*reply),
             _ => Err(unexpected()),
         }
@@ -95,9 +138,6 @@ fn refused(refusal: RestoreRefusal) -> Error {
 /// A part always fits into a request, so only the memory of a node can be too small. The node suggests deleting keys,
 /// which doesn't help here.
 fn with_next_step(error: Error) -> Error {
-    if error.kind != ErrorKind::TooLarge {
-        return error;
-    }
     let message = "the backup doesn't fit into the memory of a node (limits.state; `kvctl status` shows which): \
         raise the limit, and repeat the restore";
     Error { outcome: error.outcome, ..Cause::StateFull.error(message) }
