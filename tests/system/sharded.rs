@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 use tests::Demo;
-use tests::nodes::{TIMEOUT, until};
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::work::Load;
 
 const LOAD: Load = Load { clients: 4, keys: 32, pause: Duration::from_millis(20), lost_percent: 0 };
@@ -87,6 +87,32 @@ fn a_new_group_avoids_a_node_that_is_being_removed() {
     let planned = json_of(&demo, "group add --dry-run");
     assert_eq!(planned["groups"][0]["id"], 2);
     assert_ne!(planned["groups"][0]["nodes"], json!([2]));
+}
+
+#[test]
+fn concurrent_commands_add_different_groups() {
+    let demo = Demo::start(&words("--nodes 1 --groups 1 --shards 8"));
+    ok(&demo, "group add --dry-run");
+    let mut ids = std::thread::scope(|scope| {
+        let commands = [(); 4].map(|()| scope.spawn(|| json_of(&demo, "group add")));
+        commands.map(|command| command.join().unwrap()["groups"][0]["id"].as_u64().unwrap())
+    });
+    ids.sort_unstable();
+    assert_eq!(ids, [2, 3, 4, 5]);
+    assert_eq!(column(&json_of(&demo, "group list")["groups"], "id"), json!([1, 2, 3, 4, 5]));
+}
+
+#[test]
+fn a_wait_for_a_new_group_says_that_it_needs_the_restore() {
+    let mut nodes = Nodes::plan(Plan { groups: 1, ..Plan::new(1) }.with("--awaits_backup=true"));
+    nodes.start_all();
+    let line = format!("-e {} group add --wait --wait-timeout 60s", nodes.endpoints()[0]);
+    let kvctl = |line: &str| tests::kvctl_alone(&words(line));
+    let dry_run = format!("-e {} group add --dry-run", nodes.endpoints()[0]);
+    until("the node registers", TIMEOUT, || kvctl(&dry_run).status.success().then_some(()));
+    let output = kvctl(&line);
+    assert_eq!(output.status.code(), Some(4));
+    assert!(tests::stderr(&output).contains("kvctl backup restore"), "{output:?}");
 }
 
 #[test]

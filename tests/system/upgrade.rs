@@ -455,8 +455,13 @@ fn upgrade_and_go_back(mut nodes: Nodes, formats: u8) {
 
 #[test]
 #[ignore = "upgrade: builds the previous release"]
-fn a_new_cluster_goes_back_to_the_previous_release() {
-    let mut nodes = Nodes::start(Plan::new(3).with_long_leases());
+fn a_new_cluster_with_a_hold_goes_back_to_the_previous_release() {
+    let mut nodes = Nodes::plan(Plan::new(3).with_long_leases());
+    for id in nodes.ids() {
+        nodes.node_mut(id).within = vec!["env".to_owned(), "KVSERVER_HOLD_UPGRADE=true".to_owned()];
+    }
+    nodes.start_all();
+    nodes.await_serving(TIMEOUT);
     let runtime = runtime();
     let client = runtime.block_on(connect(nodes.endpoints()));
     for id in nodes.ids() {
@@ -474,7 +479,7 @@ fn a_new_group_starts_bundles_before_its_first_request() {
     let slot: Value = serde_json::from_str(&slot).unwrap();
     // The first line has the time of the batch.
     assert_eq!(slot["nodes"][0]["commands"][1], "start bundles", "{slot}");
-    assert_can_go_back(&upgrade(&nodes, "status"));
+    assert_eq!(upgrade(&nodes, "status")["formats_in_use"], 13);
 }
 
 #[test]
@@ -490,6 +495,7 @@ fn a_single_node_holds_from_its_start_until_the_operator_finishes() {
     nodes.start_all();
     kvctl(&endpoints, &["put", "a", "1"]);
     assert_eq!(upgrade(&nodes, "status")["held"], true);
+    assert_can_go_back(&upgrade(&nodes, "status"));
 
     upgrade(&nodes, "finish");
     restart(&mut nodes, 1, None);

@@ -73,6 +73,8 @@ use crate::cluster::leaders::LeaderBalancer;
 use crate::cluster::members::MemberChanges;
 use crate::cluster::placement::ReplicaPlacer;
 use crate::cluster::saved_routing::SavedRouting;
+use crate::cluster::small_moves::SmallMoves;
+use crate::cluster::suspensions::GroupSuspender;
 use crate::extensions::{ChangelogTrimmer, ForwardedWaits};
 use crate::groups::duties::Duties;
 use crate::ops::pages;
@@ -251,6 +253,8 @@ fn spawn_background_work(host: &mut Host, parts: Parts, config: &Config) {
     host.spawn(
         ReplicaPlacer::new(groups.clone(), balancer.clone(), reporter.pending_changes.clone(), config).run(),
     );
+    host.spawn(GroupSuspender::new(groups.clone(), config).run());
+    host.spawn(SmallMoves::new(groups.clone(), balancer.clone(), config).run());
     host.spawn(balancer.run());
     host.spawn(extensions::coordinate_quotas(groups.clone()));
     host.spawn(groups.limiter().clone().run());

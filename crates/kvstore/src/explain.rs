@@ -292,6 +292,11 @@ fn master_line(request: &[u8]) -> String {
         Command::Swap { a, b } => format!("swap {a} and {b}"),
         Command::Register(node) => format!("register {} at {}", node.node, node.client),
         Command::Report { from, report } => format!("{from} reports {report:?}"),
+        Command::Suspend(group_ref) => format!("suspend {group_ref}"),
+        Command::StartMoves(shards) => {
+            let shards: Vec<String> = shards.iter().map(|shard| shard.0.to_string()).collect();
+            format!("start the moves of {}", shards.join(" "))
+        }
         Command::SetPaused(paused) => format!("pause {paused}"),
         Command::SetPolicy(policy) => format!("policy {policy:?}"),
         Command::SetDrained { node, drained: true } => format!("drain {node}"),

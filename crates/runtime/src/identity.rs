@@ -25,16 +25,16 @@ use crate::fs::{Fs, FsLock};
 const SEAL: FileFormat = FileFormat { name: "identity", magic: *b"synod-id", version: 1 };
 const MARKED: FileFormat = FileFormat { version: 2, ..SEAL };
 /// The file with the newest mark, written in advance. A disk may be full when new formats begin.
-const PREPARED: FileFormat = FileFormat { name: "identity.marked-12", ..MARKED };
+const PREPARED: FileFormat = FileFormat { name: "identity.marked-13", ..MARKED };
 const _: () =
-    assert!(Formats::NEWEST.0 == 12, "the previous release must not take the prepared file for its own");
+    assert!(Formats::NEWEST.0 == 13, "the previous release must not take the prepared file for its own");
 /// The newest formats that a directory without a mark may contain.
 const UNMARKED: Formats = Formats::BUNDLES;
 const LOCK: &str = "lock";
 /// An empty file in the directory of a node that first started with TLS on all ports by default.
 pub const TLS_MARKER: &str = "tls-by-default";
 /// The other entries of a data directory, apart from checkpoints. A file that is being written ends in `.tmp`.
-const OTHER_ENTRIES: [&str; 10] = [
+const OTHER_ENTRIES: [&str; 11] = [
     "log",
     "CURRENT",
     "snapshot",
@@ -45,6 +45,7 @@ const OTHER_ENTRIES: [&str; 10] = [
     "diverged",
     "disputed",
     "identity.marked",
+    "identity.marked-12",
 ];
 
 /// Reasons why a data directory can't be used.

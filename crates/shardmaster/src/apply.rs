@@ -43,11 +43,14 @@ impl Master {
         (NOBODY, Reply::Refused(Refusal::Invalid))
     }
 
-    /// Whether nodes repeat this command regularly: reports, and registrations that change nothing. Executing
-    /// them again is harmless, and storing them would only displace the changes.
+    /// Whether nodes repeat this command regularly: reports, the leader's own commands about moves, and
+    /// registrations that change nothing. Executing them again is harmless, and storing them would only displace the changes.
     fn is_repeated_by_itself(&self, command: &Command) -> bool {
         match command {
-            Command::Report { .. } | Command::ReportMembers { .. } => true,
+            Command::Report { .. }
+            | Command::ReportMembers { .. }
+            | Command::Suspend(_)
+            | Command::StartMoves(_) => true,
             Command::Register(info) => self.nodes.get(&info.node) == Some(info),
             Command::Join { .. }
             | Command::Leave { .. }
@@ -74,6 +77,14 @@ impl Master {
             Command::Register(info) => self.register(info),
             Command::Report { from, report } => {
                 self.on_report(*from, report);
+                Ok(Reply::Done)
+            }
+            Command::Suspend(group_ref) => {
+                self.suspend(*group_ref);
+                Ok(Reply::Done)
+            }
+            Command::StartMoves(shards) => {
+                self.start_small_moves(shards);
                 Ok(Reply::Done)
             }
             Command::SetPaused(paused) => {

@@ -24,7 +24,7 @@ impl Master {
             return Err(Refusal::GroupExists(group));
         }
         match present.state {
-            GroupState::Joining | GroupState::Active => Ok(self.already()),
+            GroupState::Joining | GroupState::Active | GroupState::Suspended => Ok(self.already()),
             // The group already had a leader: a joining group that leaves is removed immediately and never
             // has this state.
             GroupState::Leaving => {
@@ -40,9 +40,40 @@ impl Master {
         if self.groups.len() as u64 >= max {
             return Err(Refusal::TooManyGroups { max });
         }
+        self.add_group(group, members);
+        Ok(self.make_even(format!("join {}", group.0)))
+    }
+
+    /// Replaces a group that owns nothing by a new generation with the same desired members and shards. Its nodes drop the
+    /// old replicas, so no old copy, fence or allowance of a tenant has to be trusted (P8, P16).
+    pub(crate) fn rejoin(&mut self, old: GroupRef) {
+        let group = old.group;
+        let Some(members) = self.members_of(group) else { return };
+        let is_pinned = self.layout().pinned.contains(&group);
+        self.tenancy.installed.remove(&old);
+        self.remove_group(group);
+        self.add_group(group, members.desired);
+        self.pins.insert(group, (group, is_pinned));
+        self.make_map(format!("rejoin {}", group.0), Vec::new());
+    }
+
+    /// Adds a joining group. The caller must create the next ShardMap, whose number is the generation.
+    fn add_group(&mut self, group: GroupId, members: Vec<Member>) {
         let group_ref = GroupRef { group, generation: Generation(self.history.next().0) };
         self.groups.insert(group, Group { group_ref, state: GroupState::Joining, members });
-        Ok(self.make_even(format!("join {}", group.0)))
+    }
+
+    /// Removes a group with its orphaned copies. None of them can ever serve: the source of a staged copy has refused the
+    /// move for good, and the successor of a frozen copy has reported `Moved`.
+    pub(crate) fn remove_group(&mut self, group: GroupId) {
+        assert!(!self.owns_shard(group), "P6: a group that owns a shard stays");
+        assert!(!self.has_move_to(group), "P6: the destination of an open move stays");
+        let remnants = std::mem::take(&mut self.remnants).into_iter();
+        self.remnants = remnants.filter(|((_, holder), _)| holder.group != group).collect();
+        self.groups.remove(&group);
+        self.members.remove(&group);
+        self.pins.remove(&group);
+        self.forget_gone();
     }
 
     fn members_on(&self, nodes: &[NodeId]) -> Result<Vec<Member>, Refusal> {
@@ -73,10 +104,7 @@ impl Master {
         if present.state == GroupState::Joining {
             // The group never had a shard, so it can be removed even if it never answers. This allows the
             // removal of a group that can't start.
-            self.groups.remove(&group);
-            self.members.remove(&group);
-            self.pins.remove(&group);
-            self.forget_gone();
+            self.remove_group(group);
         } else {
             self.set_state(group, GroupState::Leaving);
         }
@@ -154,13 +182,13 @@ impl Master {
     fn must_be_active(&self, group: GroupId) -> Result<(), Refusal> {
         match self.groups.get(&group).map(|present| present.state) {
             None => Err(Refusal::UnknownGroup(group)),
-            Some(GroupState::Joining) => Err(Refusal::GroupJoining(group)),
+            Some(GroupState::Joining | GroupState::Suspended) => Err(Refusal::GroupJoining(group)),
             Some(GroupState::Leaving | GroupState::Retiring) => Err(Refusal::GroupLeaving(group)),
             Some(GroupState::Active) => Ok(()),
         }
     }
 
-    fn set_state(&mut self, group: GroupId, state: GroupState) {
+    pub(crate) fn set_state(&mut self, group: GroupId, state: GroupState) {
         if let Some(group) = self.groups.get_mut(&group) {
             group.state = state;
         }

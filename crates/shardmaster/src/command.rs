@@ -110,6 +110,12 @@ pub enum Command {
     },
     /// About tenants.
     Tenants(TenantCommand),
+    /// From the shardmaster's leader: this group doesn't answer. No effect if the group owns a shard. An active group
+    /// becomes [suspended](crate::group::GroupState::Suspended). A leaving one is removed, unless a move to it is open.
+    Suspend(GroupRef),
+    /// From the shardmaster's leader: starts the moves of these [small shards](crate::small_moves), if they wait only for
+    /// other moves between the same groups.
+    StartMoves(Vec<ShardId>),
 }
 
 impl Command {
@@ -130,6 +136,7 @@ impl Command {
             }
             Command::Place { .. } | Command::SetPinned { .. } => Formats::PLACEMENT,
             Command::Tenants(_) => Formats::TENANTS,
+            Command::Suspend(_) | Command::StartMoves(_) => Formats::SUSPENSIONS,
         }
     }
 }

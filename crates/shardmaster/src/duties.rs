@@ -29,7 +29,7 @@ impl Master {
                 self.tenancy.admits(group).then_some(Duty { to: group.group_ref, order: Order::Greet })
             }
             GroupState::Retiring => Some(Duty { to: group.group_ref, order: Order::Retire }),
-            GroupState::Active | GroupState::Leaving => None,
+            GroupState::Active | GroupState::Leaving | GroupState::Suspended => None,
         });
         let moves = self.moves.values().map(Move::duty);
         let too_early = self.moves.values().filter(|_| mutants::is_on(Mutant::ReleasedBeforeMoved));

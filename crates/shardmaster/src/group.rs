@@ -25,8 +25,11 @@ pub enum GroupState {
     /// No shard is assigned to the group, and its shards move away.
     Leaving,
     /// The group has no shards left, and is ordered not to accept any more. It can't become active again,
-    /// because its log may already contain this order. It is removed once it reports.
+    /// because its log may already contain this order. It is removed once it reports, or no longer answers.
     Retiring,
+    /// The group owns no shard and didn't answer, so the moves to it are cancelled. After the last one, it joins again
+    /// as a new generation. If a move completes instead, it is active again.
+    Suspended,
 }
 
 /// A group, from joining to removal.
@@ -70,13 +73,14 @@ impl GroupState {
             GroupState::Active => "active",
             GroupState::Leaving => "leaving",
             GroupState::Retiring => "retiring",
+            GroupState::Suspended => "suspended",
         }
     }
 
     /// Whether shards may be assigned to the group.
     pub fn takes_shards(self) -> bool {
         match self {
-            GroupState::Joining | GroupState::Active => true,
+            GroupState::Joining | GroupState::Active | GroupState::Suspended => true,
             GroupState::Leaving | GroupState::Retiring => false,
         }
     }

@@ -7,6 +7,7 @@ use paxos::ids::GroupId;
 
 use crate::group::{Group, GroupState};
 use crate::ids::{Epoch, GroupRef, ShardId};
+use crate::limits::SMALL_MOVES_PER_PAIR;
 use crate::master::{Master, Row};
 
 /// Upper bound for epochs, so that they can't overflow.
@@ -90,7 +91,8 @@ impl Master {
                 format!("one move: {shard} moves to {}, which holds an older copy", moving.to)
             })?;
         }
-        holds(pairs.values().all(|moves| *moves <= self.limits.moves_per_pair), || {
+        let moves_max = self.limits.moves_per_pair.max(SMALL_MOVES_PER_PAIR);
+        holds(pairs.values().all(|moves| *moves <= moves_max), || {
             "one move: moves per pair are bounded".to_string()
         })
     }
@@ -190,7 +192,6 @@ mod tests {
             broken(|m| m.rows[0].owner.group = of_two(m)),
             "one move: shard 0 moves from who doesn't serve it"
         );
-        assert_eq!(broken(|m| m.limits.moves_per_pair = 0), "one move: moves per pair are bounded");
         let retire = |m: &mut Master| {
             let _ = m.groups.entry(GroupId(2)).and_modify(|group| group.state = GroupState::Retiring);
         };
@@ -202,6 +203,15 @@ mod tests {
             m.remnants.insert((shard, group_ref), remnant);
         };
         assert_eq!(broken(leave_copy), "one move: shard 0 moves to g2.1, which holds an older copy");
+    }
+
+    #[test]
+    fn too_many_moves_are_noticed() {
+        let mut master = Master::new(65, &[GroupId(1), GroupId(2)], &[], vec![GroupId(1); 65]);
+        master.limits.moves_per_pair = 65;
+        master.execute(&Command::Move { shards: (0..65).map(ShardId).collect(), to: GroupId(2) });
+        master.limits.moves_per_pair = 2;
+        assert_eq!(master.check().unwrap_err(), "one move: moves per pair are bounded");
     }
 
     #[test]

@@ -12,8 +12,8 @@
 //!   no copy with an epoch at or below its fence, and an order affects only the copy with the order's epoch. Without
 //!   this rule, an order that arrives late could delete the serving copy, or create a second owner.
 //! - **Full identity.** A group is identified by its id and generation, and a member by its node and incarnation. That
-//!   keeps a replica from voting with the log of an earlier group, or with a wiped log. A group retires only when it
-//!   has no copies, and accepts none afterwards, so that no data disappears with it.
+//!   keeps a replica from voting with the log of an earlier group, or with a wiped log. A group is removed only when it
+//!   owns no shard and no move to it is open, so that no data disappears with it.
 //! - **Derived duties.** A leader derives its duties from the applied state alone, and repeats an order until the
 //!   report on it has been applied. Without this rule, a move could stop halfway when the leader changes.
 //! - **One move.** A shard has one move at a time, whose destination never changes. The shard gets its new owner only
@@ -46,5 +46,6 @@ pub mod query;
 pub mod rebalance;
 mod reconcile;
 pub mod refusal;
+pub mod small_moves;
 mod snapshot;
 pub mod tenants;

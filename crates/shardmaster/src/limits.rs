@@ -3,6 +3,11 @@
 
 use bincode::{Decode, Encode};
 
+/// Maximum number of moves in progress from one group to another, if the shards are [small](crate::small_moves). A move
+/// takes about 15 round trips, so this many move about 100 shards per second between regions. It is a rule of `apply`, so
+/// another value needs new formats.
+pub const SMALL_MOVES_PER_PAIR: u64 = 64;
+
 /// Limits in the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Limits {
@@ -14,10 +19,9 @@ pub struct Limits {
     pub nodes_max: u64,
     /// Maximum length of a node's address, in bytes.
     pub address_bytes_max: u64,
-    /// Maximum number of moves in progress from one group to another. There is no limit for all moves
-    /// together or per group: moves that wait for groups without a leader could use it up and block the
-    /// others (the [rule](crate#rules) "one move"). A group therefore takes part in at most twice this number
-    /// of moves for each other group.
+    /// Maximum number of moves in progress from one group to another, whatever their size. There is no limit
+    /// for all moves together or per group: moves that wait for groups without a leader could use it up and
+    /// block the others (the [rule](crate#rules) "one move").
     pub moves_per_pair: u64,
     /// Maximum number of changes that are stored with their replies, so that a retry is answered and not
     /// executed again.

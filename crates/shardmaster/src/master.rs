@@ -160,13 +160,20 @@ impl Master {
         self.remnants.values()
     }
 
-    /// Whether every shard is at its desired group, no copy must be dropped, and no group is joining or
-    /// leaving.
+    /// Whether every shard is at its desired group, no copy must be dropped, and all groups are active.
     pub fn is_at_rest(&self) -> bool {
         self.moves.is_empty()
             && self.remnants.is_empty()
             && self.groups.values().all(|group| group.state == GroupState::Active)
             && self.rows.iter().all(|row| row.desired == row.owner.group.group)
+    }
+
+    pub(crate) fn owns_shard(&self, group: GroupId) -> bool {
+        self.rows.iter().any(|row| row.owner.group.group == group)
+    }
+
+    pub(crate) fn has_move_to(&self, group: GroupId) -> bool {
+        self.moves.values().any(|moving| moving.to.group == group)
     }
 
     pub(crate) fn row(&self, shard: ShardId) -> Option<&Row> {

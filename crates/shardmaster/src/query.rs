@@ -156,6 +156,9 @@ pub enum MigrationState {
     Dropping,
     /// The source of a completed move drops its copy.
     Releasing,
+    /// The shard can't move before a backup is restored, and no restore has begun. The shardmaster doesn't know this, so
+    /// the node that lists the migrations sets it.
+    AwaitingBackup,
 }
 
 impl MigrationState {
@@ -169,6 +172,21 @@ impl MigrationState {
             MigrationState::Thawing => "thawing",
             MigrationState::Dropping => "dropping",
             MigrationState::Releasing => "releasing",
+            MigrationState::AwaitingBackup => "awaiting_backup",
+        }
+    }
+
+    /// Whether a move has started, and its outcome isn't known yet.
+    pub fn is_open(self) -> bool {
+        match self {
+            MigrationState::Copying
+            | MigrationState::Cancelling
+            | MigrationState::Abandoning
+            | MigrationState::Thawing => true,
+            MigrationState::Waiting
+            | MigrationState::Dropping
+            | MigrationState::Releasing
+            | MigrationState::AwaitingBackup => false,
         }
     }
 }

@@ -8,14 +8,19 @@
 //! A move may leave an orphaned copy: a frozen one at the source, or a staged one at a destination that isn't
 //! needed any more. It is kept in `remnants` until its group reports that it was dropped. The next move of
 //! the shard needn't wait for this, unless it goes to that group.
+//!
+//! Nothing waits for a group that owns no shard and doesn't answer (P25): see [`Master::suspend`]. The exception is a move
+//! whose source has frozen its copy. The destination may serve already, so only its report ends that move.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use paxos::ids::GroupId;
+use paxos::mutants::{self, Mutant};
 
 use crate::group::{Group, GroupState};
 use crate::ids::{Epoch, GroupRef, Owner, ShardId};
+use crate::limits::SMALL_MOVES_PER_PAIR;
 use crate::master::{Master, Row};
 use crate::moves::{Move, OrphanedCopy, Phase, RemnantKind, Step};
 use crate::orders::Report;
@@ -82,12 +87,30 @@ impl Master {
     fn on_retired(&mut self, from: GroupRef) {
         let retiring = |group: &Group| group.group_ref == from && group.state == GroupState::Retiring;
         if self.groups.get(&from.group).is_some_and(retiring) {
-            self.tenancy.installed.remove(&from);
-            self.groups.remove(&from.group);
-            self.members.remove(&from.group);
-            self.pins.remove(&from.group);
-            self.forget_gone();
-            self.routing_version += 1;
+            self.end_group(from);
+        }
+    }
+
+    fn end_group(&mut self, group_ref: GroupRef) {
+        self.tenancy.installed.remove(&group_ref);
+        self.remove_group(group_ref.group);
+        self.routing_version += 1;
+    }
+
+    /// Stops waiting for a group that doesn't answer, if it owns no shard. Safe even if the group is alive.
+    pub(crate) fn suspend(&mut self, group_ref: GroupRef) {
+        let id = group_ref.group;
+        let Some(group) = self.groups.get(&id).filter(|group| group.group_ref == group_ref) else { return };
+        if self.owns_shard(id) || mutants::is_on(Mutant::EmptyGroupAwaited) {
+            return;
+        }
+        match group.state {
+            GroupState::Active => {
+                self.set_state(id, GroupState::Suspended);
+                self.routing_version += 1;
+            }
+            GroupState::Leaving | GroupState::Retiring if !self.has_move_to(id) => self.end_group(group_ref),
+            GroupState::Leaving | GroupState::Retiring | GroupState::Joining | GroupState::Suspended => {}
         }
     }
 
@@ -105,8 +128,7 @@ impl Master {
         let Some(moving) = self.moves.get(&shard).copied().filter(|moving| moving.epoch == epoch) else {
             return;
         };
-        let wanted = self.row(shard).is_some_and(|row| row.desired == moving.to.group);
-        match moving.on(from, report, wanted) {
+        match moving.on(from, report, self.is_wanted(&moving)) {
             Step::Stay => {}
             Step::Enter(phase) => {
                 self.moves.insert(shard, Move { phase, ..moving });
@@ -153,16 +175,34 @@ impl Master {
 
     /// Updates moves and groups after a command.
     pub(crate) fn settle(&mut self) {
+        self.end_suspensions();
         self.cancel_unwanted();
         self.start_moves();
         self.retire_idle();
     }
 
+    fn end_suspensions(&mut self) {
+        let suspended = self.groups.values().filter(|group| group.state == GroupState::Suspended);
+        let suspended: Vec<GroupRef> = suspended.map(|group| group.group_ref).collect();
+        for group_ref in suspended {
+            if self.owns_shard(group_ref.group) {
+                self.set_state(group_ref.group, GroupState::Active);
+                self.routing_version += 1;
+            } else if !self.has_move_to(group_ref.group) {
+                self.rejoin(group_ref);
+            }
+        }
+    }
+
+    /// Whether the shard should still go to the destination of its move.
+    fn is_wanted(&self, moving: &Move) -> bool {
+        let to = moving.to.group;
+        self.desired(moving.shard) == Some(to)
+            && self.groups.get(&to).is_some_and(|group| group.state != GroupState::Suspended)
+    }
+
     fn cancel_unwanted(&mut self) {
-        let unwanted = |moving: &&Move| {
-            moving.phase == Phase::Ordered
-                && self.row(moving.shard).is_none_or(|row| row.desired != moving.to.group)
-        };
+        let unwanted = |moving: &&Move| moving.phase == Phase::Ordered && !self.is_wanted(moving);
         let unwanted: Vec<Move> = self.moves.values().filter(unwanted).copied().collect();
         for moving in unwanted {
             self.moves.insert(moving.shard, Move { phase: Phase::Cancelling, ..moving });
@@ -174,6 +214,20 @@ impl Master {
         for (shard, row) in self.misplaced_shards() {
             if self.waits(shard, &row, &pairs).is_none() {
                 *pairs.entry((row.owner.group.group, row.desired)).or_default() += 1;
+                self.start_move(shard, &row);
+            }
+        }
+    }
+
+    /// Starts moves beyond the usual limit of their pairs of groups.
+    pub(crate) fn start_small_moves(&mut self, shards: &[ShardId]) {
+        let shards: BTreeSet<&ShardId> = shards.iter().collect();
+        let mut pairs = self.pairs();
+        for (shard, row) in self.misplaced_shards().into_iter().filter(|(shard, _)| shards.contains(shard)) {
+            if let Some(Wait::Pair { from, to, moves }) = self.waits(shard, &row, &pairs)
+                && moves < SMALL_MOVES_PER_PAIR
+            {
+                pairs.insert((from, to), moves + 1);
                 self.start_move(shard, &row);
             }
         }
@@ -213,7 +267,9 @@ impl Master {
         let Some(group) = self.groups.get(&row.desired) else { return Some(Wait::NotActive(row.desired)) };
         match group.state {
             GroupState::Joining => return Some(Wait::Joining(row.desired)),
-            GroupState::Leaving | GroupState::Retiring => return Some(Wait::NotActive(row.desired)),
+            GroupState::Leaving | GroupState::Retiring | GroupState::Suspended => {
+                return Some(Wait::NotActive(row.desired));
+            }
             GroupState::Active => {}
         }
         if let Some(remnant) = self.remnants.get(&(shard, group.group_ref)) {

@@ -50,7 +50,7 @@ pub enum Refusal {
     #[error("group {} is leaving", .0.0)]
     GroupLeaving(GroupId),
     /// Leave: there is no other active group that could take the shards.
-    #[error("group {} can't leave: there is no other active group", .0.0)]
+    #[error("group {} can't leave: there is no other active group; add one, or let a leaving one join again", .0.0)]
     LastActiveGroup(GroupId),
     /// The maximum number of groups has been reached.
     #[error("there are {max} groups already, which is the most")]

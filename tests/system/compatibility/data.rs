@@ -204,14 +204,17 @@ fn data_of_0_5_opens_whole_although_its_hold_keeps_formats_10() {
 }
 
 #[test]
-fn data_of_0_6_opens_whole_and_can_go_back_with_formats_12() {
+fn data_of_0_6_opens_whole_and_begins_formats_13() {
     let cluster = Cluster::start(released::V0_6);
     cluster.assert_whole();
     cluster.assert_cursor_continues();
     cluster.assert_tenant_is_limited();
     cluster.assert_mirror_switches_over();
     cluster.kvmirror(&["switchover", "--to", "source", "--max-pause", "40s"]);
-    assert_eq!(cluster.upgrade("status"), json!([false, 12, "0.6.0"]));
+    until("the new formats begin", TIMEOUT, || {
+        (cluster.json(&["upgrade", "status"])["formats_in_use"] == 13).then_some(())
+    });
+    assert_eq!(cluster.json(&["upgrade", "status"])["can_go_back"], false);
     assert_eq!(cluster.identity_versions(), [2; 3]);
 }
 

@@ -98,6 +98,9 @@ pub struct Config {
     pub consul: Agent,
     /// Whether faults may be injected.
     pub faults: bool,
+    /// Whether the node starts with a hold of the upgrade. No key sets it: it is for simulated nodes, which have no
+    /// environment variables.
+    pub holds_upgrade: bool,
 }
 
 /// Addresses to listen on, `host:port`; port 0 lets the system choose.
@@ -163,6 +166,7 @@ impl Default for Config {
             groups: 2,
             awaits_backup: false,
             joins: false,
+            holds_upgrade: false,
             spread_leaders: true,
             spread_after_us: 300_000_000,
             replace_after_us: 600_000_000,
@@ -413,7 +417,8 @@ impl Config {
             formats: Formats::NEWEST,
             previous_formats: Formats::PREVIOUS,
             // A simulated node doesn't read the variables of its process.
-            holds_upgrade: env.platform().is_none() && hold::is_wanted(program) == Ok(true),
+            holds_upgrade: self.holds_upgrade
+                || (env.platform().is_none() && hold::is_wanted(program) == Ok(true)),
             env,
         }
     }

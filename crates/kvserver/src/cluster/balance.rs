@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::lifecycle::Phase;
-use kvstore::handoff::CopyPhase;
 use parking_lot::Mutex;
 use paxos::ids::{GroupId, NodeId};
 use shardmaster::command::{Measure, Policy, Reply, ShardChange};
@@ -18,7 +17,7 @@ use tokio::time::Instant;
 use wire::v1;
 
 use crate::groups::client::GroupClient;
-use crate::load::{is_serving, phase_of};
+use crate::load::{is_serving, is_staging};
 use crate::node::context::NodeContext;
 
 /// How often the node that leads the shardmaster collects loads.
@@ -240,7 +239,7 @@ impl Balancer {
             if is_copying(migration)
                 && let Some(copy) = copies.find(|copy| (copy.shard, copy.group, copy.epoch) == destination)
             {
-                let left = if phase_of(copy) == Some(CopyPhase::Staging) { copy.left } else { 0 };
+                let left = if is_staging(copy) { copy.left } else { 0 };
                 encoded.copied = copy.keys + copy.sessions;
                 encoded.total = encoded.copied + left;
             }
@@ -248,6 +247,17 @@ impl Balancer {
         };
         let mut encoded: Vec<_> = migrations.iter().map(encode).collect();
         let rates = copy_rates(&encoded, &loads);
+        let copies = || loads.iter().flat_map(|(_, load)| &load.copies);
+        let has_restore_begun = copies().any(|copy| !is_staging(copy) || copy.keys > 0);
+        // A move stages its copy with a later epoch.
+        let unloaded = copies().filter(|copy| is_staging(copy) && copy.epoch == 1);
+        let unloaded: BTreeSet<u32> = unloaded.map(|copy| copy.shard).collect();
+        for encoded in encoded.iter_mut().filter(|encoded| unloaded.contains(&encoded.shard)) {
+            encoded.reason = "moves once `kvctl backup restore` has loaded it".to_string();
+            if !has_restore_begun {
+                encoded.state = MigrationState::AwaitingBackup.word().to_string();
+            }
+        }
         for (migration, encoded) in migrations.iter().zip(&mut encoded) {
             let lacks_memory = |rate: &v1::CopyRate| rate.group == encoded.to && rate.limited_by == "memory";
             if is_copying(migration) && encoded.copied == 0 && rates.iter().any(lacks_memory) {

@@ -8,8 +8,9 @@ use paxos::ids::{GroupId, Incarnation, NodeId};
 use paxos::quorum::VOTERS_MAX;
 use shardmaster::command::Command;
 use shardmaster::group::Member;
+use shardmaster::ids::SHARDMASTER;
 use shardmaster::members::{GroupMembers, Layout};
-use shardmaster::placement::Cluster;
+use shardmaster::placement::{Cluster, Group};
 use shardmaster::refusal::group_name;
 use tonic::{Code, Status};
 use wire::v1;
@@ -40,7 +41,13 @@ impl MemberRequest {
         }
     }
 
-    pub(super) fn prepare(self, layout: &Layout, cluster: &Cluster) -> Result<Prepared, Status> {
+    /// `holders` are the groups that own a shard, or are the destination of an open move.
+    pub(super) fn prepare(
+        self,
+        layout: &Layout,
+        cluster: &Cluster,
+        holders: &BTreeSet<GroupId>,
+    ) -> Result<Prepared, Status> {
         let is_repeated = self.removed().is_some_and(|node| !layout.nodes.contains_key(&node));
         match self {
             MemberRequest::Change { group, add, remove } => {
@@ -60,6 +67,8 @@ impl MemberRequest {
             }
             MemberRequest::Remove { node, mut with } => {
                 with.insert(node);
+                check_lost_groups(&with, cluster, holders)?;
+                with.iter().try_for_each(|node| check_leaving_groups(*node, layout, cluster, holders))?;
                 removal(node, &Vec::from_iter(with), is_repeated, layout, cluster)
             }
         }
@@ -74,9 +83,6 @@ fn removal(
     layout: &Layout,
     cluster: &Cluster,
 ) -> Result<Prepared, Status> {
-    for node in leaving {
-        check_leaving_groups(*node, layout, cluster)?;
-    }
     let changes = cluster.clone().removal(leaving).map_err(|(node, group)| {
         let advice = removal_advice(node, group, leaving, cluster);
         precondition(&format!("no node can take the place of {node} in {}: {advice}", group_name(group)))
@@ -114,15 +120,39 @@ fn removal_advice(node: NodeId, group: GroupId, leaving: &[NodeId], cluster: &Cl
     format!("add a node, or shrink the group with `kvctl member remove --group {} {}`", group.0, node.0)
 }
 
+/// A group without a majority gets no other members. If it has no data, it can leave instead.
+fn check_lost_groups(
+    nodes: &BTreeSet<NodeId>,
+    cluster: &Cluster,
+    holders: &BTreeSet<GroupId>,
+) -> Result<(), Status> {
+    let is_lost = |group: &&Group| {
+        let up = group.voters.iter().filter(|voter| is_up(cluster, **voter)).count();
+        !group.has_leader && 2 * up <= group.voters.len()
+    };
+    let is_empty = |group: &&Group| group.id != SHARDMASTER && !holders.contains(&group.id);
+    match cluster.groups.iter().filter(is_lost).filter(is_empty).find(|it| !it.desired.is_disjoint(nodes)) {
+        Some(Group { id: GroupId(id), .. }) => Err(precondition(&format!(
+            "group {id} has no majority and no shards: `kvctl group leave {id}` comes first"
+        ))),
+        None => Ok(()),
+    }
+}
+
 /// The operator will stop a node after its removal, and a group that is leaving gets no other members.
-fn check_leaving_groups(node: NodeId, layout: &Layout, cluster: &Cluster) -> Result<(), Status> {
+fn check_leaving_groups(
+    node: NodeId,
+    layout: &Layout,
+    cluster: &Cluster,
+    holders: &BTreeSet<GroupId>,
+) -> Result<(), Status> {
     let is_needed = |members: &GroupMembers| {
         let voters = members.present.voters();
         is_up(cluster, node)
             || 2 * voters.iter().filter(|voter| is_up(cluster, *voter)).count() <= voters.len()
     };
-    let mut leaving =
-        layout.groups.iter().filter(|members| layout.leaving.contains(&members.group_ref.group));
+    let has_data = |group: GroupId| layout.leaving.contains(&group) && holders.contains(&group);
+    let mut leaving = layout.groups.iter().filter(|members| has_data(members.group_ref.group));
     match leaving.find(|members| members.involves(node) && is_needed(members)) {
         Some(members) => {
             let group = group_name(members.group_ref.group);

@@ -9,3 +9,5 @@ pub(crate) mod members;
 pub(crate) mod placement;
 pub(crate) mod saved_routing;
 pub(crate) mod shardmaster;
+pub(crate) mod small_moves;
+pub(crate) mod suspensions;

@@ -123,7 +123,7 @@ impl ShardmasterService {
         let context = &self.groups.context;
         let mut layout = self.layout().await?;
         let cluster = survey(context, &self.balancer, &layout).await;
-        let prepared = request.prepare(&layout, &cluster)?;
+        let prepared = request.prepare(&layout, &cluster, &self.holders().await?)?;
         prepared.check_size(&layout)?;
         if let Answer::DryRun(Reply::Refused(refusal)) =
             self.query(Query::DryRun(prepared.command.clone())).await?
@@ -161,6 +161,19 @@ impl ShardmasterService {
             Answer::Layout(layout) => Ok(layout),
             _ => Err(mismatched()),
         }
+    }
+
+    /// The groups that own a shard, or are the destination of an open move.
+    async fn holders(&self) -> Result<BTreeSet<GroupId>, Status> {
+        // In this order, a move that completes between the two reads is in both.
+        let Answer::Migrations(migrations) = self.query(Query::Migrations).await? else {
+            return Err(mismatched());
+        };
+        let Answer::Routing(routing) = self.query(Query::Routing { newer_than: 0 }).await? else {
+            return Err(mismatched());
+        };
+        let destinations = migrations.iter().filter(|it| it.state.is_open()).map(|it| it.to);
+        Ok(destinations.chain(routing.owners.iter().map(|owner| owner.group.group)).collect())
     }
 
     /// The members of all groups, with their leaders and what their changes wait for.

@@ -130,3 +130,8 @@ pub(crate) fn phase_of(copy: &v1::CopyLoad) -> Option<CopyPhase> {
 pub(crate) fn is_serving(copy: &v1::CopyLoad) -> bool {
     matches!(phase_of(copy), Some(CopyPhase::Serving | CopyPhase::Moving))
 }
+
+/// Whether a copy is still being filled, by a move or from a backup.
+pub(crate) fn is_staging(copy: &v1::CopyLoad) -> bool {
+    phase_of(copy) == Some(CopyPhase::Staging)
+}

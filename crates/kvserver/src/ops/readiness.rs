@@ -6,6 +6,7 @@ use std::sync::Arc;
 use daemon::config::Config;
 use daemon::host::ClusterView;
 use daemon::readiness::{Process, Readiness, replica_problem};
+use paxos::ids::GroupId;
 use runtime::api::NodeStatus;
 
 use crate::node::context::NodeContext;
@@ -42,7 +43,9 @@ impl ReadinessProbe {
         if self.context.directory.is_removed() {
             reasons.push("this node was removed from the cluster".to_string());
         }
-        for (group, _) in table.groups.iter().filter(|(_, group)| here(group)) {
+        // No client needs a group without shards.
+        let has_shards = |group: GroupId| table.shards_of(group).next().is_some();
+        for (group, _) in table.groups.iter().filter(|(id, group)| here(group) && has_shards(**id)) {
             let replica = status.replicas.iter().find(|replica| replica.group == *group);
             reasons.extend(replica_problem(replica).map(|problem| format!("group {} {problem}", group.0)));
         }

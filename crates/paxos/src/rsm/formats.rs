@@ -53,11 +53,13 @@ impl Formats {
     /// expired sessions without a request. Also bounds the work of a batch, and lets
     /// [oversized](crate::quorum::Membership::is_oversized) groups shrink.
     pub const BACKLOG: Formats = Formats(12);
+    /// Adds the shardmaster's commands that suspend a group without shards, and that start many small moves.
+    pub const SUSPENSIONS: Formats = Formats(13);
     /// The newest formats that the previous release can read. Every peer must read them, so they need no check. Equals
     /// [`Formats::NEWEST`] if this release adds none.
     pub const PREVIOUS: Formats = Formats::BACKLOG;
     /// The newest formats that this release can read.
-    pub const NEWEST: Formats = Formats::BACKLOG;
+    pub const NEWEST: Formats = Formats::SUSPENSIONS;
 
     /// The formats that an encoded batch needs. They may be newer than [`Formats::NEWEST`].
     pub fn needed_by(batch: &[u8]) -> Formats {

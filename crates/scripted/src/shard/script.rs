@@ -30,6 +30,8 @@ join 3 [1 2 3], leave 1       a group begins on these nodes; a group ends
 move 0 1 to 2                 these shards are to be served by group 2
 swap 0 1                      two shards are to change places
 pause moves, resume moves     no move starts
+suspend g3                    the shardmaster stops waiting for a group without shards
+hurry 2 3                     these shards are small, and needn't wait for other moves
 put c1 0/a x [at g2]          c1 writes key a of shard 0; at the owner, if no group is named
 append c1 0/a x, delete c1 0/a, incr c1 0/a 5, cas c1 0/a old new
 put c1 0/a x for 100          the key expires after 100 ms
@@ -188,7 +190,8 @@ fn settings(words: &[&str]) -> Result<Settings, String> {
 
 fn run(world: &mut World, words: &[&str]) -> Result<(), String> {
     match words {
-        ["join" | "leave" | "move" | "swap", ..] | ["pause" | "resume", "moves"] => {
+        ["suspend", name] => world.govern(Command::Suspend(group(world, name)?), &words.join(" ")),
+        ["join" | "leave" | "move" | "swap" | "hurry", ..] | ["pause" | "resume", "moves"] => {
             world.govern(governing(words)?, &words.join(" "));
         }
         ["changes", shard, "after", version, "at", "follower"] => {
@@ -330,6 +333,9 @@ fn governing(words: &[&str]) -> Result<Command, String> {
             Ok(Command::Move { shards, to: text::group_id(group)? })
         }
         ["swap", a, b] => Ok(Command::Swap { a: ShardId(number(a)?), b: ShardId(number(b)?) }),
+        ["hurry", shards @ ..] => Ok(Command::StartMoves(
+            shards.iter().map(|word| number(word).map(ShardId)).collect::<Result<_, _>>()?,
+        )),
         ["pause", "moves"] => Ok(Command::SetPaused(true)),
         ["resume", "moves"] => Ok(Command::SetPaused(false)),
         _ => Err(unknown(words)),

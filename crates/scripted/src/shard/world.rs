@@ -273,7 +273,10 @@ impl World {
         self.sequence += 1;
         let id = RequestId { client: AGENT, sequence: Sequence(self.sequence) };
         let before = view::master(&self.master);
-        let batch = batch_of(&MasterRequest { id, command }.encode(), LogTime(self.clock_ms));
+        let mut batch = BatchBuilder::default();
+        batch.need(command.formats());
+        batch.push(&MasterRequest { id, command }.encode());
+        let batch = batch.finish(LogTime(self.clock_ms));
         let mut replies = Vec::new();
         self.master.apply(self.master_end, &batch, &mut replies);
         self.master_end = self.master_end.next();
@@ -888,12 +891,6 @@ fn founders() -> [Member; 3] {
 
 fn member(node: u32) -> Member {
     Member { node: NodeId(node), incarnation: Incarnation(u64::from(node)) }
-}
-
-fn batch_of(entry: &[u8], time: LogTime) -> Vec<u8> {
-    let mut batch = BatchBuilder::default();
-    batch.push(entry);
-    batch.finish(time)
 }
 
 /// The formats that a release must support to read an entry of a group.

@@ -11,6 +11,13 @@ fn no_property_breaks_in_random_scripts() {
     assert!(failed.is_empty(), "{}", failed.join("\n"));
 }
 
+#[test]
+fn no_property_breaks_when_groups_are_suspended() {
+    let failed: Vec<String> =
+        (0..20).filter_map(|seed| moves::run_with_suspensions(seed).err()).take(3).collect();
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+}
+
 /// Each round copies one item, while clients write eight.
 #[test]
 #[ignore = "slow: hundreds of rounds"]

@@ -32,6 +32,8 @@ fn commands() -> Vec<Command> {
         Command::Report { from, report },
         Command::Report { from, report: Report::Active },
         Command::SetPaused(true),
+        Command::Suspend(from),
+        Command::StartMoves(vec![ShardId(1), ShardId(3)]),
         Command::SetPolicy(Policy { measure: Measure::Load, ..Policy::default() }),
         Command::SetDrained { node: NodeId(2), drained: true },
         Command::ChangeMembers { group: GroupId(1), add: vec![NodeId(4)], remove: vec![NodeId(1)] },

@@ -26,6 +26,8 @@ fn any_command(shards: u16) -> impl Strategy<Value = Command> {
             .prop_map(|(shards, to)| Command::Move { shards, to }),
         2 => (shard(), shard()).prop_map(|(a, b)| Command::Swap { a, b }),
         1 => any::<bool>().prop_map(Command::SetPaused),
+        2 => (group(), 0_u64..4).prop_map(|(group, generation)| Command::Suspend(GroupRef { group, generation: Generation(generation) })),
+        1 => prop::collection::vec(shard(), 0..6).prop_map(Command::StartMoves),
         1 => (1_u32..7, any::<bool>())
             .prop_map(|(node, drained)| Command::SetDrained { node: NodeId(node), drained }),
         1 => (group(), 1_u32..7, 1_u32..7).prop_map(|(group, add, remove)| Command::ChangeMembers {

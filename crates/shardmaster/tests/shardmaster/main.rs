@@ -11,5 +11,7 @@ mod members;
 mod moves;
 mod placement;
 mod rebalance;
+mod small_moves;
 mod snapshots;
+mod suspensions;
 mod tenants;

@@ -8,6 +8,7 @@ use connections::context::Context;
 use connections::tally::Work;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
+use shardmaster::query::MigrationState;
 use wire::v1::{ChangeResponse, MigrationsResponse, ShardChange, ShardMap};
 
 use crate::deadline::Deadline;
@@ -52,7 +53,10 @@ impl Goal {
     /// Says how a later change contradicts the goal.
     fn contradiction(&self, newest: &ShardMap) -> Option<String> {
         let stays = |id: u32| {
-            newest.groups.iter().any(|it| it.id == id && matches!(it.state.as_str(), "joining" | "active"))
+            newest
+                .groups
+                .iter()
+                .any(|it| it.id == id && matches!(it.state.as_str(), "joining" | "active" | "suspended"))
         };
         match self {
             Goal::Joined(groups) => {
@@ -170,6 +174,15 @@ pub(super) async fn wait(
                 let bar = bar.get_or_insert_with(|| progress(left));
                 bar.set_position(bar.length().unwrap_or(0).saturating_sub(left as u64));
             }
+            Ok(Progress::AwaitingBackup) => {
+                let message = format!(
+                    "the change was made (config {}), but no shard can move before the backup is restored",
+                    change.config
+                );
+                return Err(Failure::new(Exit::Precondition, "PRECONDITION", message)
+                    .hint("run `kvctl backup restore FILE`; each shard moves as soon as it is loaded")
+                    .executed());
+            }
             Ok(Progress::Retiring(group)) => obstacle = format!("group {group} hasn't confirmed its end"),
             Ok(Progress::Contradicted(how)) => {
                 let message =
@@ -197,6 +210,8 @@ enum Progress {
     Reached,
     /// This number of shards still has to move.
     Moving(usize),
+    /// Shards have to move, but the cluster waits for a restore that hasn't begun.
+    AwaitingBackup,
     /// This group has no shards any more, but still exists.
     Retiring(u32),
     Contradicted(String),
@@ -215,7 +230,9 @@ async fn look(
     }
     let left = goal.pending(change, &migrations, &newest);
     if left > 0 {
-        return Ok(Progress::Moving(left));
+        let awaits_backup =
+            migrations.migrations.iter().any(|it| it.state == MigrationState::AwaitingBackup.word());
+        return Ok(if awaits_backup { Progress::AwaitingBackup } else { Progress::Moving(left) });
     }
     if let Goal::Left(group) = goal
         && shardmaster.members().await?.groups.iter().any(|it| it.group == *group)

@@ -75,7 +75,7 @@ impl Coordinator {
     /// The groups that may hold shards, and so take part in a cluster snapshot.
     pub fn participants<'a>(groups: impl IntoIterator<Item = &'a Group>) -> BTreeSet<GroupRef> {
         let may_hold_shards = |group: &&Group| match group.state {
-            GroupState::Active | GroupState::Leaving => true,
+            GroupState::Active | GroupState::Leaving | GroupState::Suspended => true,
             GroupState::Joining | GroupState::Retiring => false,
         };
         groups.into_iter().filter(may_hold_shards).map(|group| group.group_ref).collect()

@@ -67,6 +67,25 @@ fn draw(prng: &mut Prng, narrow: bool) -> String {
 /// # Errors
 /// The first violation, with the commands that led to it.
 pub fn run(seed: u64) -> Result<(), String> {
+    run_with(seed, draw)
+}
+
+/// Like [`run`], but the shardmaster also suspends groups and starts further moves, at any moment.
+///
+/// # Errors
+/// The same as for [`run`].
+pub fn run_with_suspensions(seed: u64) -> Result<(), String> {
+    run_with(seed, |prng, narrow| match prng.below(20) {
+        0..=2 => format!("suspend g{}", prng.below(4) + 1),
+        3 => "hurry 0 1 2 3".to_string(),
+        4 => format!("move 0 1 2 3 to {}", prng.below(3) + 1),
+        5 => format!("join {}", prng.below(4) + 1),
+        6..=8 => "round".to_string(),
+        _ => draw(prng, narrow),
+    })
+}
+
+fn run_with(seed: u64, draw: impl Fn(&mut Prng, bool) -> String) -> Result<(), String> {
     let mut prng = Prng::new(seed);
     let ttl = prng.pick(&[100, 1_000]);
     let window = prng.pick(&[3, 100]);

@@ -1,0 +1,88 @@
+//! Notices groups that own no shard and don't answer, so that nothing waits for them (P25). The node that leads the
+//! shardmaster does this for the whole cluster.
+//!
+//! A mistake is harmless: the group loses only partial copies, and joins again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::config::Config;
+use daemon::lifecycle::Phase;
+use futures_util::future::join_all;
+use kvstore::machine;
+use shardmaster::command::Command;
+use shardmaster::group::{Group, GroupState};
+use shardmaster::ids::{GroupRef, SHARDMASTER};
+use shardmaster::query::{Answer, Query};
+use tokio::time::{Instant, sleep};
+
+use crate::groups::client::{GroupClient, GroupClientError};
+
+/// Pause between two reads of a group without shards.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Minimum time without an answer before a group is suspended. With the default timing, several elections fit into it.
+const SILENCE_MIN: Duration = Duration::from_secs(3);
+
+/// Suspends groups, while this node leads the shardmaster.
+pub(crate) struct GroupSuspender {
+    groups: Arc<GroupClient>,
+    /// Time without an answer after which a group is suspended.
+    silence: Duration,
+}
+
+impl GroupSuspender {
+    pub(crate) fn new(groups: Arc<GroupClient>, config: &Config) -> GroupSuspender {
+        let election = Duration::from_micros(config.limits.election_max_us);
+        GroupSuspender { groups, silence: SILENCE_MIN.max(2 * election) }
+    }
+
+    /// Checks the groups until the process stops.
+    pub(crate) async fn run(self) {
+        while self.groups.context.lifecycle.phase() == Phase::Serving {
+            sleep(POLL_INTERVAL).await;
+            join_all(self.empty_groups().await.into_iter().map(|group| self.check(group))).await;
+        }
+    }
+
+    /// The groups that own no shard, but that others may wait for.
+    async fn empty_groups(&self) -> Vec<GroupRef> {
+        let context = &self.groups.context;
+        let table = context.directory.table();
+        if !table.groups.keys().any(|group| table.shards_of(*group).next().is_none()) || !self.leads() {
+            return Vec::new();
+        }
+        let query = machine::Query::Master(Query::Routing { newer_than: 0 });
+        let Some(machine::Answer::Master(Answer::Routing(routing))) = context.read(SHARDMASTER, query).await
+        else {
+            return Vec::new();
+        };
+        let is_awaited = |group: &&Group| match group.state {
+            GroupState::Active | GroupState::Leaving | GroupState::Retiring => true,
+            GroupState::Joining | GroupState::Suspended => false,
+        };
+        let awaited = routing.groups.iter().filter(is_awaited).map(|group| group.group_ref);
+        awaited.filter(|group| routing.owners.iter().all(|owner| owner.group != *group)).collect()
+    }
+
+    /// Reads from a group until it answers, or suspends it.
+    async fn check(&self, group: GroupRef) {
+        let began = Instant::now();
+        while began.elapsed() < self.silence {
+            let answer = self.groups.query_store(group, kvstore::query::Query::Duties).await;
+            let has_leader = matches!(answer, Ok(_) | Err(GroupClientError::Refused(_)));
+            if has_leader || !self.leads() || self.groups.context.directory.table().group(group).is_none() {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        match self.groups.submit(Command::Suspend(group), Duration::ZERO).await {
+            Ok(_) => tracing::info!(%group, "a group without shards doesn't answer"),
+            Err(error) => tracing::warn!(%group, %error, "failed to suspend a group that doesn't answer"),
+        }
+    }
+
+    fn leads(&self) -> bool {
+        let context = &self.groups.context;
+        context.leader_of(SHARDMASTER) == Some(context.directory.node)
+    }
+}
