@@ -322,7 +322,7 @@ seeded! {
         "A replica without its state asks only the present members for one." against "P10: a group that has moved serves after a restart";
     134 EmptyGroupAwaited "empty-group-awaited" in "crates/shardmaster/src/reconcile.rs":
         "A group that owns nothing can leave only if it answers." against "P25: an operator gets back to health";
-    135 OldAddressKept "old-address-kept" in "crates/runtime/src/peers/outbound.rs":
+    135 OldAddressKept "old-address-kept" in "crates/runtime/src/peers/addresses.rs":
         "An outdated address replaces one that has answered, and calls try no other." against "P10: nodes find each other at new addresses";
     136 CallsNotPassedOn "calls-not-passed-on" in "crates/kvserver/src/peer_service.rs":
         "Only a leader accepts a call from another node." against "P24: a connected majority serves during a partition";

@@ -20,15 +20,15 @@ use rustix::time::clock_gettime;
 use tokio::task::JoinSet;
 use tonic::codegen::StdError;
 use tonic::service::Routes;
+use tonic::transport::Endpoint;
 use tonic::transport::server::TcpIncoming;
-use tonic::transport::{Endpoint, Server};
 use wire::channel::{Channel, Dial, Timeouts};
 
 use crate::checkpoint::{self, CheckpointError, GroupState, SledStore};
 use crate::fs::{Fs, RealFs};
 use crate::observe::Observer;
 use crate::system;
-use crate::transport::{Plain, Transport};
+use crate::transport::{Plain, Transport, http2_server};
 
 /// A task of a node.
 pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -37,6 +37,10 @@ pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// serve requests. With the lowest priority they would get almost no processor time under full load, while
 /// the log grows.
 const BACKGROUND: i32 = 5;
+/// Flow control window of a stream on the peer port, in bytes. It holds several frames of a link.
+const PEER_STREAM_WINDOW: u32 = 8 << 20;
+/// Maximum number of calls on a connection to the peer port. It exceeds the number of calls that a node may forward.
+const PEER_STREAMS_MAX: u32 = 1 << 17;
 
 /// A simulated machine, from one start to the next. All tasks and connections of a machine end when it stops
 /// or crashes.
@@ -283,11 +287,7 @@ impl Env {
         let resolved = tokio::net::lookup_host(address).await.map_err(|e| e.to_string())?.next();
         let resolved = resolved.ok_or("no such address")?;
         let incoming = TcpIncoming::bind(resolved).map_err(|e| e.to_string())?.with_nodelay(Some(true));
-        let server = Server::builder()
-            .initial_stream_window_size(8 << 20)
-            .initial_connection_window_size(16 << 20)
-            .http2_keepalive_interval(Some(Duration::from_secs(5)))
-            .add_routes(routes);
+        let server = http2_server(PEER_STREAM_WINDOW, PEER_STREAMS_MAX).add_routes(routes);
         let server = self.transport().serve(server, incoming);
         let mut serving = JoinSet::new();
         serving.spawn(async move {

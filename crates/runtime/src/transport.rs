@@ -1,10 +1,34 @@
-//! Lets a program replace plain TCP between nodes, for example with TLS.
+//! The HTTP/2 server of all gRPC ports, and the connections between nodes. A program may replace plain TCP there, for
+//! example with TLS.
+
+use std::time::Duration;
 
 use paxos::ids::NodeId;
 use tonic::codegen::BoxFuture;
 use tonic::transport::server::{Router, TcpIncoming};
-use tonic::transport::{Channel, Endpoint, Error};
+use tonic::transport::{Channel, Endpoint, Error, Server};
 use tonic::{Request, Status};
+
+/// Maximum number of calls on a connection that were cancelled before this node has processed them. One more
+/// ends the connection, and with it the calls of all its users. So the limit is higher than the number of
+/// calls that clients with short deadlines cancel while a node is busy. Nodes pass cancellations on to each other.
+const CANCELLED_MAX: usize = 16_384;
+/// Time without received bytes after which a connection is pinged.
+const PING_AFTER: Duration = Duration::from_secs(10);
+/// Time after which an unanswered ping ends the connection.
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Builds the server of a gRPC port. `stream_window` is the flow control window of a call, in bytes, and `streams_max`
+/// the maximum number of calls on a connection.
+pub fn http2_server(stream_window: u32, streams_max: u32) -> Server {
+    Server::builder()
+        .initial_stream_window_size(stream_window)
+        .initial_connection_window_size(2 * stream_window)
+        .max_concurrent_streams(streams_max)
+        .http2_max_pending_accept_reset_streams(Some(CANCELLED_MAX))
+        .http2_keepalive_interval(Some(PING_AFTER))
+        .http2_keepalive_timeout(Some(PING_TIMEOUT))
+}
 
 /// Makes the connections between nodes. The provided methods use plain TCP.
 pub trait Transport: Send + Sync {

@@ -10,6 +10,7 @@ pub mod channel;
 pub mod client_faults;
 pub mod codec;
 pub mod fields;
+pub mod hedge;
 pub mod ordered_watch;
 pub mod relay;
 pub mod traceparent;

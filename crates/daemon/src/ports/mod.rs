@@ -23,13 +23,13 @@ use std::time::Duration;
 
 use axum::Router;
 use runtime::env::{Listening, Platform};
+use runtime::transport::http2_server;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
-use tonic::transport::Server;
 
 use crate::config::Config;
 use crate::lifecycle::Phase;
@@ -41,20 +41,10 @@ use crate::ports::threads::ClientThreads;
 
 /// Flow control window of an HTTP/2 stream, in bytes.
 const STREAM_WINDOW: u32 = 4 << 20;
-/// Flow control window of a connection, in bytes.
-const CONNECTION_WINDOW: u32 = 8 << 20;
 /// Number of calls on a connection beside the endless streams. gRPC libraries hold back calls above the HTTP/2 limit
 /// of streams without an error, so that limit has room for all endless streams of a node and for these calls. Unary
 /// calls wait in a [`call_queue::CallQueue`].
 const CONNECTION_CALLS: u32 = 1_024;
-/// Maximum number of calls on a connection that were cancelled before this node has processed them. One more
-/// ends the connection, and with it the calls of all its users. So the limit is higher than the number of
-/// calls that clients with short deadlines cancel while a node is busy.
-const CANCELLED_MAX: usize = 16_384;
-/// Time without received bytes after which a connection is pinged.
-const PING_AFTER: Duration = Duration::from_secs(10);
-/// Time after which an unanswered ping ends the connection.
-const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long clients may take to read their last answers.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(400);
 
@@ -117,7 +107,7 @@ impl Bound {
         let listener = self.client.0.into_std().and_then(TcpListener::from_std).map_err(failed)?;
         let (connections, incoming) = tokio::sync::mpsc::channel(1);
         let client = PortListener::new(listener, Protocol::Grpc, context.clone());
-        let server = server(services.streams_max + CONNECTION_CALLS);
+        let server = http2_server(STREAM_WINDOW, services.streams_max + CONNECTION_CALLS);
         services.all = services.all.prepare();
         let front = ClientPortService { security: context.security.clone(), services, node };
         let acceptor = tokio::spawn(async move {
@@ -207,16 +197,6 @@ async fn bind(key: &'static str, address: &str) -> Result<(TcpListener, SocketAd
     let listener = TcpListener::bind(address).await.map_err(fail)?;
     let bound = listener.local_addr().map_err(fail)?;
     Ok((listener, bound))
-}
-
-fn server(streams_max: u32) -> Server {
-    Server::builder()
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_concurrent_streams(streams_max)
-        .http2_max_pending_accept_reset_streams(Some(CANCELLED_MAX))
-        .http2_keepalive_interval(Some(PING_AFTER))
-        .http2_keepalive_timeout(Some(PING_TIMEOUT))
 }
 
 pub(crate) fn listen_error(key: &'static str, address: &str, error: io::Error) -> PortError {

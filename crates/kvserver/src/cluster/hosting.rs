@@ -36,6 +36,8 @@ const ASK: Duration = Duration::from_millis(200);
 const LEADERLESS: Duration = Duration::from_secs(2);
 /// How often this node registers its addresses, until it sees them in the table.
 const REGISTER: Duration = Duration::from_millis(500);
+/// Number of failed registrations in a row after which a warning is logged.
+const REGISTER_FAILURES_WARNED: u32 = 20;
 /// How often a node checks that its table isn't ahead of the shardmaster's.
 const CHECK_VERSION: Duration = Duration::from_secs(10);
 
@@ -48,6 +50,8 @@ pub(crate) struct GroupHosting {
     own: NodeInfo,
     /// When this node last registered.
     registered: Option<Instant>,
+    /// Number of registrations in a row that the shardmaster hasn't answered.
+    register_failures: u32,
     /// When the shardmaster's leader was last known here.
     led: Instant,
     /// The version of the routing table for which the members were read.
@@ -76,6 +80,7 @@ impl GroupHosting {
             handle,
             own,
             registered: None,
+            register_failures: 0,
             led: Instant::now(),
             members_version: 0,
             dismissed: BTreeMap::new(),
@@ -90,9 +95,7 @@ impl GroupHosting {
     pub(crate) async fn restore(&self) {
         let Some((routing, members)) = self.saved.load().await else { return };
         let table = table_of(routing);
-        let mut unknown = peers(&table);
-        unknown.retain(|peer| self.handle.address_of(peer.node).is_none());
-        self.handle.set_peers(unknown);
+        self.handle.set_peers(peers(&table));
         self.handle.set_group_count(table.groups.len());
         self.handle.set_replaced(members.replaced.clone());
         self.context.directory.restore(table);
@@ -351,8 +354,13 @@ impl GroupHosting {
             Ok(shardmaster::command::Reply::Refused(refusal)) => {
                 tracing::warn!(%refusal, "the shardmaster refused to register this node");
             }
-            Ok(_) => {}
-            Err(error) => tracing::debug!(%error, "the shardmaster doesn't answer"),
+            Ok(_) => self.register_failures = 0,
+            Err(error) => {
+                self.register_failures = self.register_failures.saturating_add(1);
+                if self.register_failures == REGISTER_FAILURES_WARNED {
+                    tracing::warn!(%error, "waiting for the shardmaster to register the addresses of this node");
+                }
+            }
         }
         false
     }

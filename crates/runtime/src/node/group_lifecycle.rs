@@ -28,7 +28,8 @@ use crate::log::FrameNo;
 use crate::node::Node;
 use crate::node::api::RefusedReason;
 use crate::node::group_replica::GroupReplica;
-use crate::peers::outbound::{AddressSource, Link};
+use crate::peers::addresses::AddressSource;
+use crate::peers::outbound::Link;
 use crate::record::{Departure, GroupInstance, HostedInstance, Joining, LogRecord, Replayed, ReplayedGroup};
 
 /// Receives the result of such a request.

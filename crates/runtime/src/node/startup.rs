@@ -1,18 +1,12 @@
 //! The start of a node: opens the data directory, restores the replicas, and finds or creates Genesis.
-//!
-//! At the first start of a cluster, the founder with the lowest id asks all other founders for their
-//! identity. Once *all* have answered and no node knows a Genesis, it writes one with the incarnations of all
-//! founders. The others ask until they get it. A wiped node therefore never votes again under its old id. A
-//! node that joins later adopts an existing Genesis that doesn't name it, and votes in the groups that are
-//! assigned to it.
 
+mod first_start;
 #[cfg(any(test, feature = "mutants"))]
 mod manual;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use paxos::ids::{Incarnation, NodeId, Slot};
 use paxos::io::Input;
@@ -45,17 +39,16 @@ use crate::node::trace::steps::StepTracer;
 use crate::node::verdicts::Verdicts;
 use crate::node::{Factory, Node};
 use crate::options::NodeOptions;
+use crate::peers::addresses::AddressSource;
 use crate::peers::inbound::PeerService;
 use crate::peers::memory::{Memory, Start};
-use crate::peers::outbound::{AddressSource, IDENTIFY_FIRST, Link, identify};
+use crate::peers::outbound::Link;
 use crate::peers::snapshot::{SnapshotSource, send_state};
 use crate::peers::spool::Spool;
-use crate::peers::{JOINS_KEY, LocalNode, Network, granted_us, joined};
+use crate::peers::{LocalNode, Network, granted_us, joined};
 use crate::record::{GroupInstance, GroupInstances, LogRecord, NODE, Replayed};
 use crate::upgrade::{Hold, Upgrade};
 
-/// Interval between attempts to find Genesis at the first start. It is short, because a demo or a test waits for it.
-const GENESIS_POLL: Duration = Duration::from_millis(20);
 /// Number of lines by which a reader of the trace may fall behind. That is seconds of a sample, in a few MiB.
 const TRACE_LINES: usize = 16_384;
 
@@ -184,7 +177,7 @@ async fn open<S: StateMachine>(
     let joined = joined::load(&*env.fs(), &options.data_dir);
     for Peer { node, incarnation, address } in joined.iter().filter(|peer| peer.node != options.node) {
         network.later.lock().insert(*node, *incarnation);
-        network.addresses.learn(*node, AddressSource::Table, address);
+        network.addresses.learn(*node, AddressSource::LastRun, address);
         if links.iter().all(|link| link.peer != *node) {
             links.push(Link::new(*node));
         }
@@ -425,7 +418,7 @@ impl<S: StateMachine> Node<S> {
         self.env().spawn(async move {
             let found = tokio::select! {
                 biased;
-                found = seek(&options, &network, me) => found,
+                found = first_start::seek(&options, &network, me) => found,
                 _ = stopping.wait_for(|stop| *stop) => return,
             };
             inbox.run(|node| match found {
@@ -454,70 +447,5 @@ impl<S: StateMachine> Node<S> {
         if let Err(reason) = self.start_replicas(genesis, Replayed::default(), false) {
             self.stop_voting(reason.to_string());
         }
-    }
-}
-
-async fn seek(
-    options: &NodeOptions,
-    network: &Network,
-    me: (NodeId, Incarnation),
-) -> Result<Genesis, String> {
-    let founders = options.founders();
-    let proposes = founders.iter().min() == Some(&me.0);
-    let mut has_warned = false;
-    loop {
-        let mut voters = vec![me];
-        let mut joiners = Vec::new();
-        for node in options.nodes.iter().filter(|node| node.id != me.0) {
-            let Ok((_, hello)) = identify(&options.env, node.id, &node.peer, IDENTIFY_FIRST).await else {
-                continue;
-            };
-            let joins = hello.metadata().contains_key(JOINS_KEY);
-            let (metadata, hello, _) = hello.into_parts();
-            // The address may now belong to a node of another cluster.
-            if hello.node != node.id.0 || network.check_age(&hello, &metadata).is_err() {
-                continue;
-            }
-            if !hello.genesis.is_empty() {
-                return adopt(&hello.genesis, me);
-            }
-            if !founders.contains(&node.id) {
-                continue;
-            }
-            // The configuration of this node doesn't say which of the others join.
-            if joins && founders.iter().min() == Some(&node.id) {
-                if !std::mem::replace(&mut has_warned, true) {
-                    tracing::warn!(
-                        node = %node.id,
-                        "the node with the lowest id must create a new cluster, but it has joins = true"
-                    );
-                }
-            } else if joins {
-                joiners.push(node.id);
-            } else {
-                voters.push((node.id, Incarnation(hello.incarnation)));
-            }
-        }
-        if proposes && voters.len() + joiners.len() == founders.len() {
-            for node in joiners {
-                tracing::warn!(%node, "the node has joins = true, so the first groups have no replicas on it");
-            }
-            return Ok(Genesis::new(voters, options.groups.clone(), options.genesis.clone()));
-        }
-        tokio::time::sleep(GENESIS_POLL).await;
-    }
-}
-
-/// Accepts a Genesis from another node only if it names this data directory, or doesn't name this node at
-/// all. In the latter case the node joined later.
-fn adopt(bytes: &[u8], me: (NodeId, Incarnation)) -> Result<Genesis, String> {
-    let genesis = Genesis::decode(bytes)?;
-    if genesis.admits(me.0, me.1) {
-        Ok(genesis)
-    } else {
-        Err(format!(
-            "{} voted with another data directory; check data_dir and its mount. A wiped node can only rejoin under a new node id",
-            me.0
-        ))
     }
 }

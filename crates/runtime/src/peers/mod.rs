@@ -6,14 +6,18 @@
 //! the peer remembers. A node uses what a peer remembers about it only if the hello is addressed to this
 //! node. A hello for another node may arrive at an address that this node has taken over.
 
+pub(crate) mod addresses;
+pub(crate) mod dialing;
 pub(crate) mod hashes;
 pub(crate) mod inbound;
 pub(crate) mod joined;
 pub(crate) mod memory;
 pub(crate) mod outbound;
+mod silence;
 pub(crate) mod snapshot;
 pub(crate) mod spool;
 pub(crate) mod transit;
+pub(crate) mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -34,9 +38,9 @@ use wire::v1;
 use crate::env::Env;
 use crate::genesis::Genesis;
 use crate::hosting::Peer;
+use crate::peers::addresses::{AddressSource, PeerAddresses};
 use crate::peers::inbound::{Arrival, Arrivals};
 use crate::peers::memory::{DurableVotes, Memory, Start};
-use crate::peers::outbound::{AddressSource, PeerAddresses};
 use crate::record::GroupInstance;
 use crate::upgrade::{PREVIOUS_RELEASE, Upgrade};
 
@@ -265,7 +269,7 @@ impl Network {
     pub(crate) fn joined(&self) -> Vec<Peer> {
         let later = self.later.lock().clone();
         let peer = |(node, incarnation)| {
-            let address = self.addresses.of(node).into_iter().next()?;
+            let address = self.addresses.first(node)?;
             Some(Peer { node, incarnation, address })
         };
         later.into_iter().filter_map(peer).collect()

@@ -1,13 +1,9 @@
-//! The client side of a link: the messages that wait to be sent, the addresses of the peer, and the task that
-//! connects and sends.
+//! The client side of a link: the messages that wait to be sent, and the task that connects and sends.
 //!
 //! The outboxes are limited in size: when one is full, messages are dropped, and replicas catch up later.
-//!
-//! Addresses come from three sources: the configuration, the shardmaster's table, and the peers themselves.
-//! Each source may be outdated, so all addresses are kept and tried in turn. The node that answers must prove
-//! to be the peer. Two nodes can connect if one of them knows one correct address of the other.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -15,16 +11,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use paxos::ids::{GroupId, NodeId};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tokio_stream::Stream;
-use tonic::transport::Endpoint;
-use tonic::{Request, Response};
-use wire::channel::Channel;
-use wire::v1;
-use wire::v1::peer_client::PeerClient;
+use tonic::Request;
+use wire::{ordered_watch, v1};
 
-use crate::env::Env;
+use crate::peers::dialing::{self, Found, RETRY_FIRST, RETRY_LAST};
+use crate::peers::silence::{Cause, Probes, Watchdog};
 use crate::peers::transit::{InTransit, MessageId};
+use crate::peers::waiting::WaitLog;
 use crate::peers::{Network, Rooms, encode_promise};
 
 /// The two streams to one peer.
@@ -41,9 +36,9 @@ impl Link {
 
     /// Starts connecting and sending.
     pub(crate) fn open(&self, network: &Arc<Network>) {
-        // Only one of the two streams logs warnings.
-        for (outbox, warns) in [(&self.control, true), (&self.bulk, false)] {
-            network.env.spawn(keep_sending(network.clone(), self.peer, outbox.clone(), warns));
+        let control = Control { log: WaitLog::new(self.peer), bulk: self.bulk.clone() };
+        for (outbox, control) in [(self.control.clone(), Some(control)), (self.bulk.clone(), None)] {
+            network.env.spawn(Sending { network: network.clone(), peer: self.peer, outbox, control }.run());
         }
     }
 
@@ -63,12 +58,14 @@ impl Link {
 #[derive(Default)]
 pub(crate) struct Outbox {
     state: Mutex<OutboxState>,
+    closed: ordered_watch::Sender<bool>,
 }
 
 #[derive(Default)]
 struct OutboxState {
     envelopes: VecDeque<v1::PeerEnvelope>,
     in_transit: InTransit,
+    probes: Probes,
     holds: Vec<v1::HeardPromise>,
     supplied_groups: Vec<u32>,
     catch_ups: Vec<v1::CatchUp>,
@@ -79,7 +76,6 @@ struct OutboxState {
     connected: bool,
     /// The number of the stream that may take frames. An earlier one can outlive its call while it drains its buffers.
     stream: u64,
-    closed: bool,
 }
 
 /// Maximum size of a frame, in bytes. One message is always allowed.
@@ -157,10 +153,11 @@ impl Outbox {
     /// Called when a stream starts or ends. Removes all queued messages, and returns the number for a new stream.
     fn set_connected(&self, connected: bool) -> u64 {
         let mut state = self.state.lock();
-        state.connected = connected;
+        state.connected = connected && !*self.closed.borrow();
         state.stream += 1;
         state.envelopes.clear();
         state.in_transit = InTransit::default();
+        state.probes = Probes::after_hello();
         state.holds.clear();
         state.supplied_groups.clear();
         state.catch_ups.clear();
@@ -169,22 +166,25 @@ impl Outbox {
     }
 
     pub(crate) fn close(&self) {
+        self.closed.send_replace(true);
         let mut state = self.state.lock();
-        state.closed = true;
         state.connected = false;
         if let Some(waker) = state.waker.take() {
             waker.wake();
         }
     }
 
-    fn is_closed(&self) -> bool {
-        self.state.lock().closed
+    /// Records that this number of messages has arrived.
+    fn on_receipt(&self, arrived: u64) {
+        let mut state = self.state.lock();
+        state.in_transit.on_receipt(arrived);
+        state.probes.on_receipt(arrived);
     }
 
     fn poll_frame(&self, stream: u64, context: &mut Context<'_>) -> Poll<Option<v1::PeerFrame>> {
         let mut state = self.state.lock();
         // Nobody reads the receipts of an earlier stream, so its messages would count as on their way forever.
-        if state.closed || !state.connected || stream != state.stream {
+        if !state.connected || stream != state.stream {
             return Poll::Ready(None);
         }
         let has_notices = state.in_transit.wants_receipt()
@@ -205,23 +205,14 @@ impl Outbox {
         }
         state.bytes -= bytes;
         frame.receipt = state.in_transit.on_sent(frame.envelopes.len());
+        let sent = state.in_transit.sent();
+        if state.probes.on_frame(sent, bytes) {
+            frame.receipt = sent;
+        }
         frame.supplied_groups = std::mem::take(&mut state.supplied_groups);
         Poll::Ready(Some(frame))
     }
 }
-
-/// Timeout for a connection. It is short, because the first packet may have been lost in a partition, and TCP
-/// resends it only after a second.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
-/// Minimum and maximum timeout for the identification of a peer after connecting. The timeout starts short,
-/// because an address that doesn't answer delays the next one. It grows with each failure, because an answer
-/// can take seconds on a slow link that loses packets.
-pub(crate) const IDENTIFY_FIRST: Duration = Duration::from_secs(1);
-pub(crate) const IDENTIFY_LAST: Duration = Duration::from_secs(8);
-const RETRY_FIRST: Duration = Duration::from_millis(10);
-const RETRY_LAST: Duration = Duration::from_millis(200);
-/// A warning is logged when a peer has been unreachable for this time.
-const WARN_AFTER: Duration = Duration::from_secs(10);
 
 /// The frames of one stream: first the hello, then the messages of the outbox.
 struct Frames {
@@ -243,144 +234,115 @@ impl Stream for Frames {
     }
 }
 
-/// Connects to a peer port, with settings for frames of about 1 MiB.
-async fn connect(env: &Env, peer: NodeId, address: &str) -> Result<PeerClient<Channel>, String> {
-    let channel = env.connect(peer, address, tuned).await.map_err(|e| e.to_string())?;
-    let client = PeerClient::new(channel);
-    Ok(client
-        .max_decoding_message_size(wire::MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(wire::MESSAGE_BYTES_MAX))
-}
-
-fn tuned(endpoint: Endpoint) -> Endpoint {
-    endpoint
-        .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
-        .initial_stream_window_size(8 << 20)
-        .initial_connection_window_size(16 << 20)
-        .http2_keep_alive_interval(Duration::from_secs(5))
-        .keep_alive_timeout(Duration::from_secs(5))
-        .keep_alive_while_idle(true)
-}
-
-/// Connects to an address of `peer`, and requests the identity of the node there.
-pub(crate) async fn identify(
-    env: &Env,
+/// The task that keeps one stream to a peer open.
+struct Sending {
+    network: Arc<Network>,
     peer: NodeId,
-    address: &str,
-    within: Duration,
-) -> Result<(PeerClient<Channel>, Response<v1::PeerHello>), String> {
-    let mut client = timeout(within, connect(env, peer, address)).await.map_err(|_| "no handshake")??;
-    let asked = timeout(within, client.identify(v1::IdentifyRequest {})).await;
-    let hello = asked.map_err(|_| "no answer".to_string())?.map_err(|e| e.message().to_string())?;
-    Ok((client, hello))
+    outbox: Arc<Outbox>,
+    /// The rest of the link, if this is its control stream.
+    control: Option<Control>,
 }
 
-/// A connection to a peer whose identity is confirmed.
-pub(crate) struct Found {
-    pub(crate) client: PeerClient<Channel>,
-    boot: u64,
+/// The control stream has little to send, so it shows the state of the path for both streams.
+struct Control {
+    log: WaitLog,
+    bulk: Arc<Outbox>,
 }
 
-/// Connects to `peer` at the first address where it answers. Otherwise returns the errors of all addresses.
-pub(crate) async fn find(network: &Network, peer: NodeId, within: Duration) -> Result<Found, String> {
-    let mut met = Vec::new();
-    for address in network.addresses.of(peer) {
-        let found = match identify(&network.env, peer, &address, within).await {
-            Ok((client, response)) => confirm(network, peer, client, &response),
-            Err(reason) => Err(reason),
+impl Sending {
+    /// Runs until the outbox is closed.
+    async fn run(self) {
+        let closed = async {
+            // The outbox holds the sender.
+            let _always = self.outbox.closed.subscribe().wait_for(|is_closed| *is_closed).await;
         };
-        match found {
-            Ok(found) => {
-                network.addresses.confirm(peer, &address);
-                return Ok(found);
-            }
-            Err(reason) => met.push(format!("{address}: {reason}")),
-        }
-    }
-    Err(if met.is_empty() { "its address is unknown".to_string() } else { met.join("; ") })
-}
-
-/// Checks the identity and the release of the node that has answered.
-fn confirm(
-    network: &Network,
-    peer: NodeId,
-    client: PeerClient<Channel>,
-    response: &Response<v1::PeerHello>,
-) -> Result<Found, String> {
-    let hello = response.get_ref();
-    network.is_peer(peer, hello)?;
-    network.check_release(hello, response.metadata())?;
-    // The formats must be known before messages are sent.
-    network.record_formats(peer, hello.formats);
-    Ok(Found { client, boot: hello.boot })
-}
-
-/// Keeps one stream to `peer` open until the outbox is closed.
-async fn keep_sending(network: Arc<Network>, peer: NodeId, outbox: Arc<Outbox>, warns: bool) {
-    let mut pause = RETRY_FIRST;
-    let mut within = IDENTIFY_FIRST;
-    let mut silent = Instant::now();
-    let mut warned = false;
-    while !outbox.is_closed() {
-        let began = Instant::now();
-        match find(&network, peer, within).await {
-            Ok(found) => {
-                within = IDENTIFY_FIRST;
-                if std::mem::take(&mut warned) {
-                    tracing::info!(%peer, "the peer is reachable again");
-                }
-                if let Err(reason) = send(&network, peer, found, &outbox).await {
-                    tracing::debug!(%peer, %reason, "link ended");
-                }
-                silent = Instant::now();
-            }
-            Err(reason) if warns && !warned && silent.elapsed() > WARN_AFTER => {
-                warned = true;
-                within = IDENTIFY_LAST;
-                tracing::warn!(%peer, %reason, "the peer is unreachable; check its address in [[nodes]], and its TLS settings");
-            }
-            Err(reason) => {
-                within = (within * 2).min(IDENTIFY_LAST);
-                tracing::debug!(%peer, %reason, "no link");
-            }
-        }
-        outbox.set_connected(false);
-        if began.elapsed() > Duration::from_secs(1) {
-            pause = RETRY_FIRST;
-        }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RETRY_LAST);
-    }
-}
-
-async fn send(network: &Network, peer: NodeId, found: Found, outbox: &Arc<Outbox>) -> Result<(), String> {
-    let Found { mut client, boot } = found;
-    let stream = outbox.set_connected(true);
-    outbox.state.lock().in_transit = InTransit::default();
-    let holds = network.held.lock().iter().map(encode_promise).collect();
-    let mut upgrade_changed = std::pin::pin!(network.upgrade_changed.notified());
-    let first = v1::PeerFrame { hello: Some(network.hello(Some(peer))), holds, ..v1::PeerFrame::default() };
-    let frames = Frames { first: Some(first), outbox: outbox.clone(), stream, rooms: network.rooms.clone() };
-    let mut request = Request::new(frames);
-    network.upgrade().write_to(request.metadata_mut());
-    let answers = client.connect(request).await;
-    let mut answers = answers.map_err(|status| status.message().to_string())?.into_inner();
-    loop {
-        let answer = tokio::select! {
+        tokio::select! {
             biased;
-            answer = answers.message() => answer,
-            () = starts_again(network, peer, boot) => return Err("the peer has restarted".to_string()),
-            () = &mut upgrade_changed => return Err("the state of the upgrade has changed".to_string()),
-        };
-        let Some(hello) = answer.map_err(|e| e.message().to_string())? else { return Ok(()) };
-        if let Some(arrived @ 1..) = hello.receipt {
-            outbox.state.lock().in_transit.on_receipt(arrived);
-            continue;
+            () = closed => {}
+            () = self.keep_sending() => {}
         }
-        network.is_peer(peer, &hello)?;
-        network.record_formats(peer, hello.formats);
-        network.check_own_start(&hello);
+    }
+
+    async fn keep_sending(&self) {
+        let mut watchdog = Watchdog::default();
+        let mut pause = RETRY_FIRST;
+        loop {
+            let found = self.search().await;
+            let began = Instant::now();
+            let reason = self.send_and_replace(found, &mut watchdog).await;
+            tracing::debug!(peer = %self.peer, %reason, "link ended");
+            self.on_wait(&reason);
+            self.outbox.set_connected(false);
+            if began.elapsed() > Duration::from_secs(1) {
+                pause = RETRY_FIRST;
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(RETRY_LAST);
+        }
+    }
+
+    async fn search(&self) -> Found {
+        dialing::search(&self.network, self.peer, |reason| self.on_wait(reason)).await
+    }
+
+    fn on_wait(&self, reason: &str) {
+        if let Some(control) = &self.control {
+            control.log.on_failure(reason);
+        }
+    }
+
+    /// Sends on a connection, and on the replacement of each that becomes silent. Returns why the last one ended.
+    async fn send_and_replace(&self, mut found: Found, watchdog: &mut Watchdog) -> String {
+        let silent_since = || self.outbox.state.lock().probes.silent_since();
+        loop {
+            let (replacement, cause) = tokio::select! {
+                biased;
+                Err(reason) = self.send(found) => return reason,
+                replaced = watchdog.await_replacement(silent_since, || self.search()) => replaced,
+            };
+            tracing::debug!(peer = %self.peer, "replaced a silent stream");
+            if let Some(control) = self.control.as_ref().filter(|_| cause == Cause::Outage) {
+                control.bulk.state.lock().probes.on_outage();
+            }
+            found = replacement;
+        }
+    }
+
+    /// Opens a stream, and reads the peer's answers until the stream ends.
+    async fn send(&self, found: Found) -> Result<Infallible, String> {
+        let Sending { network, peer, outbox, control } = self;
+        let stream = outbox.set_connected(true);
+        let holds = network.held.lock().iter().map(encode_promise).collect();
+        let mut upgrade_changed = std::pin::pin!(network.upgrade_changed.notified());
+        let first =
+            v1::PeerFrame { hello: Some(network.hello(Some(*peer))), holds, ..v1::PeerFrame::default() };
+        let frames =
+            Frames { first: Some(first), outbox: outbox.clone(), stream, rooms: network.rooms.clone() };
+        let mut request = Request::new(frames);
+        network.upgrade().write_to(request.metadata_mut());
+        let mut client = dialing::peer_client(found.channel);
+        let answers = client.connect(request).await;
+        let mut answers = answers.map_err(|status| status.message().to_string())?.into_inner();
+        loop {
+            let answer = tokio::select! {
+                biased;
+                answer = answers.message() => answer,
+                () = starts_again(network, *peer, found.boot) => return Err("the peer has restarted".to_string()),
+                () = &mut upgrade_changed => return Err("the state of the upgrade has changed".to_string()),
+            };
+            let hello =
+                answer.map_err(|e| e.message().to_string())?.ok_or("the peer has closed the stream")?;
+            let arrived = hello.receipt.unwrap_or(0);
+            if arrived == 0 {
+                network.is_peer(*peer, &hello)?;
+                network.record_formats(*peer, hello.formats);
+                network.check_own_start(&hello);
+            }
+            outbox.on_receipt(arrived);
+            if let Some(control) = control {
+                control.log.on_success();
+            }
+        }
     }
 }
 
@@ -394,92 +356,18 @@ async fn starts_again(network: &Network, peer: NodeId, boot: u64) {
     }
 }
 
-/// Maximum length of an address from a peer, in bytes. A host name has at most 253.
-const ADDRESS_BYTES_MAX: usize = 300;
-
-/// The source of an address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AddressSource {
-    /// This node's configuration.
-    Configuration,
-    /// The shardmaster's table.
-    Table,
-    /// The peer itself.
-    Peer,
-}
-
-/// The known addresses of all peers.
-#[derive(Debug, Default)]
-pub(crate) struct PeerAddresses {
-    /// At most one address per source, in the order in which they are tried.
-    known: Mutex<BTreeMap<NodeId, Vec<(AddressSource, String)>>>,
-}
-
-impl PeerAddresses {
-    /// Records the address of `node` (`host:port`) according to `source`. A new address is tried first.
-    pub(crate) fn learn(&self, node: NodeId, source: AddressSource, address: &str) {
-        if address.is_empty() || address.len() > ADDRESS_BYTES_MAX {
-            return;
-        }
-        let mut known = self.known.lock();
-        let addresses = known.entry(node).or_default();
-        if addresses.iter().any(|(said_by, known)| *said_by == source && known == address) {
-            return;
-        }
-        addresses.retain(|(said_by, _)| *said_by != source);
-        addresses.insert(0, (source, address.to_string()));
-    }
-
-    /// Removes an address that a process reported as `node`, but which turned out not to be that node.
-    pub(crate) fn unlearn(&self, node: NodeId, address: &str) {
-        if let Some(addresses) = self.known.lock().get_mut(&node) {
-            addresses.retain(|(said_by, known)| *said_by != AddressSource::Peer || known != address);
-        }
-    }
-
-    /// Removes all addresses of a node that is gone for good.
-    pub(crate) fn forget(&self, node: NodeId) {
-        self.known.lock().remove(&node);
-    }
-
-    /// The nodes with a known address.
-    pub(crate) fn nodes(&self) -> Vec<NodeId> {
-        self.known.lock().iter().filter(|(_, known)| !known.is_empty()).map(|(node, _)| *node).collect()
-    }
-
-    /// Records that `node` answered at this address. It is tried first from now on.
-    pub(crate) fn confirm(&self, node: NodeId, address: &str) {
-        if let Some(addresses) = self.known.lock().get_mut(&node) {
-            addresses.sort_by_key(|(_, known)| known != address);
-        }
-    }
-
-    /// All addresses of `node` without duplicates, in the order in which they are tried.
-    pub(crate) fn of(&self, node: NodeId) -> Vec<String> {
-        let known = self.known.lock();
-        let mut addresses: Vec<String> = Vec::new();
-        for (_, address) in known.get(&node).into_iter().flatten() {
-            if !addresses.contains(address) {
-                addresses.push(address.clone());
-            }
-        }
-        addresses
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use paxos::ids::Slot;
     use tokio::net::TcpListener;
     use tokio::sync::mpsc;
     use tokio_stream::wrappers::TcpListenerStream;
-    use tonic::transport::Server;
-    use tonic::{Status, Streaming};
+    use tonic::transport::{Endpoint, Server};
+    use tonic::{Response, Status, Streaming};
+    use wire::v1::peer_client::PeerClient;
     use wire::v1::peer_server::{Peer, PeerServer};
 
     use super::*;
-
-    const NODE: NodeId = NodeId(2);
 
     #[tokio::test(start_paused = true)]
     async fn a_large_message_is_repeated_only_when_the_peer_has_had_time_to_answer() {
@@ -575,43 +463,5 @@ mod tests {
             assert_eq!(frame.envelopes[0].message.len(), FRAME_BYTES);
         }
         assert_eq!(outbox.state.lock().bytes, 1);
-    }
-
-    #[test]
-    fn address_sources_do_not_overwrite_each_other() {
-        let addresses = PeerAddresses::default();
-        addresses.learn(NODE, AddressSource::Configuration, "a:1");
-        addresses.learn(NODE, AddressSource::Table, "b:1");
-        addresses.learn(NODE, AddressSource::Peer, "c:1");
-        assert_eq!(addresses.of(NODE), ["c:1", "b:1", "a:1"]);
-        addresses.learn(NODE, AddressSource::Table, "d:1");
-        assert_eq!(addresses.of(NODE), ["d:1", "c:1", "a:1"], "each source has one word");
-        addresses.learn(NODE, AddressSource::Peer, "a:1");
-        assert_eq!(addresses.of(NODE), ["a:1", "d:1"]);
-        addresses.learn(NODE, AddressSource::Peer, "copy:1");
-        addresses.unlearn(NODE, "a:1");
-        addresses.unlearn(NODE, "copy:1");
-        assert_eq!(addresses.of(NODE), ["d:1", "a:1"], "the configuration still says so");
-        assert!(addresses.of(NodeId(3)).is_empty());
-    }
-
-    #[test]
-    fn a_confirmed_address_is_first_until_a_new_one_arrives() {
-        let addresses = PeerAddresses::default();
-        addresses.learn(NODE, AddressSource::Configuration, "a:1");
-        addresses.learn(NODE, AddressSource::Table, "b:1");
-        addresses.confirm(NODE, "a:1");
-        addresses.learn(NODE, AddressSource::Table, "b:1");
-        assert_eq!(addresses.of(NODE), ["a:1", "b:1"], "the same again is no news");
-        addresses.learn(NODE, AddressSource::Peer, "c:1");
-        assert_eq!(addresses.of(NODE)[0], "c:1");
-    }
-
-    #[test]
-    fn invalid_peer_addresses_are_ignored() {
-        let addresses = PeerAddresses::default();
-        addresses.learn(NODE, AddressSource::Peer, "");
-        addresses.learn(NODE, AddressSource::Peer, &"a".repeat(ADDRESS_BYTES_MAX + 1));
-        assert!(addresses.of(NODE).is_empty());
     }
 }

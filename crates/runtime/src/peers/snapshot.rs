@@ -16,7 +16,7 @@ use wire::v1::{self, CatchUpPhase};
 
 use crate::env::Env;
 use crate::peers::spool::Spool;
-use crate::peers::{Network, outbound};
+use crate::peers::{Network, dialing};
 use crate::record::GroupInstance;
 use crate::upgrade::Upgrade;
 
@@ -253,7 +253,7 @@ async fn receive(
     progress: &Progress,
     send: mpsc::Sender<Vec<Page>>,
 ) -> Result<Summary, String> {
-    let mut client = outbound::find(network, peer, outbound::IDENTIFY_LAST).await?.client;
+    let mut client = dialing::peer_client(dialing::connect(network, peer).await?.channel);
     let mut request = tonic::Request::new(request);
     network.upgrade().write_to(request.metadata_mut());
     let response = client.snapshot(request).await.map_err(|e| e.message().to_string())?;

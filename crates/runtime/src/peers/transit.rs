@@ -121,6 +121,11 @@ impl InTransit {
         if is_wanted { self.sent } else { 0 }
     }
 
+    /// Number of messages that have left the outbox.
+    pub(super) fn sent(&self) -> u64 {
+        self.sent
+    }
+
     /// Records that this number of messages has arrived.
     pub(super) fn on_receipt(&mut self, arrived: u64) {
         let now = Instant::now();

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers, too")]
 
+mod addresses;
 mod catch_up;
 mod cluster;
 mod copies;
@@ -12,9 +13,11 @@ mod hosting;
 mod journal;
 mod leases;
 mod members;
+mod peer_port;
 mod pending_reads;
 mod pending_writes;
 mod recovery;
+mod silence;
 mod slowness;
 mod tracing;
 mod upgrade;

@@ -24,18 +24,22 @@ use crate::retry::{KEYED, Request, Retrier, decode_result};
 
 /// Timeout of a call that the node retries for its caller.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout of a connection to another node.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which a forwarded call checks that its receiver still leads.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct Router {
     pub(super) cluster: Arc<Cluster>,
     pub(super) retrier: Retrier,
-    /// The connection to each other node, with its address.
-    peers: Mutex<BTreeMap<u32, (String, NodesClient<Channel>)>>,
+    /// The connection to each other node.
+    peers: Mutex<BTreeMap<u32, Arc<PeerConnection>>>,
     pub(super) commands: CallStats,
     pub(super) queries: CallStats,
+}
+
+/// A connection to the peer port of another node.
+pub(super) struct PeerConnection {
+    address: String,
+    pub(super) client: NodesClient<Channel>,
 }
 
 /// Statistics of the calls that clients made to this node.
@@ -117,9 +121,10 @@ impl Router {
     pub(super) async fn route(&self, calls: &[Call]) -> (Vec<JsonResult>, u64) {
         let leader =
             self.cluster.leader().filter(|leader| *leader != self.cluster.own.id && !calls.is_empty());
-        let Some((address, mut peer)) = leader.and_then(|leader| self.peer(leader)) else {
+        let Some(peer) = leader.and_then(|leader| self.peer(leader)) else {
             return self.cluster.replica.submit(calls).await;
         };
+        let mut client = peer.client.clone();
         let deposed = async {
             while self.cluster.leader() == leader {
                 sleep(POLL_INTERVAL).await;
@@ -127,8 +132,8 @@ impl Router {
         };
         let response = tokio::select! {
             biased;
-            response = peer.forward(Calls { calls: calls.to_vec(), cluster: self.cluster.id() }) => {
-                response.map_err(|status| Error::of_call(&address, &status))
+            response = client.forward(Calls { calls: calls.to_vec(), cluster: self.cluster.id() }) => {
+                response.map_err(|status| Error::of_call(&peer.address, &status))
             }
             () = deposed => Err(Error::unanswered("the leader has changed")),
         };
@@ -141,24 +146,28 @@ impl Router {
         }
     }
 
-    /// The address of another node's peer port, and a connection to it.
-    pub(super) fn peer(&self, node: u32) -> Option<(String, NodesClient<Channel>)> {
-        let address = self.cluster.replica.handle.address_of(NodeId(node))?;
-        let mut peers = self.peers.lock();
-        if peers.get(&node).is_none_or(|(known, _)| *known != address) {
-            let channel = self
-                .cluster
-                .env
-                .connect_lazily(NodeId(node), &address, |it| it.connect_timeout(CONNECT_TIMEOUT))?;
-            peers.insert(
-                node,
-                (address, NodesClient::new(channel).max_decoding_message_size(wire::MESSAGE_BYTES_MAX)),
-            );
+    /// The connection to another node, if there is one. Gossip opens it, and notices its end.
+    fn peer(&self, node: u32) -> Option<Arc<PeerConnection>> {
+        self.peers.lock().get(&node).cloned()
+    }
+
+    /// Returns the connection to another node, and opens one if there is none.
+    pub(super) async fn connect(&self, node: u32) -> Option<Arc<PeerConnection>> {
+        if let Some(connection) = self.peer(node) {
+            return Some(connection);
         }
-        peers.get(&node).cloned()
+        let (address, channel) = self.cluster.replica.handle.connect(NodeId(node)).await.ok()?;
+        let client = NodesClient::new(channel).max_decoding_message_size(wire::MESSAGE_BYTES_MAX);
+        let connection = Arc::new(PeerConnection { address, client });
+        Some(self.peers.lock().entry(node).or_insert(connection).clone())
     }
 
     /// Forgets a connection that doesn't answer. TCP may take minutes to notice that.
+    pub(super) fn discard(&self, broken: &Arc<PeerConnection>) {
+        self.peers.lock().retain(|_, connection| !Arc::ptr_eq(connection, broken));
+    }
+
+    /// Forgets the connection to a node that is gone for good.
     pub(super) fn disconnect(&self, node: u32) {
         self.peers.lock().remove(&node);
     }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use wire::service::{Kind, Value};
 
 use crate::app::own_json;
-use crate::node::cluster::{Cluster, MISMATCH, SILENCE};
+use crate::node::cluster::{Cluster, Gossip, MISMATCH, SILENCE};
 use crate::node::replica::GROUP;
 use crate::node::router::Router;
 use crate::state::{Control, Machine};
@@ -100,18 +100,19 @@ async fn register(router: &Router) {
 async fn gossip(router: &Arc<Router>) {
     let message = Value { json: own_json(&router.cluster.gossip().await) };
     for NodeId(node) in router.cluster.replica.handle.peers() {
-        let Some((_, mut peer)) = router.peer(node) else { continue };
-        let own = router.clone();
-        let message = message.clone();
         // A node that doesn't answer must not delay the others.
-        router.cluster.env.spawn(async move {
-            let Ok(response) = timeout(SILENCE, peer.gossip(message)).await else {
-                return own.disconnect(node);
-            };
-            if let Some(gossip) = response.ok().and_then(|it| serde_json::from_str(&it.get_ref().json).ok()) {
-                own.cluster.on_gossip(gossip);
-            }
-        });
+        router.cluster.env.spawn(gossip_with(router.clone(), node, message.clone()));
+    }
+}
+
+async fn gossip_with(router: Arc<Router>, node: u32, message: Value) {
+    let Ok(Some(peer)) = timeout(SILENCE, router.connect(node)).await else { return };
+    let response = timeout(SILENCE, peer.client.clone().gossip(message)).await.ok().and_then(Result::ok);
+    let gossip = response.and_then(|it| serde_json::from_str::<Gossip>(&it.get_ref().json).ok());
+    // Another node may have taken over the address.
+    match gossip.filter(|gossip| gossip.sender.id == node) {
+        Some(gossip) => router.cluster.on_gossip(gossip),
+        None => router.discard(&peer),
     }
 }
 

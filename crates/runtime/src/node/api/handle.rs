@@ -7,6 +7,7 @@ use paxos::ids::{Generation, GroupId, Incarnation, NodeId, Slot};
 use paxos::quorum::DesiredMembers;
 use paxos::rsm::state_machine::StateMachine;
 use tokio::sync::{Notify, oneshot};
+use wire::channel::Channel;
 use wire::ordered_watch;
 
 use crate::file_format::SealError;
@@ -18,7 +19,7 @@ use crate::node::api::inbox::{Inbox, Submitted};
 use crate::node::api::status::{Counters, LogView, NodeStatus};
 use crate::node::api::trace::{Trace, TraceReader};
 use crate::node::api::{Call, Sink};
-use crate::peers::{LinkFaults, Network};
+use crate::peers::{LinkFaults, Network, dialing};
 use crate::record::GroupInstance;
 use crate::routing_file::RoutingFile;
 use crate::upgrade::{Hold, Upgrade};
@@ -345,7 +346,23 @@ impl<S: StateMachine> Handle<S> {
     /// `host:port` of a peer's port: the address where it last answered, otherwise the newest known one.
     /// `None` if no address is known.
     pub fn address_of(&self, peer: NodeId) -> Option<String> {
-        self.shared.network.addresses.of(peer).into_iter().next()
+        self.shared.network.addresses.first(peer)
+    }
+
+    /// All known addresses of a peer's port, beginning with [`Handle::address_of`]. Any of them may be outdated, and
+    /// lead to another node.
+    pub fn addresses_of(&self, peer: NodeId) -> Vec<String> {
+        self.shared.network.addresses.for_calls(peer)
+    }
+
+    /// Connects to a peer's port, at the first of its addresses where it proves its identity. Returns that address and
+    /// the connection.
+    ///
+    /// # Errors
+    /// The reason for the failure at each address.
+    pub async fn connect(&self, peer: NodeId) -> Result<(String, Channel), String> {
+        let found = dialing::connect(&self.shared.network, peer).await?;
+        Ok((found.address, found.channel))
     }
 
     /// The state of the cluster's upgrade, as far as this node knows.
