@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use wire::hedge;
 use wire::v1::RoutingRequest;
 
 use crate::access::Access;
@@ -20,6 +21,7 @@ use crate::watch_channels::WatchChannels;
 const REFRESH_PAUSE: Duration = Duration::from_millis(20);
 /// The same pause, while the client has no routing table.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
+/// First timeout of a fetch. It grows while fetches time out.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval at which the client checks that enough nodes are connected.
 const STAY_CONNECTED: Duration = Duration::from_secs(1);
@@ -122,9 +124,10 @@ async fn tick(shared: Arc<Shared>) {
 /// Fetches the routing table when an answer shows that the client's table is outdated.
 async fn refresh(shared: Arc<Shared>) {
     let access = shared.with(|engine| engine.options.access.clone());
+    let mut timeouts = 0;
     loop {
         shared.raised(|engine| &mut engine.cluster.outdated).await;
-        if !fetch_newer(&shared, &access).await {
+        if !fetch_newer(&shared, &access, &mut timeouts).await {
             // Each node sends its table when the client connects.
             shared.with(|engine| engine.cluster.want_all());
         }
@@ -138,10 +141,17 @@ async fn refresh(shared: Arc<Shared>) {
     }
 }
 
-/// Asks a few connected nodes for their tables. Returns whether one was newer.
-async fn fetch_newer(shared: &Shared, access: &Access) -> bool {
+/// Asks a few connected nodes for their tables. Returns whether one was newer. `timeouts` counts the fetches in a row
+/// that have timed out.
+async fn fetch_newer(shared: &Shared, access: &Access, timeouts: &mut u32) -> bool {
     for address in shared.with(|engine| engine.cluster.connected()).into_iter().take(3) {
-        let Some(table) = fetch(&address, access).await else { continue };
+        let within = hedge::grown(REFRESH_TIMEOUT, *timeouts);
+        let began = Instant::now();
+        let Some(table) = fetch(&address, access, within).await else {
+            *timeouts = timeouts.saturating_add(u32::from(began.elapsed() >= within));
+            continue;
+        };
+        *timeouts = 0;
         if shared.with(|engine| engine.learn(&table, Instant::now())) {
             return true;
         }
@@ -149,8 +159,8 @@ async fn fetch_newer(shared: &Shared, access: &Access) -> bool {
     false
 }
 
-async fn fetch(address: &str, access: &Access) -> Option<Routing> {
-    let mut node = crate::admin::admin(address, REFRESH_TIMEOUT, access).await.ok()?;
+async fn fetch(address: &str, access: &Access, within: Duration) -> Option<Routing> {
+    let mut node = crate::admin::admin(address, within, access).await.ok()?;
     let table = node.get_routing(RoutingRequest {}).await.ok()?.into_inner();
     Routing::from_wire(table)
 }

@@ -128,6 +128,7 @@ mod expiry;
 mod extra_time;
 mod link_channels;
 mod metadata;
+mod monitor;
 mod options;
 mod read_keys;
 mod results;

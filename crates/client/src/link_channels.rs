@@ -1,11 +1,21 @@
-//! The connections of the links that are up, so that waiters for locks need none of their own.
+//! The connections of the links that are up, so that waiters for locks need none of their own, and other calls can
+//! avoid a silent node.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use paxos::ids::NodeId;
-use wire::channel::Channel;
-use wire::ordered_watch;
+use tokio::time::timeout;
+use wire::{hedge, ordered_watch};
+
+use crate::monitor::Monitor;
+
+/// Time for which a node counts as responsive after its last bytes, and after which the next node is pinged too.
+const RESPONSE_TIME: Duration = Duration::from_millis(250);
+/// Maximum time for which [`LinkChannels::put_responsive_first`] waits for any node.
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The connection to each node. That of a relayed link leads to the relay.
 #[derive(Default)]
@@ -14,7 +24,8 @@ pub(crate) struct LinkChannels(Mutex<BTreeMap<u64, LinkChannel>>);
 /// The connection of a link.
 struct LinkChannel {
     node: NodeId,
-    channel: Channel,
+    address: String,
+    monitor: Arc<Monitor>,
     /// Closes when the link's stream ends.
     up: ordered_watch::Sender<()>,
 }
@@ -26,18 +37,51 @@ pub(crate) struct Listing<'a> {
 }
 
 impl LinkChannels {
-    pub(crate) fn add(&self, node: NodeId, channel: Channel) -> Listing<'_> {
+    pub(crate) fn add(&self, node: NodeId, address: String, monitor: Arc<Monitor>) -> Listing<'_> {
         let mut channels = self.0.lock();
         let number = channels.last_key_value().map_or(0, |(last, _)| last + 1);
-        channels.insert(number, LinkChannel { node, channel, up: ordered_watch::Sender::new(()) });
+        channels.insert(number, LinkChannel { node, address, monitor, up: ordered_watch::Sender::new(()) });
         Listing { channels: self, number }
     }
 
     /// Returns the connection to `node`, or else the newest one. The receiver closes when its link goes down.
-    pub(crate) fn prefer(&self, node: Option<NodeId>) -> Option<(Channel, ordered_watch::Receiver<()>)> {
+    ///
+    /// Returns `None` if the connection has been silent for `patience`. A call through the engine then finds another
+    /// leader or path, which the claim of the lock will need too.
+    pub(crate) fn prefer(
+        &self,
+        node: Option<NodeId>,
+        patience: Duration,
+    ) -> Option<(Arc<Monitor>, ordered_watch::Receiver<()>)> {
         let channels = self.0.lock();
-        let link = channels.values().max_by_key(|link| Some(link.node) == node)?;
-        Some((link.channel.clone(), link.up.subscribe()))
+        let responds = |link: &LinkChannel| !link.monitor.is_silent(patience);
+        let link = channels.values().max_by_key(|link| (Some(link.node) == node, responds(link)))?;
+        responds(link).then(|| (link.monitor.clone(), link.up.subscribe()))
+    }
+
+    /// Moves the first address whose node answers a ping to the front. An idle link doesn't notice that its path has
+    /// become silent, and a call on a connection of its own would wait there for its whole timeout.
+    pub(crate) async fn put_responsive_first(&self, addresses: &mut [String], within: Duration) {
+        if addresses.len() < 2 {
+            return;
+        }
+        let mut pings = Vec::new();
+        for (index, address) in addresses.iter().enumerate() {
+            let Some(monitor) = self.at(address) else { continue };
+            pings.push(async move {
+                let is_responsive = monitor.received_at().elapsed() < RESPONSE_TIME || monitor.ping().await;
+                is_responsive.then_some(index).ok_or(())
+            });
+        }
+        match timeout(within.min(RESPONSE_TIME_MAX), hedge::first_ok(pings, RESPONSE_TIME)).await {
+            Ok(Ok(index)) => addresses[..=index].rotate_right(1),
+            Ok(Err(_)) => {}
+            Err(_) => addresses.rotate_left(1),
+        }
+    }
+
+    fn at(&self, address: &str) -> Option<Arc<Monitor>> {
+        self.0.lock().values().find(|link| link.address == address).map(|link| link.monitor.clone())
     }
 }
 

@@ -43,7 +43,8 @@ pub struct ClientOptions {
     /// [`crate::ErrorKind::AlreadyAcknowledged`].
     pub session: Option<(ClientId, Sequence)>,
     /// How long a node with calls in flight may be silent before the client looks for another leader and
-    /// sends the calls there. Each MiB of unanswered requests adds 100 ms.
+    /// sends the calls there. Each MiB of unanswered requests adds 100 ms. If the node doesn't answer a ping either, the
+    /// client also looks for another path to it.
     pub silence: Duration,
     /// How long the client waits for a reply before it retries the request. Each MB of the request adds 2 s.
     /// Doubles with each such retry.

@@ -28,7 +28,7 @@ use crate::error::{Cause, Error, ErrorKind, Outcome};
 use crate::metadata::{self, Reason};
 pub use first_layout::FirstLayout;
 
-/// Timeout of one node, short enough to leave time for others.
+/// Timeout of one node, short enough to leave time for others. It grows after each round in which it expires.
 const TRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two rounds over all nodes.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -291,14 +291,17 @@ impl Shardmaster {
         let mut lost = false;
         let mut last = Error::not_executed(ErrorKind::Unavailable, "no node is known");
         let mut has_reason = false;
+        let mut timeouts = 0;
         loop {
             if let Err(error) = self.shared.with(|engine| engine.cluster.check_not_replaced()) {
                 return Err(with_outcome(error, lost));
             }
             let mut locked_out = None;
             let mut was_let_in = false;
-            for address in self.shared.with(|engine| engine.cluster.gather_addresses()) {
-                let within = end.saturating_duration_since(Instant::now()).min(TRY_TIMEOUT);
+            let try_timeout = wire::hedge::grown(TRY_TIMEOUT, timeouts);
+            let round_began = Instant::now();
+            for address in self.shared.gather_addresses(end).await {
+                let within = end.saturating_duration_since(Instant::now()).min(try_timeout);
                 if within.is_zero() {
                     return Err(with_outcome(last, lost));
                 }
@@ -321,6 +324,7 @@ impl Shardmaster {
                     Next::Again => was_let_in = true,
                 }
             }
+            timeouts += u32::from(round_began.elapsed() >= try_timeout);
             if let Some(error) = locked_out.filter(|_| !was_let_in) {
                 // Another round would fail in the same way.
                 return Err(with_outcome(error, lost));

@@ -11,25 +11,29 @@ use kvstore::cursor::Cursor;
 use kvstore::key::shard_of;
 use kvstore::limits::KEY_BYTES_MAX;
 use kvstore::query::WatchedKeys;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::task::{JoinError, JoinSet};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tonic::transport::Endpoint;
 use tonic::{Code, Status, Streaming};
-use wire::channel::Channel;
-use wire::v1;
 use wire::v1::kv_client::KvClient;
+use wire::{hedge, v1};
 
 use crate::access::Access;
 use crate::background::Connection;
 use crate::error::{Error, ErrorKind};
 use crate::metadata::{self, Reason};
+use crate::monitor::Monitor;
 use crate::results::Versioned;
 use crate::watch_channels::WatchChannel;
 
-/// Maximum time without a response from the node. It sends one at least every 5 s.
+/// Maximum time without a response from the node. It sends one at least every 5 s. The time grows when it expires.
 const SILENCE: Duration = Duration::from_secs(10);
-/// Timeout for opening the watch at one node.
+/// Timeout for opening the watch at one node. It grows when it expires.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time after which the watch is also opened at the next node.
+const HEAD_START: Duration = Duration::from_secs(1);
+/// Maximum number of nodes at which the watch is being opened.
+const OPENING_MAX: usize = 2;
 /// Pause after all nodes were tried.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -125,8 +129,7 @@ pub struct Watch {
     cursor: Option<Cursor>,
     /// Whether the node has to send everything that exists.
     needs_state: bool,
-    responses: Option<Streaming<v1::WatchResponse>>,
-    channel: Option<WatchChannel>,
+    source: Option<Source>,
     /// Events that were received but not reported.
     events: VecDeque<WatchEvent>,
     /// The position after all of them.
@@ -135,8 +138,12 @@ pub struct Watch {
     first_node: usize,
     /// The addresses that have had their turn in this round.
     tried: Vec<String>,
-    /// The attempt to open the watch at a node. It goes on if the caller drops the future that waits for it.
+    /// The attempts to open the watch at a node. They go on if the caller drops the future that waits for them.
     opening: JoinSet<Result<Opened, Error>>,
+    /// The start of the newest attempt.
+    attempted_at: Instant,
+    /// Number of timeouts that have expired since the last response.
+    timeouts: u32,
     /// Since when no node has accepted the watch.
     closed: Option<Instant>,
     /// The first and the last time at which a node ended the watch for lack of a leader.
@@ -145,8 +152,17 @@ pub struct Watch {
     last_response: Instant,
 }
 
-/// An open watch at a node, with its first response.
-type Opened = (WatchChannel, Streaming<v1::WatchResponse>, v1::WatchResponse);
+/// An open watch at a node.
+struct Source {
+    responses: Streaming<v1::WatchResponse>,
+    channel: WatchChannel,
+    monitor: Arc<Monitor>,
+    /// Time after which an unanswered ping ends the watch at this node.
+    patience: Duration,
+}
+
+/// An open watch, with its first response.
+type Opened = (Source, v1::WatchResponse);
 
 impl Watch {
     pub(crate) async fn begin(
@@ -168,13 +184,14 @@ impl Watch {
             previous: options.previous,
             cursor,
             needs_state,
-            responses: None,
-            channel: None,
+            source: None,
             events: VecDeque::new(),
             cursor_after: None,
             first_node,
             tried: Vec::new(),
             opening: JoinSet::new(),
+            attempted_at: Instant::now(),
+            timeouts: 0,
             closed: None,
             leaderless: None,
             last_response: Instant::now(),
@@ -196,27 +213,37 @@ impl Watch {
                 self.advance(&event);
                 return Ok(event);
             }
-            let Some(responses) = &mut self.responses else {
+            let Some(Source { responses, channel, monitor, patience }) = &mut self.source else {
                 self.open().await?;
                 continue;
             };
             // Callers may drop this future often, so the time counts from the last response.
-            match timeout_at(self.last_response + SILENCE, responses.message()).await {
-                Ok(Ok(Some(response))) => self.receive(response),
-                Ok(Err(status)) if let Some(error) = final_error(&status) => {
-                    self.responses = None;
+            let overdue_at = self.last_response + hedge::grown(SILENCE, self.timeouts);
+            let response = tokio::select! {
+                biased;
+                response = responses.message() => response,
+                () = monitor.await_silence(*patience) => Ok(None),
+                () = sleep_until(overdue_at) => {
+                    self.timeouts = self.timeouts.saturating_add(1);
+                    Ok(None)
+                }
+            };
+            match response {
+                Ok(Some(response)) => {
+                    self.timeouts = 0;
+                    self.receive(response);
+                }
+                Err(status) if let Some(error) = final_error(&status) => {
+                    self.source = None;
                     return Err(error);
                 }
-                Ok(Err(status)) if metadata::reason(&status) == Some(Reason::NoLeader) => {
-                    self.responses = None;
-                    self.channel = None;
+                Err(status) if metadata::reason(&status) == Some(Reason::NoLeader) => {
+                    self.source = None;
                     self.on_leaderless(&status)?;
                 }
-                Ok(Ok(None) | Err(_)) | Err(_) => {
-                    self.responses = None;
-                    if let Some(channel) = self.channel.take() {
-                        self.connection.watch_channels.remove(&channel);
-                    }
+                Ok(None) | Err(_) => {
+                    self.connection.watch_channels.remove(channel);
+                    self.source = None;
                 }
             }
         }
@@ -273,13 +300,10 @@ impl Watch {
         let time_limit = self.connection.shared.with(|engine| engine.options.timeout);
         loop {
             self.connection.shared.with(|engine| engine.cluster.pair.check_timeline())?;
-            if self.opening.is_empty() {
-                self.try_next();
-            }
-            let error = match self.opening.join_next().await {
-                Some(Ok(Ok((channel, responses, first)))) => {
-                    self.channel = Some(channel);
-                    self.responses = Some(responses);
+            let error = match self.finish_attempt().await {
+                Some(Ok(Ok((source, first)))) => {
+                    self.source = Some(source);
+                    self.opening = JoinSet::new();
                     self.closed = None;
                     self.connection.shared.with(|engine| engine.cluster.pair.keep_timeline());
                     self.receive(first);
@@ -301,6 +325,20 @@ impl Watch {
         }
     }
 
+    /// Returns the result of the next attempt that ends. A slow attempt gets a rival, since its node may be silent.
+    async fn finish_attempt(&mut self) -> Option<Result<Result<Opened, Error>, JoinError>> {
+        if self.opening.is_empty() {
+            self.try_next();
+        }
+        while self.opening.len() < OPENING_MAX {
+            match timeout_at(self.attempted_at + HEAD_START, self.opening.join_next()).await {
+                Ok(finished) => return finished,
+                Err(_) => self.try_next(),
+            }
+        }
+        self.opening.join_next().await
+    }
+
     /// Whether a node that accepts this client hasn't had its turn. New credentials reach the nodes one by one.
     fn has_untried_node(&self) -> bool {
         let connected = self.connection.shared.with(|engine| engine.cluster.connected());
@@ -309,7 +347,12 @@ impl Watch {
 
     /// Begins to open the watch at the next node.
     fn try_next(&mut self) {
-        self.closed.get_or_insert_with(Instant::now);
+        self.attempted_at = Instant::now();
+        let closed_for = self.closed.get_or_insert_with(Instant::now).elapsed();
+        if closed_for >= hedge::grown(OPEN_TIMEOUT, self.timeouts) {
+            self.timeouts = self.timeouts.saturating_add(1);
+        }
+        let within = hedge::grown(OPEN_TIMEOUT, self.timeouts);
         let (address, pause) = self.next_address();
         let connection = self.connection.clone();
         let request = self.request();
@@ -318,7 +361,7 @@ impl Watch {
             let Some(address) = address else {
                 return Err(Error::not_executed(ErrorKind::Unavailable, "no node is known"));
             };
-            let opened = timeout(OPEN_TIMEOUT, open_at(&connection, &address, request)).await;
+            let opened = timeout(within, open_at(&connection, &address, request, within)).await;
             opened.unwrap_or_else(|_| {
                 let message = format!("{address} doesn't answer");
                 Err(Error::not_executed(ErrorKind::Unavailable, message))
@@ -358,14 +401,20 @@ impl Watch {
     }
 }
 
-async fn open_at(connection: &Connection, address: &str, request: v1::WatchRequest) -> Result<Opened, Error> {
-    let access = connection.shared.with(|engine| engine.options.access.clone());
+async fn open_at(
+    connection: &Connection,
+    address: &str,
+    request: v1::WatchRequest,
+    within: Duration,
+) -> Result<Opened, Error> {
+    let (access, silence) =
+        connection.shared.with(|engine| (engine.options.access.clone(), engine.options.silence));
     let channels = &connection.watch_channels;
     let channel = channels.to(address);
-    let open = channel.channel.get_or_init(|| connect(&access, address)).await.clone();
-    let open = open.inspect_err(|_| channels.remove(&channel))?;
-    let mut node =
-        KvClient::with_interceptor(open, access.bearer()).max_decoding_message_size(wire::MESSAGE_BYTES_MAX);
+    let open = channel.channel.get_or_init(|| connect(&access, address, within)).await.clone();
+    let monitor = open.inspect_err(|_| channels.remove(&channel))?;
+    let mut node = KvClient::with_interceptor(monitor.channel(), access.bearer())
+        .max_decoding_message_size(wire::MESSAGE_BYTES_MAX);
     let failed = |status: Status| {
         channels.remove(&channel);
         if metadata::reason(&status) == Some(Reason::NotPrimary) {
@@ -382,7 +431,19 @@ async fn open_at(connection: &Connection, address: &str, request: v1::WatchReque
     let mut request = tonic::Request::new(request);
     let timeline = connection.shared.with(|engine| engine.cluster.pair.timeline());
     request.metadata_mut().insert(wire::TIMELINE_KEY, timeline.into());
-    let response = node.watch(request).await;
+    let began = Instant::now();
+    let response = tokio::select! {
+        biased;
+        response = node.watch(request) => response,
+        // Further watches must not share a connection that may be dead.
+        never = async {
+            monitor.await_silence(silence).await;
+            channels.remove(&channel);
+            std::future::pending().await
+        } => never,
+    };
+    // On a long path, a ping takes about as long as this call.
+    let patience = silence.max(began.elapsed()).saturating_mul(2);
     let metadata = response.as_ref().map_or_else(Status::metadata, tonic::Response::metadata);
     let checked = connection.shared.with(|engine| engine.cluster.check_response(address, metadata));
     checked.inspect_err(|_| channels.remove(&channel))?;
@@ -390,12 +451,13 @@ async fn open_at(connection: &Connection, address: &str, request: v1::WatchReque
     let first = responses.message().await.map_err(failed)?;
     let ended = || Error::not_executed(ErrorKind::Unavailable, format!("{address} ended the watch"));
     let first = first.ok_or_else(ended)?;
-    Ok((channel, responses, first))
+    Ok((Source { responses, channel, monitor, patience }, first))
 }
 
-async fn connect(access: &Access, address: &str) -> Result<Channel, Error> {
-    let tuned = |endpoint: Endpoint| endpoint.connect_timeout(OPEN_TIMEOUT).tcp_nodelay(true);
-    access.connect(address, None, tuned).await.map_err(|error| {
+async fn connect(access: &Access, address: &str, within: Duration) -> Result<Arc<Monitor>, Error> {
+    let tuned = |endpoint: Endpoint| endpoint.connect_timeout(within).tcp_nodelay(true);
+    let connected = access.connect(address, None, tuned).await;
+    connected.map(|channel| Monitor::new(channel, access)).map_err(|error| {
         let kind =
             if error.refused().is_some() { ErrorKind::NotAuthenticated } else { ErrorKind::Unavailable };
         Error::not_executed(kind, format!("{address}: {}", error.describe()))

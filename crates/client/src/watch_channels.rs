@@ -4,15 +4,16 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
-use wire::channel::Channel;
 
 use crate::error::Error;
+use crate::monitor::Monitor;
 
-/// Maximum number of watches on a connection. The rest get further connections, so that one that breaks affects few.
-const CHANNEL_WATCHES: usize = 200;
+/// Maximum number of watches on a connection. The rest get further connections. A proxy may allow only 100 calls on each
+/// (RFC 9113, section 6.5.2), and one is left for pings.
+const CHANNEL_WATCHES: usize = 99;
 
 /// The result of an attempt to connect.
-type ChannelCell = OnceCell<Result<Channel, Error>>;
+type ChannelCell = OnceCell<Result<Arc<Monitor>, Error>>;
 
 /// The connections of a client's watches, with their addresses. Many watches share one, and it closes with the last.
 #[derive(Default)]

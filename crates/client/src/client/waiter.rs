@@ -2,23 +2,25 @@
 //!
 //! The queue only says when to claim the key. So a client that can't join it claims the key without a turn.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kvstore::command::{Op, ShardId};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Streaming};
-use wire::ordered_watch;
 use wire::v2::locks_client::LocksClient;
 use wire::v2::{Ticket, WaitRequest, WaitResponse};
+use wire::{hedge, ordered_watch};
 
 use super::Client;
 use super::lock_key::taken;
 use crate::backoff;
 use crate::error::{Error, ErrorKind};
+use crate::monitor::Monitor;
 use crate::options::Consistency;
 
-/// Timeout of the first response. By then, the client's other calls would try another node.
+/// Timeout of the first response. By then, the client's other calls would try another node. It grows when it expires.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time between two responses. Nodes send one every two seconds.
 const SILENCE: Duration = Duration::from_secs(5);
@@ -36,6 +38,10 @@ pub(super) struct Waiter<'a> {
     wait: Duration,
     /// The ticket of the last place.
     ticket: Mutex<Option<Ticket>>,
+    /// Number of attempts to join that have timed out.
+    timeouts: Mutex<u32>,
+    /// The duration of the last join. On a long path, a ping takes about as long.
+    join_time: Mutex<Duration>,
 }
 
 /// A place in the queue. The waiter leaves when this is dropped.
@@ -44,6 +50,7 @@ pub(super) struct Place {
     last: WaitResponse,
     /// Closes when the link to the node goes down.
     link: ordered_watch::Receiver<()>,
+    monitor: Arc<Monitor>,
 }
 
 /// The reason why a waiter has no place.
@@ -63,7 +70,16 @@ impl<'a> Waiter<'a> {
         wait: Duration,
     ) -> Result<Self, Error> {
         let shard = client.shard(name, value)?;
-        Ok(Waiter { client, name, shard, began: Instant::now(), wait, ticket: Mutex::new(None) })
+        Ok(Waiter {
+            client,
+            name,
+            shard,
+            began: Instant::now(),
+            wait,
+            ticket: Mutex::new(None),
+            timeouts: Mutex::new(0),
+            join_time: Mutex::default(),
+        })
     }
 
     pub(super) fn time_left(&self) -> Duration {
@@ -96,14 +112,42 @@ impl<'a> Waiter<'a> {
 
     /// Joins again whenever the place is lost.
     async fn stay_until_turn(&self, mut place: Place) -> Result<Joined, Error> {
-        while !place.reaches_turn().await {
+        loop {
+            let monitor = place.monitor.clone();
+            tokio::select! {
+                biased;
+                has_turn = place.reaches_turn() => if has_turn {
+                    return Ok(Ok(place));
+                },
+                other = self.join_after_silence(&monitor) => {
+                    place = other;
+                    continue;
+                }
+            }
             drop(place);
             place = match self.rejoin().await? {
                 Ok(place) => place,
                 Err(reason) => return Ok(Err(reason)),
             };
         }
-        Ok(Ok(place))
+    }
+
+    /// Returns a second place once the connection of the first is silent. The waiter keeps the first meanwhile, because
+    /// its node may only be slow.
+    async fn join_after_silence(&self, monitor: &Monitor) -> Place {
+        loop {
+            monitor.await_silence(self.patience()).await;
+            if let Ok(Ok(place)) = self.join_at_leader().await {
+                return place;
+            }
+            sleep(self.client.pause(backoff::CLAIM)).await;
+        }
+    }
+
+    /// Time after which an unanswered ping makes the waiter avoid a connection.
+    fn patience(&self) -> Duration {
+        let silence = self.client.shared().with(|engine| engine.options.silence);
+        silence.max(2 * *self.join_time.lock())
     }
 
     /// Retries for as long as the cluster is unavailable.
@@ -134,23 +178,31 @@ impl<'a> Waiter<'a> {
             let leader = router.owner(self.shard).and_then(|group| router.group(group).leader);
             (leader, engine.options.access.bearer())
         });
-        let (channel, link) = shared.link_channels.prefer(leader).ok_or(NotJoined::Unavailable)?;
+        let (monitor, link) =
+            shared.link_channels.prefer(leader, self.patience()).ok_or(NotJoined::Unavailable)?;
         // The queue may be new after an election or a move. This time and the ticket restore the order.
         let waited_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
         let request = WaitRequest { name: self.name.to_vec().into(), waited_ms, ticket: *self.ticket.lock() };
         let call = async {
             let mut responses =
-                LocksClient::with_interceptor(channel, bearer).wait(request).await?.into_inner();
+                LocksClient::with_interceptor(monitor.channel(), bearer).wait(request).await?.into_inner();
             let first = responses.message().await?;
-            Ok::<_, tonic::Status>(first.map(|last| Place { responses, last, link }))
+            Ok::<_, tonic::Status>(first.map(|last| Place { responses, last, link, monitor }))
         };
-        match timeout(JOIN_TIMEOUT, call).await {
+        let within = hedge::grown(JOIN_TIMEOUT, *self.timeouts.lock());
+        let began = Instant::now();
+        match timeout(within, call).await {
             Ok(Ok(Some(place))) => {
                 *self.ticket.lock() = place.last.ticket;
+                *self.join_time.lock() = began.elapsed();
                 Ok(place)
             }
             Ok(Err(status)) if is_refusal(status.code()) => Err(NotJoined::Refused),
-            Ok(Ok(None) | Err(_)) | Err(_) => Err(NotJoined::Unavailable),
+            Ok(Ok(None) | Err(_)) => Err(NotJoined::Unavailable),
+            Err(_) => {
+                *self.timeouts.lock() += 1;
+                Err(NotJoined::Unavailable)
+            }
         }
     }
 

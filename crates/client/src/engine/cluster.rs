@@ -41,7 +41,7 @@ use tonic::metadata::MetadataMap;
 use wire::v1::{self, Code};
 
 pub(super) use frame::{encode_call, probed_group};
-pub(crate) use link::{LinkId, Path, Silence};
+pub(crate) use link::{LinkId, Path, Silence, Suspicion};
 
 use super::pair::{Pair, decode_id};
 use super::router::{GroupIndex, Router};
@@ -57,6 +57,8 @@ use search::Search;
 /// Number of failures after which the client tries a relay for a node that it has reached directly before. Such a
 /// node is more likely down than out of reach. The first pauses between connections are short, so the relay comes soon.
 const RELAY_AFTER_FAILURES: u32 = 3;
+/// Maximum number of relays that are tried side by side. One cut link can't affect both.
+const RELAYS_MAX: usize = 2;
 /// Number of members to which even an idle client stays connected. They send each new routing table. One isn't
 /// enough, since a node that was replaced may not learn of it.
 const MEMBERS_CONNECTED: usize = 2;
@@ -210,22 +212,24 @@ impl Cluster {
         links.into_iter().map(|link| link.address.clone()).collect()
     }
 
-    /// Chooses a node that can relay a link. Returns its address, and the link's node.
-    pub(crate) fn choose_relay(&mut self, id: LinkId) -> Option<(String, NodeId)> {
-        if !self.links.iter().any(Link::is_direct) {
+    /// Chooses nodes that can relay a link, the best first. Returns their addresses, and the link's node.
+    pub(crate) fn choose_relays(&mut self, id: LinkId, round: usize) -> Option<(Vec<String>, NodeId)> {
+        if !self.links.iter().any(|link| link.is_direct() && link.is_usable()) {
             // An endpoint may be a name or a load balancer that leads to another node by now.
             self.want_endpoints();
         }
         let link = &self.links[id.0];
         let node = link.node.filter(|node| self.link_to(*node) == Some(id))?;
-        if link.was_direct() && link.failures < RELAY_AFTER_FAILURES {
+        if link.was_direct() && link.failures < RELAY_AFTER_FAILURES && !link.suspect {
             return None;
         }
-        let relays = self.links.iter().filter(|relay| relay.is_direct());
-        let relays: Vec<&Link> = relays.collect();
-        // Each failure moves on to the next relay.
-        let relay = relays.get(link.failures as usize % relays.len().max(1))?;
-        Some((relay.address.clone(), node))
+        let relays = self.links.iter().filter(|relay| relay.is_direct() && relay.node != Some(node));
+        let mut relays: Vec<&Link> = relays.collect();
+        // Each failure moves on to other relays.
+        let first = (link.failures as usize).wrapping_add(round).checked_rem(relays.len())?;
+        relays.rotate_left(first);
+        relays.sort_by_key(|relay| !relay.is_usable());
+        Some((relays.iter().take(RELAYS_MAX).map(|relay| relay.address.clone()).collect(), node))
     }
 
     /// Connects to further nodes if too few members are connected.
@@ -483,7 +487,38 @@ impl Cluster {
         unanswered_bytes: impl FnOnce() -> usize,
         now: Instant,
     ) -> Silence {
-        self.links[link.0].suspect_if_silent(silence, unanswered_bytes, now)
+        let link = &mut self.links[link.0];
+        let result = link.suspect_if_silent(silence, unanswered_bytes, now);
+        if result == Silence::NewlySuspected {
+            link.suspected.raise(&mut self.wakers);
+        }
+        result
+    }
+
+    /// The signal that is raised when a link becomes suspect.
+    pub(crate) fn suspected_mut(&mut self, link: LinkId) -> &mut Signal {
+        &mut self.links[link.0].suspected
+    }
+
+    /// See [`Link::suspicion`].
+    pub(super) fn suspicion(
+        &self,
+        link: LinkId,
+        silence: Duration,
+        unanswered_bytes: impl FnOnce() -> usize,
+    ) -> Option<Suspicion> {
+        self.links[link.0].suspicion(silence, unanswered_bytes)
+    }
+
+    /// Records that the silent stream of a link is about to be replaced.
+    pub(crate) fn on_replaced(&mut self, link: LinkId) {
+        let replacements = &mut self.links[link.0].replacements;
+        *replacements = replacements.saturating_add(1);
+    }
+
+    /// Records that a call has succeeded at a link.
+    pub(super) fn on_success(&mut self, link: LinkId) {
+        self.links[link.0].replacements = 0;
     }
 
     /// Stops using a link.
@@ -687,10 +722,12 @@ impl Cluster {
         self.router.group(group).members.iter().copied().filter(|node| !responds(node)).collect()
     }
 
-    /// The node that the other members of a group name as their leader, if this client can't connect to it.
+    /// The node that the other members of a group name as their leader, if it doesn't respond to this client.
     pub(super) fn unreachable_leader(&self, group: GroupIndex) -> Option<NodeId> {
         let named = self.searches.get(group.0)?.named;
-        named.filter(|node| self.link_to(*node).is_none_or(|link| !self.is_up(link)))
+        named.filter(|node| {
+            self.link_to(*node).is_none_or(|link| !self.is_up(link) || self.links[link.0].suspect)
+        })
     }
 
     /// Requests a newer routing table.

@@ -75,7 +75,7 @@ use wire::traceparent::TraceParent;
 use wire::v1;
 
 pub(crate) use call_state::{Kind, LockCall, Target};
-pub(crate) use cluster::{LinkId, NextFrame, Path, Verdict, cluster_id};
+pub(crate) use cluster::{LinkId, NextFrame, Path, Suspicion, Verdict, cluster_id};
 pub(crate) use pair::decode_id;
 pub(crate) use response::{Refused, Response};
 pub(crate) use session::RequestStamp;
@@ -538,6 +538,7 @@ impl Engine {
                 let confirms_leader = is_newest && !call.is_stale_read();
                 let group = call.group;
                 self.succeed(key, response, now);
+                self.cluster.on_success(link);
                 if confirms_leader {
                     self.cluster.confirm_leader(group, link, now);
                 }
@@ -700,7 +701,7 @@ impl Engine {
         now: Instant,
     ) -> u64 {
         if self.cluster.is_up(link) {
-            // A direct stream replaces a relayed one.
+            // The new stream replaces a relayed or silent one.
             self.on_down(link, None, now);
         }
         let epoch = self.cluster.on_hello(link, hello, path, now);
@@ -810,12 +811,16 @@ impl Engine {
 
     /// Stops using a link whose node takes too long to connect or to answer.
     fn leave_if_silent(&mut self, link: LinkId, now: Instant) {
-        let is_unanswered = |call: &&Call| call.attempts.open().any(|open| open.link == link);
-        let unanswered_bytes = || self.calls.values().filter(is_unanswered).map(|call| call.cost).sum();
+        let unanswered_bytes = || unanswered_bytes(&self.calls, link);
         match self.cluster.suspect_if_silent(link, self.options.silence, unanswered_bytes, now) {
             Silence::NewlySuspected => self.leave(link, now),
             Silence::Unchanged => {}
         }
+    }
+
+    /// Describes the silence of a link, if it is suspect.
+    pub(crate) fn suspicion(&self, link: LinkId) -> Option<Suspicion> {
+        self.cluster.suspicion(link, self.options.silence, || unanswered_bytes(&self.calls, link))
     }
 
     /// Does the work that is due for each call. Returns the shortest pause that a call had left before this work.
@@ -860,4 +865,10 @@ impl Engine {
             }
         }
     }
+}
+
+/// The size of the requests that a link has sent, and that have no answer.
+fn unanswered_bytes(calls: &Slab<Call>, link: LinkId) -> usize {
+    let is_unanswered = |call: &&Call| call.attempts.open().any(|open| open.link == link);
+    calls.values().filter(is_unanswered).map(|call| call.cost).sum()
 }

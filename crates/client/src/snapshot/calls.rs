@@ -133,7 +133,7 @@ impl Calls {
         let mut untried = Vec::new().into_iter();
         loop {
             if untried.len() == 0 {
-                untried = self.shared.with(|engine| engine.cluster.gather_addresses()).into_iter();
+                untried = self.shared.gather_addresses(end).await.into_iter();
             }
             let known = self.node.lock().clone();
             let address = known.as_ref().map(|(address, _)| address.clone()).or_else(|| untried.next());

@@ -6,3 +6,4 @@ mod locks;
 mod replay;
 mod retries;
 mod routing;
+mod silent_paths;

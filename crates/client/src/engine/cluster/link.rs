@@ -1,7 +1,8 @@
 //! The state of the connection to one node.
 //!
 //! A link is down, connecting or up. Besides, it is *suspect* while its node has been silent for too long. A suspect
-//! link stays connected but gets no new calls, and the next frame from the node clears the suspicion.
+//! link stays connected but gets no new calls, and the next frame from the node clears the suspicion. Meanwhile,
+//! [`crate::stream`] looks for another path to the node.
 
 use std::collections::VecDeque;
 use std::task::Waker;
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use paxos::ids::NodeId;
 use tokio::time::Instant;
+use wire::hedge;
 
 use crate::engine::router::GroupIndex;
 use crate::engine::signal::Signal;
@@ -53,6 +55,10 @@ pub(super) struct Link {
     pub(super) is_of_pair: bool,
     /// The node has been silent for too long.
     pub(super) suspect: bool,
+    /// Raised when the link becomes suspect.
+    pub(super) suspected: Signal,
+    /// Number of silent streams that were replaced since a call last succeeded here.
+    pub(super) replacements: u32,
     /// The node is shutting down.
     pub(super) draining: bool,
     /// Raised when the link should connect.
@@ -107,6 +113,17 @@ pub(crate) enum Silence {
     Unchanged,
 }
 
+/// The silence of a connected node, and the time for which it may still be harmless.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Suspicion {
+    /// The start of the silence.
+    pub(crate) since: Instant,
+    /// How long the stream may be silent before another one replaces it.
+    pub(crate) patience: Duration,
+    /// The additional time that its unanswered requests may need to reach the node.
+    pub(crate) transfer_time: Duration,
+}
+
 impl Link {
     pub(super) fn new(address: &str, node: Option<NodeId>, now: Instant) -> Link {
         Link {
@@ -124,6 +141,8 @@ impl Link {
             foreign: false,
             is_of_pair: false,
             suspect: false,
+            suspected: Signal::default(),
+            replacements: 0,
             draining: false,
             wanted: Signal::default(),
             writer: None,
@@ -204,6 +223,19 @@ impl Link {
             }
         };
         if self.suspect { Silence::NewlySuspected } else { Silence::Unchanged }
+    }
+
+    /// Describes the silence of a suspect link. Its limits grow with each replacement that didn't help.
+    pub(super) fn suspicion(
+        &self,
+        silence: Duration,
+        unanswered_bytes: impl FnOnce() -> usize,
+    ) -> Option<Suspicion> {
+        self.suspect.then(|| Suspicion {
+            since: self.quiet_since,
+            patience: hedge::grown(silence, self.replacements),
+            transfer_time: hedge::grown(wire::transfer_time(unanswered_bytes()), self.replacements),
+        })
     }
 
     /// Whether the link belongs to the cluster that the client has left.
