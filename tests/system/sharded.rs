@@ -113,6 +113,26 @@ fn a_wait_for_a_new_group_says_that_it_needs_the_restore() {
     let output = kvctl(&line);
     assert_eq!(output.status.code(), Some(4));
     assert!(tests::stderr(&output).contains("kvctl backup restore"), "{output:?}");
+    assert!(tests::stderr(&output).contains("outcome: executed"), "{output:?}");
+}
+
+#[test]
+#[ignore = "slow: waits for a suspension"]
+fn a_lost_group_without_shards_keeps_no_node_from_being_ready_or_drained() {
+    let demo = Demo::start(&words("--nodes 3 --groups 1 --replicas 1 --shards 4"));
+    ok(&demo, "rebalance pause");
+    ok(&demo, "group join 2 2 3");
+    let is_in = |state: &str| (json_of(&demo, "group list")["groups"][1]["state"] == state).then_some(());
+    until("the group is active", TIMEOUT, || is_in("active"));
+    ok(&demo, "fault kill 3");
+    until("the group joins again", TIMEOUT, || is_in("joining"));
+    let cluster: Json =
+        serde_json::from_slice(&std::fs::read(demo.dir().join("demo.json")).unwrap()).unwrap();
+    let http = cluster["nodes"][1]["http"].as_str().unwrap();
+    until("n2 is ready", TIMEOUT, || tests::page(http, "/readyz", "").contains(" 200 ").then_some(()));
+    ok(&demo, "node drain 2 --wait");
+    ok(&demo, "group leave 2 --wait");
+    ok(&demo, "node remove 2 3 --wait");
 }
 
 #[test]

@@ -235,8 +235,9 @@ impl Failure {
             text += &format!("hint: {hint}\n");
         }
         match self.outcome {
-            // The comparison was executed, but wrote nothing. JSON output contains `executed`.
-            Some(Outcome::Executed) if self.exit == Exit::Precondition => {
+            // The comparison was executed, but wrote nothing. JSON output contains `executed`. The general code belongs to
+            // changes of the cluster that were made, and whose wait has failed.
+            Some(Outcome::Executed) if self.exit == Exit::Precondition && self.code != "PRECONDITION" => {
                 text += "outcome: nothing was written\n"
             }
             Some(outcome) => text += &format!("outcome: {outcome}\n"),

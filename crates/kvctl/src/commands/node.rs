@@ -9,6 +9,7 @@ use connections::states::role_of;
 use connections::tally::Work;
 use paxos::ids::{GroupId, NodeId};
 use serde_json::{Value as Json, json};
+use shardmaster::group::GroupState;
 use shardmaster::leaders::{GroupLeadership, LeaderTransfer, plan_all};
 use views::states::Role;
 use wire::v1::{ReplicaStatus, StatusResponse};
@@ -189,7 +190,11 @@ async fn await_change(
     let bar = output::spinner();
     loop {
         let now = deadline.retry(async || Leaders::take(context).await).await.map_err(Failure::executed)?;
-        let obstacles = if drained { now.before_stop(node) } else { now.before_share(node) };
+        let mut obstacles = if drained { now.before_stop(node) } else { now.before_share(node) };
+        if obstacles.iter().any(|obstacle| now.leadership(obstacle.group).is_none()) {
+            let joining = joining_groups(context).await.unwrap_or_default();
+            obstacles.retain(|it| now.leadership(it.group).is_some() || !joining.contains(&it.group));
+        }
         let Some(first) = obstacles.first() else {
             bar.finish_and_clear();
             return Ok(());
@@ -213,6 +218,16 @@ async fn await_change(
         }
         tokio::time::sleep(POLL).await;
     }
+}
+
+/// The groups that are joining. They have no shards, so nobody needs to wait for their leaders.
+async fn joining_groups(context: &Context) -> Result<BTreeSet<u32>, Failure> {
+    let groups = context.client().await?.shardmaster().query(0).await?.groups;
+    Ok(groups
+        .iter()
+        .filter(|group| group.state == GroupState::Joining.word())
+        .map(|group| group.id)
+        .collect())
 }
 
 /// A group for which a command waits, and the reason.
