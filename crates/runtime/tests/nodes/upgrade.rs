@@ -130,7 +130,8 @@ async fn an_old_vote_that_is_chosen_after_the_upgrade_keeps_its_formats() {
     cluster.start_node(followers[0]).await;
     cluster.write(3, 10).await;
     assert_eq!(cluster.read(ReadConsistency::Quorum).await, [1, 2, 3]);
-    assert_eq!(batch_formats(&cluster).await, [TOO_OLD.newest, TOO_OLD.newest, Formats::NEWEST]);
+    // The third node has never run this release, so the newest formats must wait.
+    assert_eq!(batch_formats(&cluster).await, [TOO_OLD.newest, TOO_OLD.newest, Formats::PREVIOUS]);
     cluster.finish().await;
 }
 
