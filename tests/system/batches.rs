@@ -132,7 +132,7 @@ async fn results_stay_within_the_limits_of_messages_and_memory() {
 #[tokio::test]
 async fn a_stuck_group_neither_delays_others_nor_takes_their_places() {
     let cluster = start().await;
-    // Node 2 keeps its majority, but node 1 can't reach it.
+    // Node 2 keeps its majority, but node 1 can't reach it until it has found a detour.
     let _cut = cluster.partition(&[1], &[2]).await.unwrap();
     let mut kv = connect(&cluster, 1).await;
     let began = Instant::now();

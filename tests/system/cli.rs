@@ -45,6 +45,25 @@ fn data_verbs_and_their_exit_codes() {
 }
 
 #[test]
+#[ignore = "slow: waits for elections"]
+fn health_tolerates_a_detour_with_tls_and_fails_for_a_node_without_a_path() {
+    let demo = Demo::start(&["--groups", "2", "--shards", "4", "--tls"]);
+    demo.ok(&["fault", "partition", "1|2"]);
+    until("a detour is the only problem", TIMEOUT, || {
+        let health = demo.kvctl(&["health"]);
+        let says = String::from_utf8_lossy(&health.stdout);
+        (code(&health) == 0 && says.contains("directly, so its calls go through n3")).then_some(())
+    });
+    demo.ok(&["fault", "isolate", "1"]);
+    until("the isolated node is named", TIMEOUT, || {
+        let health = demo.kvctl(&["health"]);
+        (code(&health) == 5 && stderr(&health).contains("n1 can't reach n")).then_some(())
+    });
+    demo.ok(&["fault", "heal"]);
+    demo.ok(&["health", "--wait", "2m"]);
+}
+
+#[test]
 #[ignore = "slow: waits for an outage"]
 fn health_reports_a_degraded_cluster_and_waiting_commands_outlast_an_outage() {
     let demo = Demo::start(&["--groups", "2"]);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use client::{ErrorKind, Transaction, Txn, TxnReply, TxnResult};
 use history::{History, Operation, Outcome};
-use testcluster::{Builder, Error, Mode, TXN_STEPS, TestCluster};
+use testcluster::{Builder, Error, TXN_STEPS, TestCluster};
 use tests::cluster::{assert_virtual_time, connect, lead, on_processes, simulated, until};
 use tests::key_of_group;
 use tests::nodes::TIMEOUT;
@@ -293,9 +293,9 @@ async fn transactions_end_soon_after_a_crash_at_any_step() {
 /// In each round of the cut, each client that needs both groups gets an error.
 async fn cut_between_leaders(builder: Builder, rounds: u64) {
     const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
-    let cluster = builder.start().await.unwrap();
+    let cluster = builder.replicas(1).nodes(2).start().await.unwrap();
     let bank = Bank::of_two_groups(&cluster).await;
-    // Both leaders keep a majority with node 3, but can't reach each other.
+    // The leaders keep their majorities, and there is no third node that could pass their calls on.
     lead(&cluster, 1, 1).await;
     lead(&cluster, 2, 2).await;
     let across = bank.transfer_between_groups(&cluster, CLIENT_TIMEOUT).await;
@@ -313,10 +313,7 @@ async fn cut_between_leaders(builder: Builder, rounds: u64) {
     until("an operation that began during the cut", || across.count(is_during_cut) > 0).await;
     within.await_writes(10).await;
     let committed = across.count(|op| is_during_cut(op) && matches!(op.outcome, Outcome::Replied(_)));
-    // On a busy machine, node 3 may have been elected, and it reaches both others.
-    if cluster.mode() == Mode::Sim {
-        assert_eq!(committed, 0, "a fault that didn't fire proves nothing");
-    }
+    assert_eq!(committed, 0, "a fault that didn't fire proves nothing");
     cut.heal().await.unwrap();
     let healed = Instant::now();
     across.await_writes(10).await;

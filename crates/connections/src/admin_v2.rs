@@ -15,7 +15,24 @@ pub type Answer<T> = Result<T, Failure>;
 
 /// Returns the status of each of these nodes.
 pub async fn statuses(nodes: &[Node], reach: &CallOptions) -> Vec<Answer<StatusResponse>> {
-    on_all(nodes, reach, |mut node| async move { node.status(StatusRequest {}).await }).await
+    on_all(nodes, reach, |mut node| async move { node.status(StatusRequest::default()).await }).await
+}
+
+/// Like [`statuses`], after each node has tried to reach the leaders of these groups. `reach` must not share the
+/// connections of other calls, which have a shorter timeout.
+pub async fn test_groups(
+    nodes: &[Node],
+    reach: &CallOptions,
+    groups: Vec<u32>,
+) -> Vec<Answer<StatusResponse>> {
+    let mut reach = reach.clone();
+    reach.within += wire::REACH_TIMEOUT;
+    let request = StatusRequest { test_groups: groups };
+    on_all(nodes, &reach, move |mut node| {
+        let request = request.clone();
+        async move { node.status(request).await }
+    })
+    .await
 }
 
 /// Sends a decision about the upgrade to each of these nodes.
@@ -31,10 +48,10 @@ pub async fn disconnect(nodes: &[Node], reach: &CallOptions) -> Vec<Answer<Disco
 async fn on_all<T, F, Answering>(nodes: &[Node], reach: &CallOptions, ask: F) -> Vec<Answer<T>>
 where
     T: Send + 'static,
-    F: Fn(AdminClient<Authorized>) -> Answering + Copy + Send + Sync + 'static,
+    F: Fn(AdminClient<Authorized>) -> Answering + Clone + Send + Sync + 'static,
     Answering: Future<Output = Result<Response<T>, Status>> + Send + 'static,
 {
-    let call = move |node: Node, reach: CallOptions| async move {
+    let call = |node: Node, reach: CallOptions, ask: F| async move {
         let answered = reach.limit(async {
             let response = ask(reach.admin_v2(&node).await?).await;
             response
@@ -43,7 +60,8 @@ where
         });
         answered.await
     };
-    let asked: Vec<_> = nodes.iter().map(|node| tokio::spawn(call(node.clone(), reach.clone()))).collect();
+    let asked: Vec<_> =
+        nodes.iter().map(|node| tokio::spawn(call(node.clone(), reach.clone(), ask.clone()))).collect();
     let mut answers = Vec::with_capacity(asked.len());
     for answer in asked {
         answers

@@ -169,7 +169,7 @@ async fn discover_known(context: &Context) -> Result<(Vec<Node>, Vec<KnownNode>)
 async fn nodes_known_to(address: String, reach: &CallOptions) -> Vec<KnownNode> {
     let status = reach.limit(async {
         let mut admin = reach.admin_v2(&Node { id: None, address }).await?;
-        Ok(admin.status(wire::v2::StatusRequest {}).await?.into_inner())
+        Ok(admin.status(wire::v2::StatusRequest::default()).await?.into_inner())
     });
     status.await.map(|status| status.nodes).unwrap_or_default()
 }

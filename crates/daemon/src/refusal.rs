@@ -59,7 +59,8 @@ pub fn refusal(code: v1::Code, message: &str, outcome: v1::Outcome) -> v1::Refus
 /// The refusal of a transaction whose other group doesn't answer.
 pub fn group_unreachable(group: GroupId) -> v1::Refusal {
     let message = format!(
-        "group {} serves a key of the transaction and doesn't answer: a majority of its replicas has to be up and reachable",
+        "group {} serves a key of the transaction and doesn't answer: it has no leader, or the network cuts its leader \
+         off from this node; `kvctl status` says which",
         group.0
     );
     refusal(v1::Code::GroupUnreachable, &message, v1::Outcome::NotExecuted)

@@ -186,8 +186,10 @@ pub(crate) enum Command {
     Status(StatusArgs),
     /// Check whether every group serves; exit code 5 if one doesn't
     #[command(
-        after_help = "Examples:\n  kvctl health\n  kvctl health --wait 30s\n\nThe cluster is degraded if \
-        one more failure would stop a group, or if a node reports a problem such as a full disk. The exit code is still 0 then."
+        after_help = "Examples:\n  kvctl health\n  kvctl health --wait 30s\n\nThe check fails if a group has no \
+        leader, if full disks stop its writes, or if a running node can't reach its leader on any path. The cluster is \
+        degraded if one more failure would stop a group, if calls take a detour, or if a node reports a problem. The exit \
+        code is still 0 then."
     )]
     Health(HealthArgs),
     /// Show the replicated log

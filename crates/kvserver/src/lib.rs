@@ -14,7 +14,7 @@
 //! | `cluster` | the shardmaster's service, rebalancing and placement |
 //! | `groups` | calls between groups: transactions and moves |
 //! | `load` | the report of this node's load and health |
-//! | `node` | the replicas of this node and its routing table |
+//! | `node` | the replicas of this node, its routing table, and its paths to other nodes |
 //! | `stats` | counters, and the spans of traced calls |
 //! | `rules` | the users who may make each call |
 //!
@@ -67,6 +67,7 @@ use tonic::service::Routes;
 use wire::client_faults::ClientFaults;
 use wire::v1::groups_server::GroupsServer;
 
+use crate::clients::other_tables;
 use crate::clients::relay::RelayedCalls;
 use crate::cluster::hosting::GroupHosting;
 use crate::cluster::leaders::LeaderBalancer;
@@ -77,6 +78,7 @@ use crate::cluster::small_moves::SmallMoves;
 use crate::cluster::suspensions::GroupSuspender;
 use crate::extensions::{ChangelogTrimmer, ForwardedWaits};
 use crate::groups::duties::Duties;
+use crate::node::paths::detour::Detours;
 use crate::ops::pages;
 use crate::ops::readiness::ReadinessProbe;
 use crate::parts::{Parts, SERVICE_NAMES};
@@ -192,6 +194,7 @@ async fn start_node(
     let between = InterGroupService::default();
     let relayed = RelayedCalls::default();
     let waits = ForwardedWaits::default();
+    let detours = Detours::default();
     let on_peer_port = Routes::new(
         KeepRoom.around(
             GroupsServer::new(between.clone())
@@ -200,6 +203,7 @@ async fn start_node(
         ),
     )
     .add_service(relayed.clone())
+    .add_service(detours.clone())
     .add_service(waits.server());
     let genesis = genesis(&config)?;
     let empty = genesis.encode();
@@ -219,6 +223,7 @@ async fn start_node(
     hosting.restore().await;
     between.begin(parts.peer_handlers());
     waits.begin(parts.gate.locks.clone());
+    detours.begin(parts.context.clone());
 
     let probe = ReadinessProbe::new(parts.context.clone(), &config);
     let hosts = AllowedHosts::of(&config, http_addr.ip());
@@ -234,6 +239,7 @@ async fn start_node(
     if env.platform().is_none() {
         host.spawn(parts.gate.stamps.clone().run());
     }
+    host.spawn(parts.expire_leftovers(detours));
     spawn_background_work(&mut host, parts, &config);
     host.spawn(hosting.run());
     host.spawn(saved.run());
@@ -242,8 +248,8 @@ async fn start_node(
 
 /// Starts the loops that work for the groups, the watchers and the cluster.
 fn spawn_background_work(host: &mut Host, parts: Parts, config: &Config) {
-    host.spawn(parts.expire_leftovers());
-    let Parts { groups, crash, reporter, balancer, feeds, .. } = parts;
+    let Parts { groups, crash, reporter, balancer, feeds, relay, .. } = parts;
+    host.spawn(other_tables::follow(groups.clone(), relay));
     let duties = Duties::new(groups.clone(), crash, &config.serving);
     host.spawn(duties.clone().send_new());
     host.spawn(duties.run());

@@ -46,6 +46,7 @@ use crate::load::LoadReporter;
 use crate::node::Node;
 use crate::node::context::NodeContext;
 use crate::node::directory::Directory;
+use crate::node::paths::detour::Detours;
 use crate::ops::admin::Administration;
 use crate::ops::admin_v2::AdministrationV2;
 use crate::ops::metrics::Metrics;
@@ -88,7 +89,7 @@ pub(crate) struct Parts {
     pub(crate) feeds: Arc<Feeds>,
     pub(crate) gate: Gate,
     lender: Arc<Lender>,
-    relay: Relay,
+    pub(crate) relay: Relay,
 }
 
 impl Parts {
@@ -180,9 +181,14 @@ impl Parts {
             .max_encoding_message_size(max);
         let relay = self.relay.clone();
         let breakable = config.faults.then(|| ports.connections.clone());
-        let admin_v2 =
-            v2::admin_server::AdminServer::new(AdministrationV2 { context: context.clone(), breakable })
-                .max_decoding_message_size(ORDER_BYTES_MAX);
+        let own = config.nodes.iter().find(|entry| entry.id == config.node).cloned().unwrap_or_default();
+        let admin_v2 = v2::admin_server::AdminServer::new(AdministrationV2 {
+            context: context.clone(),
+            groups: groups.clone(),
+            own,
+            breakable,
+        })
+        .max_decoding_message_size(ORDER_BYTES_MAX);
         let per_node = Routes::new(relay.clone().around(streams))
             .add_service(relay.clone().around(admin))
             .add_service(relay.around(admin_v2));
@@ -214,17 +220,18 @@ impl Parts {
     }
 
     /// Returns the task that frees the node's leftovers without any request (P22).
-    pub(crate) fn expire_leftovers(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub(crate) fn expire_leftovers(&self, detours: Detours) -> impl Future<Output = ()> + Send + use<> {
         let lender = self.lender.clone();
         let groups = self.groups.clone();
-        let relay_channels = self.relay.channels.clone();
+        let relay_paths = self.relay.paths.clone();
         async move {
             loop {
                 sleep(EXPIRY_INTERVAL).await;
                 let now = Instant::now();
                 lender.expire(now);
-                groups.channels.expire(now);
-                relay_channels.expire(now);
+                groups.paths.expire(now);
+                relay_paths.expire(now);
+                detours.expire(now);
             }
         }
     }

@@ -7,10 +7,10 @@ use daemon::refusal::{Rejected, leader_in, refusal_of, transfer_response};
 use kvstore::machine;
 use paxos::ids::{Generation, GroupId, NodeId};
 use runtime::api::{CallResult, Refused, RefusedReason};
-use runtime::transport::Sender;
 use shardmaster::ids::SHARDMASTER;
 use tonic::{Request, Response, Status};
 use wire::codec::size::field_bytes;
+use wire::relay::NODE_KEY;
 use wire::v1;
 use wire::v1::group_answer::Result as Answered;
 use wire::v1::groups_server::Groups;
@@ -25,6 +25,7 @@ use crate::groups::client::LONG_POLL_KEY;
 use crate::groups::members;
 use crate::load::LoadReporter;
 use crate::node::context::{NodeContext, cluster_bytes};
+use crate::node::paths::detour::LastHop;
 use crate::stats::Stats;
 use crate::stats::calls::ResultCode;
 use crate::stats::counters::count;
@@ -91,18 +92,19 @@ impl InterGroupService {
         let _first = self.handlers.set(Arc::new(handlers));
     }
 
-    /// Returns the handlers if the call comes from the node that it names, and is meant for this cluster.
-    fn handlers(&self, sender: Sender, from: u32, cluster: &[u8]) -> Result<&Arc<Handlers>, Status> {
-        sender.check(from)?;
+    /// Returns the handlers if the call comes from the node that it names or has taken a detour, and is meant for this
+    /// cluster.
+    fn handlers(&self, sender: LastHop, from: u32, cluster: &[u8]) -> Result<&Arc<Handlers>, Status> {
+        sender.verify(from)?;
         let handlers = self.handlers.get().ok_or_else(|| Status::unavailable("the node is starting"))?;
         check_cluster(&handlers.context, from, cluster)?;
         Ok(handlers)
     }
 
     /// Like `handlers`, for calls that injected faults can cut off.
-    fn linked(&self, sender: Sender, from: u32, cluster: &[u8]) -> Result<&Arc<Handlers>, Status> {
+    fn linked(&self, sender: LastHop, from: u32, cluster: &[u8]) -> Result<&Arc<Handlers>, Status> {
         let handlers = self.handlers(sender, from, cluster)?;
-        if handlers.context.is_partitioned_from(NodeId(from)) || handlers.context.is_lost() {
+        if handlers.context.is_partitioned_from(sender.verify(from)?) || handlers.context.is_lost() {
             return Err(Status::unavailable("the link is cut"));
         }
         Ok(handlers)
@@ -112,7 +114,7 @@ impl InterGroupService {
 #[tonic::async_trait]
 impl Groups for InterGroupService {
     async fn submit(&self, request: Request<v1::GroupCall>) -> Result<Response<v1::GroupAnswer>, Status> {
-        let sender = Sender::of(&request);
+        let sender = LastHop::of(&request);
         let (headers, _, call) = request.into_parts();
         let handlers = self.linked(sender, call.from, &call.cluster)?;
         if headers.contains_key(LONG_POLL_KEY) {
@@ -132,7 +134,7 @@ impl Groups for InterGroupService {
         &self,
         request: Request<v1::GroupCalls>,
     ) -> Result<Response<v1::GroupAnswers>, Status> {
-        let sender = Sender::of(&request);
+        let sender = LastHop::of(&request);
         let calls = request.into_inner();
         let handlers = self.linked(sender, calls.from, &calls.cluster)?;
         Ok(Response::new(v1::GroupAnswers { answers: handlers.responder.answer_all(calls).await }))
@@ -142,7 +144,7 @@ impl Groups for InterGroupService {
         &self,
         request: Request<v1::ForwardedCall>,
     ) -> Result<Response<v1::GroupAnswer>, Status> {
-        let sender = Sender::of(&request);
+        let sender = LastHop::of(&request);
         let (headers, _, call) = request.into_parts();
         let handlers = self.linked(sender, call.from, &call.cluster)?;
         count(&handlers.stats.traffic.forward_messages, 1);
@@ -157,7 +159,7 @@ impl Groups for InterGroupService {
         &self,
         request: Request<v1::ForwardManyRequest>,
     ) -> Result<Response<Self::ForwardManyStream>, Status> {
-        let sender = Sender::of(&request);
+        let sender = LastHop::of(&request);
         let request = request.into_inner();
         let handlers = self.linked(sender, request.from, &request.cluster)?;
         count(&handlers.stats.traffic.forward_messages, 1);
@@ -180,7 +182,7 @@ impl Groups for InterGroupService {
         &self,
         request: Request<v1::GroupTransferRequest>,
     ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
-        let sender = Sender::of(&request);
+        let sender = LastHop::of(&request);
         let v1::GroupTransferRequest { group, generation, to, from, cluster } = request.into_inner();
         let context = &self.linked(sender, from, &cluster)?.context;
         let group = GroupId(group);
@@ -195,7 +197,7 @@ impl Groups for InterGroupService {
         &self,
         request: Request<v1::StepMembersRequest>,
     ) -> Result<Response<v1::StepMembersResponse>, Status> {
-        let sender = Sender::of(&request);
+        let sender = LastHop::of(&request);
         let request = request.into_inner();
         let context = &self.linked(sender, request.from, &request.cluster)?.context;
         Ok(Response::new(members::answer(context, request).await?))
@@ -206,7 +208,12 @@ impl Groups for InterGroupService {
         request: Request<v1::LogTimeRequest>,
     ) -> Result<Response<v1::LogTimeResponse>, Status> {
         let v1::LogTimeRequest { from, cluster } = request.get_ref();
-        let context = self.linked(Sender::of(&request), *from, cluster)?.context.clone();
+        let context = self.linked(LastHop::of(&request), *from, cluster)?.context.clone();
+        // The ping of a path names its node. Another one may have had this address before.
+        let own = context.directory.node;
+        if request.metadata().get(NODE_KEY).is_some_and(|node| *node != own.0.to_string()) {
+            return Err(Status::unavailable(format!("{own} answers at this address")));
+        }
         // This raises the log time to that of the replicas, which no call may have asked for a long time.
         context.status_or_unavailable().await?;
         let log_time = context.log_time();
@@ -214,7 +221,7 @@ impl Groups for InterGroupService {
     }
 
     async fn load(&self, request: Request<v1::LoadRequest>) -> Result<Response<v1::LoadResponse>, Status> {
-        let sender = Sender::of(&request);
+        let sender = LastHop::of(&request);
         let request = request.into_inner();
         let load =
             self.handlers(sender, request.from, &request.cluster)?.reporter.report(&request.unsaved).await;

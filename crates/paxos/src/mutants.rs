@@ -324,8 +324,8 @@ seeded! {
         "A group that owns nothing can leave only if it answers." against "P25: an operator gets back to health";
     135 OldAddressKept "old-address-kept" in "crates/runtime/src/peers/addresses.rs":
         "An outdated address replaces one that has answered, and calls try no other." against "P10: nodes find each other at new addresses";
-    136 CallsNotPassedOn "calls-not-passed-on" in "crates/kvserver/src/peer_service.rs":
-        "Only a leader accepts a call from another node." against "P24: a connected majority serves during a partition";
+    136 CallsNotPassedOn "calls-not-passed-on" in "crates/kvserver/src/node/paths/check.rs":
+        "No node passes a call on to a leader that the caller can't reach." against "P24: a connected majority serves during a partition";
     137 NewOwnerIgnored "new-owner-ignored" in "crates/kvserver/src/node/directory.rs":
         "A node ignores the new owner that a refusal names." against "P24: keys don't need the shardmaster";
     138 FullLeaderStays "full-leader-stays" in "crates/runtime/src/node/capacity/mod.rs":

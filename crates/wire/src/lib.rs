@@ -92,6 +92,10 @@ pub const REMOVED_WITH_KEY: &str = "synod-removed-with";
 /// Metadata key of calls that a test cluster spares from lost replies and delays. A gateway injects those itself.
 pub const NO_CLIENT_FAULTS_KEY: &str = "synod-no-client-faults";
 
+/// Maximum time for which a node tries to reach the leaders of `v2::StatusRequest::test_groups`. It allows for an election
+/// and the search for a detour.
+pub const REACH_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+
 /// The time that a timeout allows for the size of a request. It suffices to send the request to a leader, and from there
 /// to the followers, over links of 1 MB/s.
 pub fn transfer_time(bytes: usize) -> std::time::Duration {

@@ -21,6 +21,7 @@ use kvstore::query::{Answer, Query};
 use paxos::codec;
 use paxos::ids::{GroupId, NodeId};
 use runtime::api::{Call, CallResult, FIRST_START, ReadConsistency};
+use shardmaster::ids::Owner;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::metadata::MetadataMap;
@@ -49,6 +50,8 @@ const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 const TRY: Duration = Duration::from_secs(1);
 /// Time between two checks whether the leader has changed, while a read waits longer than that.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Time after which the group of a call counts as silent. Its shard may have another owner then.
+const SILENCE: Duration = Duration::from_secs(1);
 /// First and longest pause after a failed try. The pause doubles each time.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -235,6 +238,22 @@ impl GroupAnswer {
             GroupAnswer::Large { .. } => false,
         }
     }
+
+    /// The shard that the group doesn't serve, with the owner that it names.
+    fn refused_shard(&self, to: Destination) -> Option<(ShardId, Option<Owner>)> {
+        match (self, to) {
+            (GroupAnswer::Found(Answer::WrongGroup { shard, owner }), _) => Some((*shard, *owner)),
+            (GroupAnswer::Found(Answer::Awaiting { shard }), _) => Some((*shard, None)),
+            (
+                GroupAnswer::Reply(Reply::Refused(Refusal::WrongGroup { owner })),
+                Destination::Shard(shard),
+            ) => Some((shard, *owner)),
+            (GroupAnswer::Reply(Reply::Refused(Refusal::Awaiting)), Destination::Shard(shard)) => {
+                Some((shard, None))
+            }
+            (GroupAnswer::Found(_) | GroupAnswer::Reply(_) | GroupAnswer::Large { .. }, _) => None,
+        }
+    }
 }
 
 /// Forwards calls to the node that can answer them.
@@ -289,6 +308,7 @@ impl Forwarder {
         // The node of the last try without an answer.
         let mut slow = None;
         let mut asked = Vec::new();
+        let mut silent_at = began + SILENCE;
         loop {
             // Look up the group for each try, because the shard may have moved since the last one.
             let group = match to {
@@ -319,6 +339,8 @@ impl Forwarder {
                 self.update_leader(group, node, call, &tried);
             }
 
+            let has_new_owner = self.update_owner(group, to, &tried);
+
             // An answer ends the call, unless it says that the shard is elsewhere. If this try may still execute a
             // write, remember that: a later refusal must not tell the caller that nothing happened.
             match tried {
@@ -347,6 +369,12 @@ impl Forwarder {
                 TimeLeft::SearchOver if has_slow_leader => TimeLeft::Enough,
                 time => time,
             };
+            if matches!(tried, Tried::Answered(_)) {
+                silent_at = Instant::now() + SILENCE;
+            } else if time != TimeLeft::Enough || Instant::now() >= silent_at {
+                self.context.directory.on_silence(group);
+                silent_at = Instant::now() + SILENCE;
+            }
             let next = match decide(tried, node, time, &mut last_answer) {
                 Next::Return(answer) => return Ok(answer),
                 Next::Fail(refused) => {
@@ -356,6 +384,20 @@ impl Forwarder {
                 // A replica that lags may never receive the shard.
                 Next::Retry(next) => next.filter(|next| *next != node || !is_stale_read(call)),
             };
+
+            // The search begins again in another group.
+            if let Destination::Shard(shard) = to
+                && self.context.directory.group_of(shard) != Some(group)
+            {
+                node = self.first_node(to, call);
+                asked.clear();
+                // The two groups of a frozen shard send a call back and forth.
+                if !has_new_owner {
+                    tokio::time::sleep(pause).await;
+                    pause = (pause * 2).min(PAUSE_MAX);
+                }
+                continue;
+            }
 
             // Choose the next node. Pause unless this try has brought news, because an election takes time.
             let is_named_here = node == here && next.is_some_and(|next| next != here);
@@ -374,9 +416,17 @@ impl Forwarder {
         self.context.node.generation(group).is_some()
     }
 
-    /// Whether the replica of this node follows `leader`, and will go on doing so.
+    /// Lets the directory learn from an answer that refuses a shard. Returns whether it names a new owner.
+    fn update_owner(&self, group: GroupId, to: Destination, tried: &Tried) -> bool {
+        let Tried::Answered(answer) = tried else { return false };
+        answer
+            .refused_shard(to)
+            .is_some_and(|(shard, owner)| self.context.directory.on_refusal(shard, group, owner))
+    }
+
+    /// Whether this node has a replica that `leader` leads, and will go on knowing that.
     fn follows(&self, group: GroupId, leader: NodeId) -> bool {
-        self.context.leader_of(group) == Some(leader) && self.context.lifecycle.phase() < Phase::Closed
+        self.groups.leader_of(group) == Some(leader) && self.context.lifecycle.phase() < Phase::Closed
     }
 
     fn is_member(&self, group: GroupId, node: NodeId) -> bool {
@@ -411,7 +461,7 @@ impl Forwarder {
                 .groups
                 .last_leader(group)
                 .filter(|node| !is_stale_read(call) || self.is_member(group, *node)),
-            Some(group) if !is_stale_read(call) => self.context.leader_of(group),
+            Some(group) if !is_stale_read(call) => self.groups.leader_of(group),
             Some(_) | None => None,
         };
         leader.unwrap_or(self.context.directory.node)
@@ -459,12 +509,12 @@ impl Forwarder {
     }
 
     /// Returns the node to try if no leader is known. This is the local node if it has a replica of the
-    /// group, since that replica will learn of the new leader. Otherwise, or if the local node is stopping,
-    /// the members of the group are tried in turn.
+    /// group, since that replica will learn of the new leader, unless it is cut off from that one. Otherwise, or if the
+    /// local node is stopping, the members of the group are tried in turn.
     fn any_of(&self, group: GroupId, turn: &mut Option<usize>) -> NodeId {
         let here = self.context.directory.node;
         if self.context.lifecycle.phase() <= Phase::Serving && self.has_replica(group) {
-            return here;
+            return self.groups.distant_leader(group).unwrap_or(here);
         }
         let turn = turn.get_or_insert_with(|| self.searches.fetch_add(1, Ordering::Relaxed));
         *turn += 1;
@@ -506,7 +556,7 @@ impl Forwarder {
             Call::Read { .. } => 0,
         };
         let bytes = budget.queue.as_ref().and_then(|queue| queue.batch_bytes).unwrap_or(bytes);
-        let time_limit = time_limit + wire::transfer_time(bytes);
+        let time_limit = time_limit + self.groups.paths.latency(node) + wire::transfer_time(bytes);
         let time_limit = time_limit.min(budget.until.saturating_duration_since(Instant::now()));
         let call =
             v1::ForwardedCall { call: Some(on_the_wire(admitted, group)), generation, ..Default::default() };

@@ -13,7 +13,6 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context as TaskContext, Poll};
-use std::time::Duration;
 
 use bytes::Bytes;
 use daemon::lifecycle::Phase;
@@ -27,48 +26,41 @@ use paxos::ids::NodeId;
 use security::caller::{Caller, Credentials};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::body::Body;
-use tonic::codegen::Service;
 use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Response};
+use tonic::codegen::{BoxFuture, Service, StdError};
 use tonic::server::NamedService;
 use tonic::service::Routes;
-use tonic::transport::Endpoint;
 use tonic::{Code, Status};
-use wire::channel::Channel;
+use wire::channel::{Carry, Channel};
 use wire::relay::{CLUSTER_KEY, NODE_KEY};
 use wire::v1;
+use wire::v1::admin_client::AdminClient;
 
-use crate::groups::channels::Channels;
 use crate::node::context::NodeContext;
+use crate::node::paths::detour::RELAYED;
+use crate::node::paths::{CLIENT_CALLS_MAX, Paths, Traffic};
 
-/// On the peer port, this name precedes the path of a relayed call.
-const RELAYED: &str = "synod.v1.Relayed";
-/// Between the two, this and a name stand for a user with limited rights. A release without roles would ignore a header,
+/// Between [`RELAYED`] and the path, this and a name stand for a user with limited rights. A release without roles would ignore a header,
 /// but refuses this path.
 const AS_USER: &str = "/as/";
 /// The headers that are relayed. The token isn't, since the peer port may be unencrypted.
 const HEADERS: [&str; 5] = ["content-type", "te", "grpc-timeout", NODE_KEY, wire::NO_CLIENT_FAULTS_KEY];
 /// Maximum number of calls that a node relays at the same time.
-const CALLS_MAX: u32 = 2048;
-/// Maximum size of the part of a response that waits here for its client, in bytes.
-const STREAM_WINDOW: u32 = 256 << 10;
-/// Timeout for connecting to another node.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Idle time after which a connection is pinged, and timeout of the ping.
-const KEEP_ALIVE: Duration = Duration::from_secs(2);
+const CALLS_MAX: u32 = CLIENT_CALLS_MAX;
 
 /// Sends calls to other nodes.
 #[derive(Clone)]
 pub(crate) struct Relay {
     context: Arc<NodeContext>,
-    /// The connections to other nodes. Groups don't use these, so that no client can delay them.
-    pub(crate) channels: Arc<Channels>,
+    /// The paths to other nodes. Groups don't use these, so that no client can delay them.
+    pub(crate) paths: Arc<Paths>,
     calls: Arc<Semaphore>,
 }
 
 impl Relay {
     pub(crate) fn new(context: Arc<NodeContext>) -> Relay {
         let calls = Arc::new(Semaphore::new(CALLS_MAX as usize));
-        Relay { context, channels: Arc::default(), calls }
+        Relay { paths: Paths::new(context.clone(), Traffic::Clients), context, calls }
     }
 
     async fn send(&self, node: NodeId, request: Request<Body>) -> Result<Response<Body>, Status> {
@@ -80,8 +72,7 @@ impl Relay {
         let permit = self.calls.clone().try_acquire_owned();
         let permit = permit.map_err(|_| busy(&format!("{own} already relays {CALLS_MAX} calls")))?;
         let unreachable = || Status::unavailable(format!("{own} can't reach {node}"));
-        let channel =
-            self.channel(node).filter(|_| !context.is_partitioned_from(node)).ok_or_else(unreachable)?;
+        let channel = self.paths.reach(node).await.ok_or_else(unreachable)?;
 
         let (client, body) = request.into_parts();
         let connection = client.extensions.get::<Arc<Connection>>().cloned();
@@ -102,21 +93,25 @@ impl Relay {
         Ok(response.map(|body| Body::new(RelayedBody { body, connection: None, _permit: Some(permit) })))
     }
 
-    /// Returns `None` if the node's address is unknown.
-    pub(crate) fn channel(&self, node: NodeId) -> Option<Channel> {
-        let address = self.context.node.address_of(node)?;
-        let tuned = |endpoint: Endpoint| {
-            endpoint
-                .connect_timeout(CONNECT_TIMEOUT)
-                .tcp_nodelay(true)
-                .initial_stream_window_size(STREAM_WINDOW)
-                // Clients that don't read their responses can't use up the window of the others.
-                .initial_connection_window_size(STREAM_WINDOW * CALLS_MAX)
-                .http2_keep_alive_interval(KEEP_ALIVE)
-                .keep_alive_timeout(KEEP_ALIVE)
-        };
-        self.channels
-            .get_or_connect(node, &address, || self.context.env.connect_lazily(node, &address, tuned))
+    /// Returns the routing table of another node; `None` if it doesn't answer.
+    pub(crate) async fn routing_of(&self, node: NodeId) -> Option<v1::Routing> {
+        let mut admin = AdminClient::new(Channel::instead(Arc::new(OwnCalls { relay: self.clone(), node })));
+        admin.get_routing(v1::RoutingRequest {}).await.ok().map(tonic::Response::into_inner)
+    }
+}
+
+/// Relays the calls that this node makes itself.
+struct OwnCalls {
+    relay: Relay,
+    node: NodeId,
+}
+
+impl Carry for OwnCalls {
+    fn carry(&self, mut request: Request<Body>) -> BoxFuture<Response<Body>, StdError> {
+        let relay = self.relay.clone();
+        let node = self.node;
+        request.headers_mut().insert(NODE_KEY, node.0.into());
+        Box::pin(async move { Ok(relay.send(node, request).await?) })
     }
 }
 

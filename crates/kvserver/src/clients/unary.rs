@@ -5,6 +5,7 @@
 mod batch;
 mod read_keys;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +30,7 @@ use paxos::mutants::{self, Mutant};
 use rand::RngExt;
 use runtime::api::{CallResult, ReadConsistency};
 use security::policy::Right;
+use shardmaster::ids::Owner;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::metadata::MetadataMap;
@@ -398,14 +400,22 @@ impl Unary {
         budget: &CallBudget,
     ) -> Result<(Vec<Pair>, bool), Status> {
         loop {
-            let moved = match self.merged(scan, after, limit, budget).await? {
+            let owners = self.context.directory.owners();
+            let moved = match self.merged(scan, &owners, after, limit, budget).await? {
                 Ok(merge) => return Ok(merge.page(limit)),
                 Err(moved) => moved,
             };
             if budget.is_over_after(PAUSE_MAX) {
                 return Err(status_of_session(&moved, true));
             }
-            tokio::time::sleep(PAUSE_MAX / 4).await;
+            self.pause_unless_moved(&owners).await;
+        }
+    }
+
+    /// Pauses before a retry, unless a shard has a newer owner than in `owners`. Each refusal names only one.
+    async fn pause_unless_moved(&self, owners: &[Owner]) {
+        if !self.context.directory.owners().iter().zip(owners).any(|(now, before)| now.epoch > before.epoch) {
+            sleep(PAUSE_MAX / 4).await;
         }
     }
 
@@ -413,23 +423,21 @@ impl Unary {
     async fn merged(
         &self,
         scan: &v1::ScanRequest,
+        owners: &[Owner],
         after: Option<&[u8]>,
         limit: u32,
         budget: &CallBudget,
     ) -> Result<Result<Merge, Refusal>, Status> {
-        let table = self.context.directory.table();
-        if table.shards() == 0 {
+        if owners.is_empty() {
             return Err(self.rejected(&Rejected::UnknownGroup));
         }
-        debug_assert!(
-            table.owners.iter().all(|owner| table.groups.contains_key(&owner.group.group)),
-            "P7: a scan reads every shard"
-        );
-        let tagged = shard_of_prefix(&scan.prefix, table.shards());
-        let may_match = |shard: &ShardId| tagged.is_none_or(|tagged| tagged == *shard);
-        let shards_of = |group| table.shards_of(group).filter(may_match);
-        let groups: Vec<GroupId> =
-            table.groups.keys().copied().filter(|group| shards_of(*group).next().is_some()).collect();
+        let tagged = shard_of_prefix(&scan.prefix, self.context.directory.shards());
+        let matching = || {
+            let shards = (0..).map(ShardId).zip(owners).map(|(shard, owner)| (shard, owner.group.group));
+            shards.filter(|(shard, _)| tagged.is_none_or(|tagged| tagged == *shard))
+        };
+        let shards_of = |group| matching().filter(move |(_, it)| *it == group).map(|(shard, _)| shard);
+        let groups = Vec::from_iter(matching().map(|(_, group)| group).collect::<BTreeSet<GroupId>>());
         let read = |group| {
             let cursor = |shard| ShardCursor { shard, after: after.map(<[u8]>::to_vec) };
             let shards = shards_of(group).map(cursor).collect();
@@ -447,7 +455,8 @@ impl Unary {
             for (group, mut result) in groups.iter().zip(results) {
                 let mut answered_at = first_answered_at;
                 while let Err(status) = result {
-                    if !self.context.directory.table().groups.contains_key(group) {
+                    // The group has left, or its silence has led to another owner.
+                    if shards_of(*group).any(|shard| self.context.directory.group_of(shard) != Some(*group)) {
                         return Ok(Err(Refusal::WrongGroup { owner: None }));
                     }
                     // If the caller repeated the scan, its tenant would pay for the other groups again.

@@ -10,6 +10,8 @@
 //! only lock the keys of others until it is aborted. So it is refused, and transactions in progress are
 //! aborted at once instead of after `timing.prepare`.
 
+mod leaders;
+
 use std::collections::{BTreeMap, HashMap};
 use std::pin::pin;
 use std::sync::Arc;
@@ -34,7 +36,6 @@ use runtime::api::{Call, CallResult, Sink};
 use shardmaster::ids::{GroupRef, SHARDMASTER};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::metadata::MetadataValue;
-use tonic::transport::Endpoint;
 use tonic::{Response, Status};
 use wire::channel::Channel;
 use wire::v1;
@@ -45,27 +46,22 @@ use wire::v1::groups_client::GroupsClient;
 use crate::extensions::{ClusterSnapshotAnswer, ClusterSnapshotId, ClusterSnapshotQuery, Limiter};
 use crate::groups::answer::{Responder, flags_of};
 use crate::groups::bundles::{entry_of, join};
-use crate::groups::channels::Channels;
 use crate::groups::failpoints::{Crash, Point};
 use crate::groups::outbox::{OutboundMessage, Queue};
 use crate::groups::search::LeaderSearch;
 use crate::load::LoadReporter;
 use crate::node::context::{NodeContext, cluster_bytes};
 use crate::node::directory::MASTER;
+use crate::node::paths::{Paths, Traffic};
 use crate::stats::Stats;
 use crate::stats::counters::count;
 
-/// How long the client waits for the answer of a node. A large request adds to it.
+/// How long the client waits for the answer of a node. A large request and a distant node add to it.
 const TRY_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Additional time for an answer that has begun to arrive. It may contain a value of the largest size.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Minimum number of tries before a call fails. The caller's timeout may allow for more.
 const TRIES: u32 = 6;
-/// Timeout for establishing a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
-/// Idle time after which a connection is pinged. If the ping isn't answered within the same time, the
-/// connection is closed.
-const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// Maximum number of calls with messages in flight to one group. A message that waits for a call keeps keys locked.
 const CALLS_MAX: usize = 8;
 /// Time without an answer after which a group counts as down. An election takes less.
@@ -134,10 +130,9 @@ pub(crate) struct GroupClient {
     /// Identifies this process in requests between groups. It is only used to match replies.
     client: ClientId,
     last: AtomicU64,
-    pub(crate) channels: Channels,
+    pub(crate) paths: Arc<Paths>,
     leaders: Mutex<HashMap<GroupId, NodeId>>,
-    /// The shardmaster's leader and its peer address, as another node last named them.
-    named_master: Mutex<Option<(NodeId, String)>>,
+    searches: leaders::Searches,
     queues: Mutex<HashMap<GroupRef, Queue>>,
     pub(super) reachability: Reachability,
 }
@@ -147,14 +142,14 @@ impl GroupClient {
         let context = responder.context.clone();
         Arc::new(GroupClient {
             client: ClientId(context.env.rng().random()),
+            paths: Paths::new(context.clone(), Traffic::Groups),
             context,
             stats: responder.stats.clone(),
             responder,
             reporter,
             last: AtomicU64::new(0),
-            channels: Channels::default(),
             leaders: Mutex::default(),
-            named_master: Mutex::default(),
+            searches: leaders::Searches::default(),
             queues: Mutex::default(),
             reachability: Reachability::default(),
         })
@@ -366,6 +361,9 @@ impl GroupClient {
                 }
             }
         }
+        if refusal.is_none() {
+            self.context.directory.on_silence(to.group);
+        }
         Err(match refusal {
             Some(mut refusal) => {
                 refusal.set_outcome(if may_be_executed {
@@ -390,6 +388,24 @@ impl GroupClient {
             | v1::Code::GroupUnreachable => Some(refusal.clone()),
             _ => None,
         }
+    }
+
+    /// The leader of a group that has a replica on this node. If that replica knows none, the other members are asked in
+    /// the background, and a later call returns the result.
+    pub(crate) fn leader_of(self: &Arc<GroupClient>, group: GroupId) -> Option<NodeId> {
+        self.context.leader_of(group).or_else(|| self.distant_leader(group))
+    }
+
+    /// Like [`GroupClient::leader_of`], but only if the replica on this node doesn't know that leader.
+    pub(crate) fn distant_leader(self: &Arc<GroupClient>, group: GroupId) -> Option<NodeId> {
+        let generation =
+            self.context.node.generation(group).filter(|_| self.context.leader_of(group).is_none())?;
+        leaders::recent(self, GroupRef { group, generation })
+    }
+
+    /// Asks all members of a group at once. Returns its leader, if that answers.
+    pub(crate) async fn find_leader(&self, to: GroupRef) -> Option<NodeId> {
+        leaders::find(self, to, self.members(to)).await
     }
 
     /// The node that answered the last call to a group.
@@ -446,7 +462,8 @@ impl GroupClient {
         let is_arriving = Arc::new(AtomicBool::new(false));
         let mut answers = pin!(self.answers_of(node, to, call, &is_arriving));
         let wait = if matches!(call, GroupCall::Poll(_)) { LONG_POLL_WAIT } else { Duration::ZERO };
-        let mut result = timeout(wait + TRY_TIMEOUT + wire::transfer_time(call.bytes()), &mut answers).await;
+        let time_limit = wait + TRY_TIMEOUT + self.paths.latency(node) + wire::transfer_time(call.bytes());
+        let mut result = timeout(time_limit, &mut answers).await;
         if result.is_err() && is_arriving.load(Ordering::Relaxed) {
             result = timeout(DOWNLOAD_TIMEOUT, answers).await;
         }
@@ -467,7 +484,7 @@ impl GroupClient {
         if let Some(leader) = refusals.first().and_then(|first| leader_in(first))
             && !answers[0].leader_peer.is_empty()
         {
-            *self.named_master.lock() = Some((leader, answers[0].leader_peer.clone()));
+            self.paths.suggest_address(leader, answers[0].leader_peer.clone());
         }
         match refusals.first() {
             // If only some writes are refused, the node leads the group.
@@ -497,7 +514,7 @@ impl GroupClient {
         let mut remote = if node == context.directory.node {
             None
         } else {
-            Some(groups_at(self.channel_with_faults(node).await?.flag_response(is_arriving.clone())))
+            Some(groups_at(self.paths.reach(node).await?.flag_response(is_arriving.clone())))
         };
         let (expected, answers) = match call {
             GroupCall::One(kind) | GroupCall::Poll(kind) => {
@@ -539,19 +556,9 @@ impl GroupClient {
 
     // ------------------------------------------------------------------------------------------- other nodes
 
-    /// Returns a client for the groups on another node, after the delay of injected faults. Returns `None` if
-    /// injected faults cut the link, or if the node's address is unknown.
+    /// Returns a client for one call to the groups on another node; `None` if there is no route. See [`Paths::reach`].
     pub(crate) async fn reach(&self, node: NodeId) -> Option<GroupsClient<Channel>> {
-        self.channel_with_faults(node).await.map(groups_at)
-    }
-
-    async fn channel_with_faults(&self, node: NodeId) -> Option<Channel> {
-        if self.context.is_partitioned_from(node) {
-            return None;
-        }
-        let channel = self.peer_channel(node)?;
-        self.context.slow_down(node).await;
-        Some(channel)
+        self.paths.reach(node).await.map(groups_at)
     }
 
     /// Returns the load of a node; `None` if the node doesn't answer.
@@ -568,7 +575,11 @@ impl GroupClient {
         }
         let cluster = cluster_bytes(self.context.node.cluster());
         let request = v1::LoadRequest { cluster, from: from.0, unsaved };
-        groups_at(self.peer_channel(node)?).load(request).await.ok().map(Response::into_inner)
+        groups_at(self.paths.reach_despite_faults(node).await?)
+            .load(request)
+            .await
+            .ok()
+            .map(Response::into_inner)
     }
 
     /// Asks the leader of a group to transfer the leadership to `to`. Returns before the transfer is complete.
@@ -596,39 +607,17 @@ impl GroupClient {
         if answer.started { Ok(()) } else { Err(answer.message) }
     }
 
-    fn peer_channel(&self, node: NodeId) -> Option<Channel> {
-        let named = || {
-            self.named_master.lock().clone().filter(|(named, _)| *named == node).map(|(_, address)| address)
-        };
-        self.channel(node, &self.context.node.address_of(node).or_else(named)?)
-    }
-
-    /// The connection is established when it is first used.
-    fn channel(&self, node: NodeId, address: &str) -> Option<Channel> {
-        let tuned = |endpoint: Endpoint| {
-            endpoint
-                .connect_timeout(CONNECT_TIMEOUT)
-                .tcp_nodelay(true)
-                .initial_stream_window_size(4 << 20)
-                // A node that has moved may not have closed its connections.
-                .http2_keep_alive_interval(KEEP_ALIVE)
-                .keep_alive_timeout(KEEP_ALIVE)
-        };
-        self.channels.get_or_connect(node, address, || self.context.env.connect_lazily(node, address, tuned))
-    }
-
     // --------------------------------------------------------------------------- messages about transactions
 
     /// Sends messages to the groups that currently serve their shards, and passes the answers to `take`.
     /// Messages without an answer must be sent again.
     pub(crate) fn send(self: &Arc<GroupClient>, messages: Vec<OutboundMessage>, take: &TakeAnswers) {
-        let table = self.context.directory.table();
         let led = self.context.led();
         let mut by_group = BTreeMap::<_, Vec<_>>::new();
         let mut here = Vec::new();
         let mut unsent = Vec::new();
         for message in messages {
-            match table.owner(message.duty.to) {
+            match self.context.directory.owner(message.duty.to) {
                 Some(owner) => by_group.entry(owner.group).or_default().push(message),
                 None => unsent.push((message, None)),
             }
@@ -663,12 +652,9 @@ impl GroupClient {
         self.context.env.spawn(async move {
             while let Some((entries, requests)) = client.next_batch(to) {
                 let mut replies = client.exchange(to, requests).await.into_iter();
-                take(
-                    entries
-                        .into_iter()
-                        .flat_map(|entry| with_answers(entry, replies.next().flatten()))
-                        .collect(),
-                );
+                let answered =
+                    entries.into_iter().flat_map(|entry| with_answers(entry, replies.next().flatten()));
+                take(learn_owners(&client.context, to.group, answered));
             }
         });
     }
@@ -708,11 +694,7 @@ impl GroupClient {
     }
 
     /// Submits messages to the logs of groups that this node leads. The answers are passed to `take`.
-    fn submit_here(
-        self: &Arc<GroupClient>,
-        entries: Vec<(GroupId, Vec<OutboundMessage>)>,
-        take: &TakeAnswers,
-    ) {
+    fn submit_here(self: &Arc<GroupClient>, entries: Vec<LocalEntry>, take: &TakeAnswers) {
         if entries.is_empty() {
             return;
         }
@@ -721,10 +703,11 @@ impl GroupClient {
         for ((to, messages), number) in entries.into_iter().zip(0..) {
             self.responder.crash.reached(Point::received(&messages[0].duty.command));
             calls.push((to, self.write_call(command_of(&messages)), number));
-            waiting.push(Some(messages));
+            waiting.push(Some((to, messages)));
         }
 
         let sink: Arc<dyn Sink<Machine>> = Arc::new(MessageSink {
+            context: self.context.clone(),
             crash: self.responder.crash.clone(),
             waiting: Mutex::new(waiting),
             take: take.clone(),
@@ -768,9 +751,9 @@ impl GroupClient {
         }
         let now = Instant::now();
         let (Op::Txn(txn) | Op::TxnSince(_, txn)) = Request::read(request).ok()?.op else { return None };
-        let table = self.context.directory.table();
-        let shards = self.context.directory.shards();
-        let owners = txn.accesses().into_keys().filter_map(|key| table.owner(shard_of(key, shards)));
+        let directory = &self.context.directory;
+        let shards = directory.shards();
+        let owners = txn.accesses().into_keys().filter_map(|key| directory.owner(shard_of(key, shards)));
         let down = owners.map(|owner| owner.group).find(|group| self.is_down(*group, now))?;
         count(&self.stats.outcomes.unreachable, 1);
         Some(down.group)
@@ -838,11 +821,33 @@ fn with_answers(
     messages.into_iter().map(move |message| (message, answers.next()))
 }
 
+/// Collects the answers of the group `by`, and lets the directory learn from those that refuse a shard.
+fn learn_owners(
+    context: &NodeContext,
+    by: GroupId,
+    answered: impl Iterator<Item = (OutboundMessage, Option<TxnAnswer>)>,
+) -> Vec<(OutboundMessage, Option<TxnAnswer>)> {
+    let answered: Vec<_> = answered.collect();
+    for (message, answer) in &answered {
+        let owner = match answer {
+            Some(TxnAnswer::WrongGroup(owner)) => *owner,
+            Some(TxnAnswer::Later) => None,
+            Some(_) | None => continue,
+        };
+        context.directory.on_refusal(message.duty.to, by, owner);
+    }
+    answered
+}
+
+/// The messages of a log entry, with their group.
+type LocalEntry = (GroupId, Vec<OutboundMessage>);
+
 /// Receives the answers of groups that this node leads, and passes them on at once, so that the resulting
 /// commands are logged without delay.
 struct MessageSink {
+    context: Arc<NodeContext>,
     crash: Arc<Crash>,
-    waiting: Mutex<Vec<Option<Vec<OutboundMessage>>>>,
+    waiting: Mutex<Vec<Option<LocalEntry>>>,
     take: TakeAnswers,
 }
 
@@ -850,7 +855,7 @@ impl Sink<Machine> for MessageSink {
     fn answer(&self, call: u64, result: CallResult<Machine>, _log_time: u64) {
         let at = usize::try_from(call).ok();
         let messages = at.and_then(|at| self.waiting.lock().get_mut(at).and_then(Option::take));
-        let Some(messages) = messages else { return };
+        let Some((group, messages)) = messages else { return };
         let reply = match result {
             CallResult::Reply(reply) => Some(reply),
             CallResult::Found(_) | CallResult::Refused(_) => None,
@@ -858,7 +863,7 @@ impl Sink<Machine> for MessageSink {
         if reply.is_some() {
             self.crash.reached(Point::logged(&messages[0].duty.command));
         }
-        (self.take)(with_answers(messages, reply).collect());
+        (self.take)(learn_owners(&self.context, group, with_answers(messages, reply)));
     }
 }
 

@@ -349,9 +349,10 @@ impl Duties {
     /// attempts whose participants can't be notified. If a participant's group is down, they are returned
     /// without waiting for the timeout.
     fn expired(&self, pending: &[(GroupId, TxnDuty)], now: Instant) -> Vec<(GroupId, TxnCommand)> {
-        let table = self.context.directory.table();
-        let is_down =
-            |duty: &TxnDuty| table.owner(duty.to).is_some_and(|owner| self.groups.is_down(owner.group, now));
+        let directory = &self.context.directory;
+        let is_down = |duty: &TxnDuty| {
+            directory.owner(duty.to).is_some_and(|owner| self.groups.is_down(owner.group, now))
+        };
         let mut tasks = self.tasks.lock();
         let mut aborted = BTreeSet::new();
         let mut expired = Vec::new();

@@ -3,7 +3,6 @@
 
 pub(crate) mod answer;
 mod bundles;
-pub(crate) mod channels;
 pub(crate) mod client;
 pub(crate) mod duties;
 pub(crate) mod failpoints;

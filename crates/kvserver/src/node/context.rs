@@ -10,7 +10,7 @@ use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
 use paxos::ids::{GroupId, NodeId};
 use rand::RngExt as _;
-use runtime::api::{Call, CallResult, NodeStatus, ReadConsistency};
+use runtime::api::{Call, CallResult, LinkFaults, NodeStatus, ReadConsistency};
 use runtime::env::Env;
 use security::Security;
 use shardmaster::ids::SHARDMASTER;
@@ -124,6 +124,11 @@ impl NodeContext {
     pub(crate) fn led(&self) -> Vec<GroupId> {
         let led = |(group, leader)| (leader == Some(self.directory.node)).then_some(group);
         self.node.leaders().into_iter().filter_map(led).collect()
+    }
+
+    /// Whether any network fault is injected.
+    pub(crate) fn has_faults(&self) -> bool {
+        self.node.faults() != LinkFaults::default()
     }
 
     /// Whether an injected fault cuts the link to `node`.

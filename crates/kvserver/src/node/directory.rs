@@ -1,6 +1,10 @@
 //! The routing table of this node: which group serves which shard, the members of each group, and the
 //! addresses of the nodes. It is initialised from the configuration or a saved table, and later follows the
 //! state of the shardmaster.
+//!
+//! The directory is the only place in a node that knows the owners of shards. It also learns them from refusals.
+
+mod owners;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,12 +18,15 @@ use kvstore::command::ShardId;
 use kvstore::routing;
 use parking_lot::RwLock;
 use paxos::ids::{Generation, GroupId, Incarnation, NodeId};
+use paxos::mutants::{self, Mutant};
 use runtime::api::{Refused, RefusedReason};
 use shardmaster::ids::{Epoch, GroupRef, Owner, SHARDMASTER};
 use shardmaster::members::GroupMembers;
 use shardmaster::placement::spare_groups;
 use tokio::sync::Notify;
 use wire::v1;
+
+use owners::NamedOwners;
 
 /// The routing table. It is always replaced as a whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,7 +86,11 @@ pub(crate) struct Directory {
     /// Number of shards in the table. It is read for every call, so it is available without the lock.
     shards: AtomicU16,
     table: RwLock<Arc<Table>>,
+    /// Locked after `table`.
+    named: RwLock<NamedOwners>,
     members: RwLock<Arc<AllMembers>>,
+    /// Notified when a call has found no group that serves its shard.
+    doubted: Notify,
     /// Notified when the table is replaced.
     replaced: Notify,
 }
@@ -191,7 +202,17 @@ impl Directory {
         let founders = table.nodes.keys().copied().collect();
         let table = RwLock::new(Arc::new(table));
         let members = RwLock::default();
-        Directory { node, founders, shards, table, members, replaced: Notify::new() }
+        let named = RwLock::default();
+        Directory {
+            node,
+            founders,
+            shards,
+            table,
+            named,
+            members,
+            doubted: Notify::new(),
+            replaced: Notify::new(),
+        }
     }
 
     /// The members of all groups. Empty as long as the shardmaster wasn't asked.
@@ -227,6 +248,7 @@ impl Directory {
             table.nodes.entry(*node).or_insert_with(|| entry.clone());
         }
         self.shards.store(table.shards(), Ordering::Relaxed);
+        self.named.write().trim(&table);
         *held = Arc::new(table);
         drop(held);
         self.replaced.notify_waiters();
@@ -248,6 +270,7 @@ impl Directory {
     /// Lets any table replace the present one.
     pub(crate) fn reset_version(&self) {
         Arc::make_mut(&mut self.table.write()).version = 0;
+        *self.named.write() = NamedOwners::default();
     }
 
     /// Number of shards in the cluster; 0 while it is unknown.
@@ -272,8 +295,92 @@ impl Directory {
         }
     }
 
+    /// The group to which the calls of a shard go: that of the table, or a newer one that a refusal has named.
+    pub(crate) fn owner(&self, shard: ShardId) -> Option<Owner> {
+        let table = self.table.read();
+        self.named.read().owner(&table, shard)
+    }
+
+    /// The [`Directory::owner`] of each shard, at one moment.
+    pub(crate) fn owners(&self) -> Vec<Owner> {
+        let table = self.table.read();
+        let named = self.named.read();
+        (0..table.shards()).filter_map(|shard| named.owner(&table, ShardId(shard))).collect()
+    }
+
     pub(crate) fn group_of(&self, shard: ShardId) -> Option<GroupId> {
-        self.table.read().owner(shard).map(|owner| owner.group.group)
+        self.owner(shard).map(|owner| owner.group.group)
+    }
+
+    /// Learns that the group `by` doesn't serve a shard, and which owner it names. Returns whether that one is news.
+    pub(crate) fn on_refusal(&self, shard: ShardId, by: GroupId, owner: Option<Owner>) -> bool {
+        if mutants::is_on(Mutant::NewOwnerIgnored) {
+            return false;
+        }
+        let table = self.table.read();
+        let mut named = self.named.write();
+        let is_news = owner.is_some_and(|owner| named.learn(&table, shard, owner));
+        if !is_news {
+            named.on_refusal(shard, by);
+            self.doubt();
+        }
+        is_news
+    }
+
+    /// Learns that no leader of a group answers. It may have left, or be the destination of a cancelled move.
+    pub(crate) fn on_silence(&self, group: GroupId) {
+        if group != SHARDMASTER {
+            let table = self.table.read();
+            self.named.write().on_silence(&table, group);
+            self.doubt();
+        }
+    }
+
+    /// Reports that the table may be outdated.
+    pub(crate) fn doubt(&self) {
+        self.doubted.notify_one();
+    }
+
+    /// Waits for the next [`Directory::doubt`]. Only one task may wait.
+    pub(crate) async fn doubted(&self) {
+        self.doubted.notified().await;
+    }
+
+    /// Learns the newer owners in another node's table, and the members of their groups. No replica is created for those,
+    /// since their incarnations are unknown.
+    pub(crate) fn learn_from_node(&self, routing: &v1::Routing) {
+        let mut held = self.table.write();
+        if routing.shards != u32::from(held.shards()) || mutants::is_on(Mutant::NewOwnerIgnored) {
+            return;
+        }
+        let table = Arc::make_mut(&mut held);
+        // A table that the shardmaster has sent since a node's start probably has newer members than a saved one.
+        let has_newer_members = table.version == 0 && routing.version > 1;
+        let mut named = self.named.write();
+        for group in &routing.groups {
+            let at = GroupRef { group: GroupId(group.id), generation: Generation(group.generation) };
+            let shards = (0..table.shards()).map(ShardId).zip(routing.owners.iter().zip(&routing.epochs));
+            let owned = shards.filter(|(_, (owner, _))| **owner == group.id);
+            let newer: Vec<(ShardId, Owner)> = owned
+                .map(|(shard, (_, epoch))| (shard, Owner { group: at, epoch: Epoch(*epoch) }))
+                .filter(|(shard, owner)| table.owner(*shard).is_some_and(|listed| listed.epoch < owner.epoch))
+                .collect();
+            let is_newer = match table.groups.get(&at.group) {
+                Some(known) if known.generation >= at.generation => {
+                    known.generation == at.generation && has_newer_members
+                }
+                // A group without a newer shard may have left.
+                Some(_) | None => !newer.is_empty(),
+            };
+            if is_newer {
+                let members =
+                    group.members.iter().map(|member| (NodeId(member.node), Incarnation(0))).collect();
+                table.groups.insert(at.group, GroupEntry { generation: at.generation, members });
+            }
+            for (shard, owner) in newer {
+                named.learn(table, shard, owner);
+            }
+        }
     }
 
     /// Encodes a refusal by the node.
@@ -353,6 +460,18 @@ mod tests {
         directory.replace(Table { version: 1, ..registered });
         let table = directory.table();
         assert_eq!((table.client_address(NodeId(1)), table.client_address(NodeId(2))), ("c:3", "b:2"));
+    }
+
+    #[test]
+    fn another_nodes_table_adds_a_group_only_for_a_newer_owner() {
+        let directory = Directory::with(NodeId(1), table(5, 2));
+        let mut other = Table::configured(2, 2, [(NodeId(4), NodeEntry::default())]);
+        directory.learn_from_node(&other.routing(&[]));
+        assert_eq!(*directory.table(), table(5, 2));
+        other.owners[1].epoch = Epoch(2);
+        directory.learn_from_node(&other.routing(&[]));
+        assert_eq!(directory.owners(), other.owners);
+        assert_eq!(directory.table().groups[&GroupId(2)], other.groups[&GroupId(2)]);
     }
 
     #[test]

@@ -1,8 +1,9 @@
-//! The services' access to this node: its replicas and its routing table. The interface to the replicas is a
-//! trait, so that tests can replace the node.
+//! The services' access to this node: its replicas, its routing table and its paths to other nodes.
+//! The interface to the replicas is a trait, so that tests can replace the node.
 
 pub(crate) mod context;
 pub(crate) mod directory;
+pub(crate) mod paths;
 #[cfg(test)]
 mod refusal_tests;
 

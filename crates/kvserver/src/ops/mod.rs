@@ -7,6 +7,7 @@ mod last_write;
 mod logged;
 pub(crate) mod metrics;
 pub(crate) mod pages;
+mod reach;
 pub(crate) mod readiness;
 mod retries;
 mod security_status;

@@ -158,7 +158,7 @@ async fn a_leader_reports_an_overload_for_as_long_as_it_sheds_writes() {
     let channel = cluster.access().channel(&cluster.endpoints()[leader as usize - 1], SECOND).await.unwrap();
     let is_overloaded = async || {
         let mut admin = wire::v2::admin_client::AdminClient::new(channel.clone());
-        !admin.status(wire::v2::StatusRequest {}).await.unwrap().into_inner().overloads.is_empty()
+        !admin.status(wire::v2::StatusRequest::default()).await.unwrap().into_inner().overloads.is_empty()
     };
     assert!(!is_overloaded().await);
     let look = async {

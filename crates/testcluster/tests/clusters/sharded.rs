@@ -299,7 +299,7 @@ async fn without_the_shardmaster_the_other_nodes_restart_and_serve() {
         }
     }
     let mut admin = v2::admin_client::AdminClient::new(channel(&cluster, OUTSIDER).await);
-    let known = admin.status(v2::StatusRequest {}).await.unwrap().into_inner().nodes;
+    let known = admin.status(v2::StatusRequest::default()).await.unwrap().into_inner().nodes;
     assert_eq!(known.len(), 10);
     let masters = known.iter().filter(|node| node.has_shardmaster).map(|node| node.node);
     assert_eq!(masters.collect::<Vec<_>>(), [1, 2, 3]);

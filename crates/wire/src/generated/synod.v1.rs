@@ -1646,7 +1646,7 @@ pub struct Migration {
     /// 0 if the move hasn't been ordered yet
     #[prost(uint64, tag = "4")]
     pub epoch: u64,
-    /// waiting | copying | cancelling | abandoning | thawing | dropping | releasing
+    /// waiting | copying | cancelling | abandoning | thawing | dropping | releasing | awaiting_backup
     #[prost(string, tag = "5")]
     pub state: ::prost::alloc::string::String,
     /// Reason if it waits.

@@ -30,8 +30,13 @@ pub struct Ticket {
     #[prost(sfixed64, tag = "2")]
     pub rank: i64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StatusRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StatusRequest {
+    /// The groups whose leaders the node must try to reach, 0 being the shardmaster. That may delay the response by two
+    /// seconds. Release 0.6.0 ignores it.
+    #[prost(uint32, repeated, tag = "1")]
+    pub test_groups: ::prost::alloc::vec::Vec<u32>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusResponse {
     #[prost(message, optional, tag = "1")]
@@ -47,6 +52,27 @@ pub struct StatusResponse {
     /// The groups whose replica on this node refuses calls, because it differs from another. Empty from release 0.6.0.
     #[prost(uint32, repeated, tag = "5")]
     pub disputed_groups: ::prost::alloc::vec::Vec<u32>,
+    /// Release 0.6.0 sets none of the following fields.
+    /// Those of StatusRequest.test_groups whose leader the node reaches neither directly nor through another node.
+    #[prost(uint32, repeated, tag = "6")]
+    pub unreached_groups: ::prost::alloc::vec::Vec<u32>,
+    #[prost(message, repeated, tag = "7")]
+    pub detours: ::prost::alloc::vec::Vec<Detour>,
+    #[prost(bool, tag = "8")]
+    pub is_disk_full: bool,
+    /// The node's addresses according to its configuration.
+    #[prost(string, tag = "9")]
+    pub peer_address: ::prost::alloc::string::String,
+    #[prost(string, tag = "10")]
+    pub client_address: ::prost::alloc::string::String,
+}
+/// A node that this one calls through a third, because the direct link fails.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Detour {
+    #[prost(uint32, tag = "1")]
+    pub to: u32,
+    #[prost(uint32, tag = "2")]
+    pub via: u32,
 }
 /// A node that hasn't been removed from the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -58,6 +84,9 @@ pub struct KnownNode {
     /// whether it is a voter of the shardmaster
     #[prost(bool, tag = "3")]
     pub has_shardmaster: bool,
+    /// empty from release 0.6.0
+    #[prost(string, tag = "4")]
+    pub peer_address: ::prost::alloc::string::String,
 }
 /// The state of the cluster's upgrade, as far as the node knows.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -43,7 +43,7 @@ async fn states<'a>(access: &Access, endpoints: &'a [String]) -> Vec<(&'a String
     let mut states = Vec::new();
     for endpoint in endpoints {
         let Ok(channel) = access.channel(endpoint, TIMEOUT).await else { continue };
-        let status = AdminClient::new(channel).status(StatusRequest {}).await;
+        let status = AdminClient::new(channel).status(StatusRequest::default()).await;
         states.extend(
             status.ok().and_then(|status| status.into_inner().upgrade).map(|state| (endpoint, state)),
         );

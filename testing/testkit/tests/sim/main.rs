@@ -1,6 +1,7 @@
 //! Tests of the simulator as a whole.
 
 mod command_line;
+mod detours;
 mod groups;
 mod locks;
 mod replay;

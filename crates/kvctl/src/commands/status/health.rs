@@ -1,8 +1,9 @@
-//! `health`: checks whether every group serves, and whether it would survive another failure.
+//! `health`: checks whether every group serves the clients of every node, and whether it would survive another failure.
 
 use std::time::Duration;
 
 use connections::context::Context;
+use connections::nodes::{self, CallOptions};
 use serde_json::json;
 
 use super::ClusterStatus;
@@ -27,8 +28,9 @@ pub(crate) async fn run(args: &HealthArgs, context: &Context) -> Result<(), Fail
             return Err(failure);
         }
     }
+    let mut options = nodes::reach(context);
     loop {
-        let status = deadline.retry(async || reachable_status(context).await).await?;
+        let status = deadline.retry(async || reachable_status(context, &mut options).await).await?;
         let problems = status.outages();
         if problems.is_empty() || !deadline.pause(&problems.join("; ")).await {
             return report(&problems, &status.risks(), context);
@@ -36,8 +38,12 @@ pub(crate) async fn run(args: &HealthArgs, context: &Context) -> Result<(), Fail
     }
 }
 
-async fn reachable_status(context: &Context) -> Result<ClusterStatus, Failure> {
-    let status = ClusterStatus::take(context).await?;
+/// Doubles the timeout of the next round if a node has used it up. That node may only be far away.
+async fn reachable_status(context: &Context, options: &mut CallOptions) -> Result<ClusterStatus, Failure> {
+    let status = ClusterStatus::take_with(context, options).await?;
+    if status.answers.iter().any(|answer| answer.as_ref().is_err_and(Failure::is_timeout)) {
+        options.within = (2 * options.within).min(context.settings.timeout).max(options.within);
+    }
     status.nobody().map_or(Ok(status), Err)
 }
 

@@ -4,6 +4,7 @@ mod flow;
 mod hashes;
 pub(crate) mod health;
 mod problems;
+mod routes;
 mod security;
 mod text;
 
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 use connections::admin_v2;
 use connections::context::Context;
-use connections::nodes::{self, Node, leader_of};
+use connections::nodes::{self, CallOptions, Node, leader_of};
 use serde_json::{Value as Json, json};
 use wire::v1::{
     Faults, FaultsRequest, MembersResponse, MigrationsResponse, MirrorRole, ReplicaStatus, Routing,
@@ -59,7 +60,7 @@ pub(crate) async fn run(args: &StatusArgs, context: &Context) -> Result<(), Fail
     }
 }
 
-/// Returns one sentence for each group that can't be written to.
+/// Returns one sentence for each reason why clients fail.
 pub(crate) async fn outages(context: &Context) -> Result<Vec<String>, Failure> {
     Ok(ClusterStatus::take(context).await?.outages())
 }
@@ -85,8 +86,12 @@ struct ClusterStatus {
 
 impl ClusterStatus {
     async fn take(context: &Context) -> Result<ClusterStatus, Failure> {
+        ClusterStatus::take_with(context, &nodes::reach(context)).await
+    }
+
+    async fn take_with(context: &Context, options: &CallOptions) -> Result<ClusterStatus, Failure> {
         let mut nodes = nodes::discover(context).await?;
-        let reach = nodes::reach(context).sharing_connections();
+        let reach = options.clone().sharing_connections();
         let tables =
             nodes::on_all(
                 &nodes,
@@ -121,9 +126,13 @@ impl ClusterStatus {
                 faults.push(None);
             }
         }
-        let drained = registered.map(|all| all.iter().filter(|it| it.drained).map(|it| it.node).collect());
+        let drained =
+            registered.as_ref().map(|all| all.iter().filter(|it| it.drained).map(|it| it.node).collect());
         let details = details.into_iter().map(Result::ok).collect();
-        Ok(ClusterStatus { nodes, answers, details, routing, migrations, faults, drained, members })
+        let mut status =
+            ClusterStatus { nodes, answers, details, routing, migrations, faults, drained, members };
+        status.test_routes(registered.as_deref(), options).await;
+        Ok(status)
     }
 
     fn releases(&self) -> Releases {

@@ -6,7 +6,8 @@ use connections::nodes::{Node, leader_of};
 use connections::states::{is_healthy, is_stopped};
 use paxos::quorum::VOTERS_MAX;
 use shardmaster::ids::SHARDMASTER;
-use wire::v1::{CatchUpPhase, Faults, GroupMembers, ReplicaStatus};
+use shardmaster::query::MigrationState;
+use wire::v1::{CatchUpPhase, Faults, GroupMembers, Migration, ReplicaStatus};
 
 use super::{ClusterStatus, hashes};
 use crate::admin::names::group_name;
@@ -36,8 +37,8 @@ impl ClusterStatus {
         members
     }
 
-    /// Returns the groups that can't be written to because they have no leader or their replicas differ, and the
-    /// shards that wait for a backup.
+    /// Returns the reasons why clients fail: groups without a leader, with replicas that differ or with full disks, leaders
+    /// that a node can't reach, and shards that wait for a backup.
     pub(super) fn outages(&self) -> Vec<String> {
         let groups = self.groups();
         let members = self.expected_members();
@@ -46,6 +47,7 @@ impl ClusterStatus {
         }
         let leaderless = members.iter().filter(|(group, _)| leader_of(**group, &self.answers).is_none());
         leaderless
+            .filter(|(group, members)| !self.is_lost_and_empty(**group, members))
             .map(|(group, members)| {
                 let reached = groups.get(group).map_or(0, BTreeMap::len);
                 let name = group_name(*group);
@@ -54,9 +56,74 @@ impl ClusterStatus {
                 }
                 format!("{name} has no leader ({reached} of {} replicas reachable)", members.len())
             })
+            .chain(self.frozen_shards())
             .chain(self.disputes())
+            .chain(self.full_disks())
+            .chain(self.unreached_leaders())
             .chain(self.awaited_backup())
             .collect()
+    }
+
+    /// Whether clients may need a group: it owns a shard, or a frozen shard may wait for it.
+    pub(super) fn is_needed(&self, group: u32) -> bool {
+        let (Some(routing), Some(moving)) = (&self.routing, &self.migrations) else { return true };
+        let may_be_frozen = [MigrationState::Copying, MigrationState::Cancelling, MigrationState::Abandoning];
+        let awaits_group =
+            |it: &Migration| it.to == group && may_be_frozen.iter().any(|state| state.word() == it.state);
+        group == SHARDMASTER.0
+            || routing.owners.contains(&group)
+            || moving.migrations.iter().any(awaits_group)
+    }
+
+    /// Whether no client needs a group, and too few of its nodes work for an election. A new group is soon ready instead.
+    fn is_lost_and_empty(&self, group: u32, members: &BTreeSet<u32>) -> bool {
+        let working = self.answers.iter().flatten().filter(|it| members.contains(&it.node) && is_healthy(it));
+        leader_of(group, &self.answers).is_none()
+            && !self.is_needed(group)
+            && 2 * working.count() <= members.len()
+    }
+
+    fn lost_empty_groups(&self) -> Vec<String> {
+        let lost = self
+            .expected_members()
+            .into_iter()
+            .filter(|(group, members)| self.is_lost_and_empty(*group, members));
+        let describe = |(group, _)| {
+            format!(
+                "group {group} has no leader and no shards; if its nodes are lost, run `kvctl group leave {group}`"
+            )
+        };
+        lost.map(describe).collect()
+    }
+
+    /// Describes the shards that serve nobody, because the destination of their move has no leader.
+    fn frozen_shards(&self) -> Vec<String> {
+        let migrations = self.migrations.iter().flat_map(|moving| &moving.migrations);
+        let is_stuck = |it: &&Migration| {
+            it.state == MigrationState::Abandoning.word() && leader_of(it.to, &self.answers).is_none()
+        };
+        migrations.filter(is_stuck).map(|it| format!("shard {} is {}", it.shard, it.reason)).collect()
+    }
+
+    /// Describes the groups that refuse new data: the disk of the leader is full, or the other voters are no majority.
+    fn full_disks(&self) -> Vec<String> {
+        let full: BTreeSet<u32> =
+            self.details_by_node().filter(|(_, it)| it.is_disk_full).map(|(node, _)| node).collect();
+        let describe = |(group, replicas): (u32, BTreeMap<u32, &ReplicaStatus>)| {
+            let leader = leader_of(group, &self.answers).filter(|_| self.is_needed(group))?;
+            let voters = &replicas.get(&leader)?.voters;
+            let names: Vec<String> =
+                voters.iter().filter(|it| full.contains(it)).map(|it| format!("n{it}")).collect();
+            let lacks_majority = !names.is_empty() && 2 * (voters.len() - names.len()) <= voters.len();
+            (full.contains(&leader) || lacks_majority).then(|| {
+                format!(
+                    "{} refuses writes, because the disk is full on {}",
+                    group_name(group),
+                    names.join(", ")
+                )
+            })
+        };
+        self.groups().into_iter().filter_map(describe).collect()
     }
 
     /// Describes each group that a node reports as disputed.
@@ -73,7 +140,7 @@ impl ClusterStatus {
     }
 
     /// Returns the reasons why the cluster is degraded: groups that would lose their majority if one more replica
-    /// failed, and nodes that report a problem, such as a full disk.
+    /// failed, nodes that report a problem, such as a full disk, and the troubles that clients don't notice.
     pub(super) fn risks(&self) -> Vec<String> {
         let risk = |(group, replicas): (u32, BTreeMap<u32, &ReplicaStatus>)| {
             let leader = leader_of(group, &self.answers)?;
@@ -96,7 +163,12 @@ impl ClusterStatus {
         let unhealthy =
             self.answers.iter().flatten().filter(|status| !is_healthy(status) && self.is_member(status.node));
         let conditions = unhealthy.map(|status| format!("n{}: {}", status.node, status.condition));
-        self.groups().into_iter().filter_map(risk).chain(conditions).chain(self.differences()).collect()
+        self.groups().into_iter().filter_map(risk).chain(conditions).chain(self.tolerated()).collect()
+    }
+
+    /// Returns the problems that both `health` and `status` report, although clients are served.
+    fn tolerated(&self) -> Vec<String> {
+        [self.differences(), self.detours(), self.unregistered_addresses(), self.lost_empty_groups()].concat()
     }
 
     /// Whether a node may belong to a group.
@@ -169,7 +241,7 @@ impl ClusterStatus {
                 Ok(_) => {}
             }
         }
-        warnings.extend(self.differences());
+        warnings.extend(self.tolerated());
         warnings.extend(self.oversized());
         warnings.extend(self.releases().warning());
         for (node, details) in self.nodes.iter().zip(&self.details) {
@@ -328,6 +400,38 @@ mod tests {
         let outages = picture.outages();
         assert_eq!(outages.len(), 1);
         assert!(outages[0].starts_with("group 1 refuses calls, because its replicas differ"), "{outages:?}");
+    }
+
+    #[test]
+    fn full_disks_are_an_outage_if_they_stop_writes() {
+        let outages_with = |full: usize| {
+            let mut picture = picture();
+            picture.details[full] =
+                Some(wire::v2::StatusResponse { is_disk_full: true, ..Default::default() });
+            picture.outages()
+        };
+        assert!(outages_with(0).is_empty());
+        assert_eq!(outages_with(1), ["group 1 refuses writes, because the disk is full on n2"]);
+    }
+
+    #[test]
+    fn a_lost_group_is_an_outage_only_if_a_shard_needs_it() {
+        let mut picture = picture();
+        let lost =
+            Group { id: 2, members: vec![Member { node: 3, ..Member::default() }], ..Group::default() };
+        picture.routing = Some(Routing { groups: vec![lost], owners: vec![1], ..Routing::default() });
+        picture.members = Some(Default::default());
+        picture.migrations = Some(Default::default());
+        assert!(picture.outages().is_empty());
+        assert!(picture.warnings().iter().any(|it| it.ends_with("run `kvctl group leave 2`")));
+
+        let frozen =
+            Migration { to: 2, state: "abandoning".into(), reason: "frozen".into(), ..Default::default() };
+        picture.migrations.as_mut().unwrap().migrations.push(frozen);
+        assert_eq!(
+            picture.outages(),
+            ["group 2 has no leader (0 of 1 replicas reachable)", "shard 0 is frozen"]
+        );
     }
 
     #[test]

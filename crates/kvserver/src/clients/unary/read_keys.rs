@@ -30,15 +30,24 @@ pub(super) async fn answer(
     let (_place, mut budget) = unary.enter(head)?;
     let mut count_max = keys.len();
     loop {
-        let table = unary.context.directory.table();
-        let group_of = |at: usize| table.owner(keys[at].0).map(|owner| owner.group.group);
+        let owners = unary.context.directory.owners();
+        let group_of = |at: usize| owners.get(usize::from(keys[at].0.0)).map(|owner| owner.group.group);
         let group = group_of(0).ok_or_else(|| unary.rejected(&Rejected::UnknownGroup))?;
         let indexes: Vec<usize> =
             (0..keys.len()).filter(|at| group_of(*at) == Some(group)).take(count_max).collect();
         let query = Query::Keys(indexes.iter().map(|at| keys[*at].clone()).collect());
-        let (answer, held) = unary
-            .read(Destination::Group(group), query, request.consistency, head.connection(), &mut budget)
-            .await?;
+        let read =
+            unary.read(Destination::Group(group), query, request.consistency, head.connection(), &mut budget);
+        let (answer, held) = match read.await {
+            // The silence of the group has led to another owner.
+            Err(_)
+                if unary.context.directory.group_of(keys[0].0) != Some(group)
+                    && !budget.is_over_after(PAUSE_MAX) =>
+            {
+                continue;
+            }
+            result => result?,
+        };
         match answer {
             Answer::Keys(KeysAnswer::Found { states, is_atomic }) => {
                 let atomic = is_atomic && states.len() == keys.len();
@@ -55,7 +64,7 @@ pub(super) async fn answer(
                 if budget.is_over_after(PAUSE_MAX) {
                     return Err(status_of_session(&Refusal::Awaiting, true));
                 }
-                tokio::time::sleep(PAUSE_MAX / 4).await;
+                unary.pause_unless_moved(&owners).await;
             }
             _ => return Err(mismatched()),
         }

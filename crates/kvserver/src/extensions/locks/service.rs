@@ -12,7 +12,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
 use kvstore::key::shard_of;
 use kvstore::limits::KEY_BYTES_MAX;
-use paxos::ids::NodeId;
+use paxos::ids::{GroupId, NodeId};
 use runtime::api::ReadConsistency;
 use security::policy::Right;
 use tokio::time::{Instant, timeout};
@@ -36,8 +36,10 @@ use crate::stats::cost::Cost;
 
 /// Interval at which a response is repeated, so that the waiter notices a silent node.
 const HEARTBEAT: Duration = Duration::from_secs(2);
-/// Timeout of the first response of a leader. A client's timeout has room for a second leader.
+/// Timeout of the first response of a leader. A client's timeout has room for a second leader. A distant node adds to it.
 const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
+/// Header with the key's group in a forwarded call. The leader's node may not know yet that the shard has arrived there.
+const GROUP_KEY: &str = "synod-group";
 /// Maximum size of a request, in bytes.
 const REQUEST_BYTES_MAX: usize = KEY_BYTES_MAX + 64;
 
@@ -81,22 +83,29 @@ impl LockService {
 
     async fn join_at_known_leader(&self, request: &WaitRequest) -> Result<Responses, Status> {
         let context = &self.queues.context;
-        let group = locate(context, request)?.group;
-        match context.leader_of(group).or_else(|| self.groups.last_leader(group)) {
-            Some(leader) if leader == context.directory.node => join_here(&self.queues, request).await,
+        let name = locate(context, request)?;
+        match self.groups.leader_of(name.group).or_else(|| self.groups.last_leader(name.group)) {
+            Some(leader) if leader == context.directory.node => join_here(&self.queues, &name, request).await,
             Some(leader) => {
-                let joined = timeout(JOIN_TIMEOUT, self.join_at(leader, request)).await;
+                let time_limit = JOIN_TIMEOUT + self.relay.paths.latency(leader);
+                let joined = timeout(time_limit, self.join_at(leader, name.group, request)).await;
                 joined.unwrap_or_else(|_| Err(no_queue()))
             }
             None => Err(no_queue()),
         }
     }
 
-    async fn join_at(&self, leader: NodeId, request: &WaitRequest) -> Result<Responses, Status> {
+    async fn join_at(
+        &self,
+        leader: NodeId,
+        group: GroupId,
+        request: &WaitRequest,
+    ) -> Result<Responses, Status> {
         let context = &self.queues.context;
-        let channel = self.relay.channel(leader).filter(|_| !context.is_partitioned_from(leader));
+        let channel = self.relay.paths.reach(leader).await;
         let mut forwarded = Request::new(request.clone());
         insert_text(forwarded.metadata_mut(), CLUSTER_KEY, &cluster_text(context));
+        forwarded.metadata_mut().insert(GROUP_KEY, group.0.into());
         match LocksClient::new(channel.ok_or_else(no_queue)?).wait(forwarded).await {
             // A broken connection to the leader only ends the responses.
             Ok(responses) => {
@@ -146,7 +155,10 @@ impl Locks for ForwardedWaits {
         if request.metadata().get(CLUSTER_KEY).is_none_or(|id| *id != cluster_text(&queues.context)) {
             return Err(no_queue());
         }
-        respond(queues, join_here(queues, request.get_ref())).await
+        let mut name = locate(&queues.context, request.get_ref())?;
+        let named = request.metadata().get(GROUP_KEY).and_then(|group| group.to_str().ok()?.parse().ok());
+        name.group = named.map_or(name.group, GroupId);
+        respond(queues, join_here(queues, &name, request.get_ref())).await
     }
 }
 
@@ -168,10 +180,13 @@ async fn respond(
 }
 
 /// Joins the queue on this node. Fails if the queue ends before its first response.
-async fn join_here(queues: &Arc<LockQueues>, request: &WaitRequest) -> Result<Responses, Status> {
-    let name = locate(&queues.context, request)?;
+async fn join_here(
+    queues: &Arc<LockQueues>,
+    name: &LockName,
+    request: &WaitRequest,
+) -> Result<Responses, Status> {
     let seniority = Seniority { waited: Duration::from_millis(request.waited_ms), ticket: request.ticket };
-    let mut place = queues.join(&name, seniority)?;
+    let mut place = queues.join(name, seniority)?;
     let first = place.responses.recv().await.ok_or_else(no_queue)?;
     let heartbeat = WaitResponse { turn: false, ..first };
     let next = move |mut place: Place| async move {

@@ -56,13 +56,12 @@ pub(crate) async fn follow_role(feeds: Arc<Feeds>) {
 /// Updates the cluster's role from the group of the first shard, or else from any other group. Returns false if the role
 /// may be out of date.
 pub(crate) async fn read_role_at_leader(feeds: &Feeds) -> bool {
-    let Some(owner) = feeds.context.directory.table().owner(ShardId(0)) else { return false };
+    let Some(owner) = feeds.context.directory.owner(ShardId(0)) else { return false };
     if read_role_in_group(feeds, owner.group).await {
         return true;
     }
     // The other groups still serve, and without a role this node would let in the clients of an older timeline (P15).
-    let mut others: BTreeSet<GroupRef> =
-        feeds.context.directory.table().owners.iter().map(|it| it.group).collect();
+    let mut others: BTreeSet<GroupRef> = feeds.context.directory.owners().iter().map(|it| it.group).collect();
     others.remove(&owner.group);
     let mut reads = Vec::new();
     for group in others {

@@ -86,9 +86,6 @@ struct State {
     reads: u64,
     /// Number of changes in the watched shards so far.
     changes: u64,
-    /// Owners of shards that are newer than the routing table. No table corrects the destination of a cancelled move, so
-    /// an owner is forgotten if it doesn't serve the shard or doesn't answer. The source then names it again, or serves.
-    moved: BTreeMap<ShardId, Owner>,
     /// When each group on this node was first seen without a leader.
     leaderless: BTreeMap<GroupId, Instant>,
     /// Since when groups without a replica on this node haven't answered.
@@ -114,6 +111,7 @@ struct GroupFeed {
 
 /// A read of the changed keys in some shards.
 struct KeysRead {
+    group: GroupId,
     number: u64,
     /// The shards, with the versions after which to read.
     shards: Vec<(ShardId, Option<u64>)>,
@@ -150,17 +148,7 @@ impl State {
                 shards.push((*shard, (!feed.has_gap).then_some(seen)));
             }
         }
-        KeysRead { number: self.reads, shards, filter: self.watchers.filter() }
-    }
-
-    /// Returns whether there is a new owner. The return to the former one waits for a tick, because the two groups of a
-    /// frozen shard send readers back and forth.
-    fn note_owner(&mut self, shard: ShardId, owner: Option<Owner>) -> bool {
-        let before = match owner {
-            Some(owner) => self.moved.insert(shard, owner),
-            None => self.moved.remove(&shard),
-        };
-        owner.is_some() && before != owner
+        KeysRead { group: owner.group, number: self.reads, shards, filter: self.watchers.filter() }
     }
 }
 
@@ -357,11 +345,7 @@ impl Feeds {
                     }
                 }
                 ShardChanges::Behind => {}
-                ShardChanges::Elsewhere(owner) => {
-                    if state.note_owner(shard, owner) {
-                        self.rerouted.notify_one();
-                    }
-                }
+                ShardChanges::Elsewhere(owner) => self.note_owner(shard, read.group, owner),
             }
         }
         is_complete
@@ -371,6 +355,7 @@ impl Feeds {
         let mut leaders = self.context.node.leaders();
         // The leader of a disputed group serves as little as none.
         for (group, leader) in &mut leaders {
+            *leader = leader.or_else(|| self.groups.distant_leader(*group));
             leader.take_if(|_| self.context.node.is_disputed(*group));
         }
         let now = Instant::now();
@@ -461,22 +446,19 @@ impl Feeds {
         items: Vec<T>,
         shard_of: impl Fn(&T) -> ShardId,
     ) -> BTreeMap<GroupRef, Vec<T>> {
-        let table = self.context.directory.table();
-        let state = self.state.lock();
         let mut by_owner: BTreeMap<GroupRef, Vec<T>> = BTreeMap::new();
         for item in items {
-            let shard = shard_of(&item);
-            let known = [table.owner(shard), state.moved.get(&shard).copied()];
-            if let Some(owner) = known.into_iter().flatten().max_by_key(|owner| owner.epoch) {
+            if let Some(owner) = self.context.directory.owner(shard_of(&item)) {
                 by_owner.entry(owner.group).or_default().push(item);
             }
         }
         by_owner
     }
 
-    /// Records the owner that a group has named for a shard.
-    pub(crate) fn note_owner(&self, shard: ShardId, owner: Option<Owner>) {
-        if self.state.lock().note_owner(shard, owner) {
+    /// Records that the group `by` has refused a shard. Only a new owner reroutes at once. The return to the former one
+    /// waits for a tick, because the two groups of a frozen shard send readers back and forth.
+    pub(crate) fn note_owner(&self, shard: ShardId, by: GroupId, owner: Option<Owner>) {
+        if self.context.directory.on_refusal(shard, by, owner) {
             self.rerouted.notify_one();
         }
     }
@@ -499,8 +481,10 @@ impl Feeds {
         no_leader(&format!("{group} {trouble}"))
     }
 
+    /// Whether a replica on this node has the group's changes. One that is cut off from its leader doesn't.
     fn is_here(&self, group: GroupRef) -> bool {
         self.context.node.generation(group.group) == Some(group.generation)
+            && self.groups.distant_leader(group.group).is_none()
     }
 
     /// Reads from the replica on this node, or else from the group's leader.
@@ -528,14 +512,12 @@ impl Feeds {
         within: Duration,
         call: impl Future<Output = Result<Answer, GroupClientError>>,
     ) -> Option<Answer> {
-        let answer = timeout(within, call).await.ok().and_then(Result::ok);
-        if answer.is_none() {
-            let moved = &mut self.state.lock().moved;
-            if moved.extract_if(.., |_, owner| owner.group == from).count() > 0 {
-                self.rerouted.notify_one();
-            }
+        let answer = timeout(within, call).await;
+        // A call that fails reports the silence itself.
+        if answer.is_err() {
+            self.context.directory.on_silence(from.group);
         }
-        answer
+        answer.ok()?.ok()
     }
 
     /// Adds a watcher, which begins at these versions. It doesn't read the other shards until it has a position in

@@ -152,7 +152,7 @@ impl Locator {
                     versions.insert(shard, through);
                 }
                 ShardChanges::Unwatched => unwatched = Some(shard),
-                ShardChanges::Elsewhere(owner) => self.feeds.note_owner(shard, owner),
+                ShardChanges::Elsewhere(named) => self.feeds.note_owner(shard, owner.group, named),
                 ShardChanges::Changes { .. } | ShardChanges::Gap | ShardChanges::Behind => {}
             }
         }

@@ -78,7 +78,7 @@ impl World {
         let sequence = Sequence(self.sequence);
         let ack_through = Sequence(self.sequence - 1);
         let request = Request { client: ClientId(7), sequence, ack_through, sent_at: LogTime(1), shard, op };
-        let group = self.feeds.context.directory.group_of(shard).unwrap();
+        let group = self.feeds.context.directory.table().owner(shard).unwrap().group.group;
         apply(self.stores.lock().get_mut(&group).unwrap(), &codec::encode(&request));
         self.node.updates.send_replace(());
     }
@@ -208,9 +208,10 @@ async fn a_watch_returns_to_the_source_of_a_cancelled_move() {
 
         let shard = shard_of(b"k", SHARDS);
         let mut destination = world.feeds.context.directory.table().owner(shard).unwrap();
+        let source = destination.group.group;
         destination.epoch.0 += 1;
         destination.group.group = GroupId(if has_left { 9 } else { 3 - destination.group.group.0 });
-        world.feeds.note_owner(shard, Some(destination));
+        world.feeds.note_owner(shard, source, Some(destination));
         world.put("k", "after");
         let response = next(&mut responses).await;
         assert_eq!(Vec::from_iter(response.events.iter().map(|event| &event.value)), ["after"], "{has_left}");

@@ -241,8 +241,12 @@ impl Subscription {
         let (owner, _) = self.feeds.by_owner(vec![shard], |shard| *shard).pop_first()?;
         let answer =
             self.feeds.read(owner, Query::State { shard, keys: self.keys.clone(), after }, true).await;
-        if let Some(Answer::WrongGroup { owner, .. }) = &answer {
-            self.feeds.note_owner(shard, *owner);
+        match &answer {
+            Some(Answer::WrongGroup { owner: named, .. }) => {
+                self.feeds.note_owner(shard, owner.group, *named)
+            }
+            Some(Answer::Awaiting { .. }) => self.feeds.note_owner(shard, owner.group, None),
+            Some(_) | None => {}
         }
         answer
     }
@@ -334,6 +338,9 @@ impl Subscription {
                         found.push((shard, new));
                     }
                     Err(obstacle) => {
+                        if let ShardChanges::Elsewhere(named) = obstacle {
+                            self.feeds.note_owner(shard, owner.group, named);
+                        }
                         self.failed.insert(owner);
                         let why = if obstacle == ShardChanges::Unwatched {
                             "a shard can't be watched yet"
@@ -439,13 +446,7 @@ impl Subscription {
                 Ok((!changes.is_empty()).then_some(Found::Changes(changes)))
             }
             ShardChanges::Gap => Ok(Some(Found::Gap)),
-            ShardChanges::Elsewhere(owner) => {
-                if state.note_owner(shard, owner) {
-                    self.feeds.rerouted.notify_one();
-                }
-                Err(ShardChanges::Elsewhere(owner))
-            }
-            ShardChanges::Unwatched | ShardChanges::Behind => Err(shard_changes),
+            ShardChanges::Elsewhere(_) | ShardChanges::Unwatched | ShardChanges::Behind => Err(shard_changes),
         }
     }
 }
