@@ -76,7 +76,14 @@ impl Clock {
     /// is applied, so log time keeps pace however long that takes.
     pub(crate) fn stamp(&mut self, sent_at: u64, time: LogTime, now: MonotonicTime) -> LogTime {
         let stamp = time.max(self.base).max(LogTime(sent_at));
-        self.set(stamp, now);
+        let idle_ms = self.idle_ms(now);
+        if stamp.0 == self.base.0 + idle_ms {
+            // The rest of a millisecond counts for the next batch. Otherwise a busy group would lose time with each one.
+            self.set(stamp, self.base_at.plus(idle_ms * 1000));
+        } else {
+            // The stamp comes from another clock. With its own fraction, this one would overtake that clock.
+            self.set(stamp, now);
+        }
         stamp
     }
 
@@ -149,6 +156,22 @@ impl Clock {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn log_time_keeps_pace_however_often_the_groups_of_a_node_stamp_batches() {
+        for (groups, pause_us) in [(1, 300), (1, 1_700), (2, 300), (3, 1_700)] {
+            let mut clocks: Vec<Clock> =
+                (0..groups).map(|group| Clock::new(LogTime(0), MonotonicTime(group * 333))).collect();
+            let mut stamp = LogTime(0);
+            for (batch, index) in (1..=10_000).zip((0..clocks.len()).cycle()) {
+                let now = MonotonicTime(batch * pause_us);
+                let time = clocks.iter().map(|clock| clock.log_time(now)).max().unwrap();
+                stamp = clocks[index].stamp(0, time, now);
+                clocks[index].on_applied(stamp, now);
+            }
+            assert_eq!(stamp, LogTime(10 * pause_us), "{groups} groups, a batch every {pause_us} µs");
+        }
+    }
 
     #[test]
     fn hours_without_a_chosen_batch_count_once_and_only_up_to_the_limit() {

@@ -154,7 +154,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Proposes a batch of about `bytes_max` bytes or less. The batch is empty if the queue is.
     pub(super) fn propose_batch(&mut self, index: usize, bytes_max: usize, now: MonotonicTime) {
-        let time = self.log_time();
+        let time = self.log_time(now);
         // Time, formats and room travel in the batch, so that all replicas apply it with the same values (P5).
         let formats = self.formats_for_batch(index);
         // The directory is marked before the log gets new formats (P21).
@@ -190,8 +190,7 @@ impl<S: StateMachine> Node<S> {
 
     /// The timestamp of the next batch of any group. All groups use the highest log time, because clients
     /// stamp their writes with the highest one they have received.
-    fn log_time(&self) -> LogTime {
-        let now = self.env().now();
+    fn log_time(&self, now: MonotonicTime) -> LogTime {
         let time = self.hosted.iter().map(|hosted| hosted.clock.log_time(now)).max().unwrap_or_default();
         debug_assert!(
             self.hosted
