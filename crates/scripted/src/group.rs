@@ -74,7 +74,8 @@ pub struct Node {
     /// Whether the node has a replica of the group, running or not.
     pub hosts: bool,
     left: Left,
-    lives: u64,
+    /// Number of times that it has started a replica.
+    pub(crate) lives: u64,
     /// Deviation of its clock from true time, in parts per million. Positive if the clock is too fast.
     drift_ppm: i64,
     /// Time by which its clock was advanced alone, in µs.

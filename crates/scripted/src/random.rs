@@ -7,6 +7,7 @@
 
 use crate::violation::Violation;
 
+mod checkpoints;
 mod ending;
 mod faults;
 mod members;

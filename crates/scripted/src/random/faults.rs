@@ -2,9 +2,10 @@
 
 use paxos::ids::NodeId;
 use paxos::io::Input;
+use paxos::quorum::NodeSet;
 
 use super::plan::{Ending, Fault};
-use super::run::{Event, Run};
+use super::run::{Event, Log, Run};
 use crate::violation::Violation;
 
 impl Run {
@@ -25,6 +26,11 @@ impl Run {
         match fault {
             Fault::Crash => self.crash(node),
             Fault::CrashAll => nodes.into_iter().try_for_each(|node| self.crash(node)),
+            Fault::CrashInCheckpoint => {
+                let writing: Vec<NodeId> =
+                    nodes.into_iter().filter(|node| self.writes_checkpoint(*node)).collect();
+                writing.into_iter().try_for_each(|node| self.crash(node))
+            }
             Fault::Isolate => {
                 for other in nodes.into_iter().filter(|other| *other != node) {
                     self.cuts.extend([(node, other), (other, node)]);
@@ -59,11 +65,11 @@ impl Run {
                 Ok(())
             }
             Fault::Checkpoint => {
-                self.group.checkpoint(node, false);
+                self.begin_checkpoint(node, Log::Kept);
                 Ok(())
             }
             Fault::Trim => {
-                self.group.checkpoint(node, true);
+                self.begin_checkpoint(node, Log::Trimmed);
                 Ok(())
             }
             Fault::LoseState => self.lose_state(node),
@@ -109,9 +115,10 @@ impl Run {
         }
         // The others must be able to give the state back. After a change, they may be too few.
         let membership = self.group.membership().unwrap_or_default();
-        let others =
-            membership.voters().iter().filter(|voter| *voter != node && self.group.node(*voter).hosts);
-        if !membership.is_quorum(&others.collect()) {
+        let others: NodeSet = self.group.live().into_iter().filter(|other| *other != node).collect();
+        // Only this node may know that the last change is chosen.
+        let mut replicas = membership.nodes().filter_map(|member| self.group.replica(member));
+        if !membership.is_quorum(&others) || replicas.any(|it| !it.membership().is_quorum(&others)) {
             return Ok(());
         }
         self.crash(node)?;

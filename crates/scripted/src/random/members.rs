@@ -5,14 +5,15 @@ use paxos::ids::{Incarnation, NodeId};
 use paxos::io::Input;
 use paxos::quorum::DesiredMembers;
 
-use super::run::{Event, Run};
+use super::run::{Event, Log, Run};
 use crate::violation::Violation;
 
 impl Run {
     /// Draws other members, and begins to ask for them.
     pub(super) fn change_members(&mut self) {
         let nodes = self.nodes();
-        let mut members: Vec<NodeId> = nodes.iter().copied().filter(|_| self.prng.chance(600)).collect();
+        let share = self.plan.members_per_mille;
+        let mut members: Vec<NodeId> = nodes.iter().copied().filter(|_| self.prng.chance(share)).collect();
         if members.is_empty() {
             members.push(*self.prng.pick(&nodes));
         }
@@ -57,7 +58,7 @@ impl Run {
         let Some(replica) = self.group.replica(leader) else { return };
         if let Some(voters) = self.group.unsafe_voters(replica.membership()) {
             for node in voters.iter() {
-                self.group.checkpoint(node, false);
+                self.begin_checkpoint(node, Log::Kept);
             }
             return;
         }

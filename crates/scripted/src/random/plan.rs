@@ -10,6 +10,8 @@ pub(super) struct Plan {
     pub(super) nodes: u32,
     /// Number of nodes that are members at the beginning.
     pub(super) voters: u32,
+    /// Probability that a request for other members names a node, per mille. A low one moves the whole group.
+    pub(super) members_per_mille: u64,
     pub(super) limits: Limits,
     /// Duration of the faults, in µs.
     pub(super) faults_us: u64,
@@ -19,6 +21,8 @@ pub(super) struct Plan {
     pub(super) late_per_mille: u64,
     pub(super) delay_us: (u64, u64),
     pub(super) sync_us: (u64, u64),
+    /// Minimum and maximum duration of a checkpoint, in µs.
+    pub(super) checkpoint_us: (u64, u64),
     pub(super) client_us: u64,
     pub(super) fault_us: u64,
     pub(super) faults: Vec<Fault>,
@@ -30,6 +34,8 @@ pub(super) struct Plan {
 pub(super) enum Fault {
     Crash,
     CrashAll,
+    /// All nodes that are writing a checkpoint crash.
+    CrashInCheckpoint,
     Isolate,
     Split,
     CutOneWay,
@@ -75,6 +81,7 @@ impl Plan {
             Fault::Crash,
             Fault::Crash,
             Fault::CrashAll,
+            Fault::CrashInCheckpoint,
             Fault::Isolate,
             Fault::Split,
             Fault::CutOneWay,
@@ -93,6 +100,7 @@ impl Plan {
         Plan {
             nodes,
             voters: nodes,
+            members_per_mille: 0,
             limits,
             faults_us: prng.between(2_000_000, 8_000_000),
             loss_per_mille: *prng.pick(&[0, 0, 20, 100, 300]),
@@ -106,6 +114,7 @@ impl Plan {
             faults,
             // Without pre-votes, a node that receives nothing from the leader keeps disturbing the others.
             ending: *prng.pick(&endings[..if pre_vote { 4 } else { 3 }]),
+            checkpoint_us: *prng.pick(&[(0, 1_000), (10_000, 500_000), (1_000_000, 6_000_000)]),
         }
     }
 
@@ -114,6 +123,7 @@ impl Plan {
     pub(super) fn change_members(&mut self, prng: &mut Prng) {
         self.nodes = 5;
         self.voters = *prng.pick(&[1, 2, 3, 3, 4, 5]);
+        self.members_per_mille = *prng.pick(&[200, 600]);
         self.faults.extend([Fault::Members, Fault::Members]);
         self.ending = Ending::Whole;
     }

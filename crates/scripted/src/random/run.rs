@@ -10,7 +10,7 @@ use paxos::quorum::{DesiredMembers, Membership};
 
 use super::Figures;
 use super::plan::Plan;
-use crate::command::Text;
+use crate::command::{State, Text};
 use crate::group::{Dismissal, Fetch, Group, Jitter};
 use crate::prng::Prng;
 use crate::violation::Violation;
@@ -20,6 +20,8 @@ pub(super) enum Event {
     Deliver(Envelope<Text>),
     Sync(NodeId),
     Fetched(Fetch),
+    /// The checkpoint of a node is complete.
+    Checkpointed(Checkpoint),
     Restart(NodeId),
     Client,
     Fault,
@@ -29,6 +31,23 @@ pub(super) enum Event {
     Join(NodeId, Arc<Membership>),
     /// A node learns that it isn't a member any more.
     Leave(Dismissal),
+}
+
+/// The fate of the log that a checkpoint covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Log {
+    Kept,
+    Trimmed,
+}
+
+/// A checkpoint that is being written.
+#[derive(Clone, Debug)]
+pub(super) struct Checkpoint {
+    pub(super) node: NodeId,
+    /// The start of the node that writes it. A crash loses the checkpoint, and so does leaving the group.
+    pub(super) life: u64,
+    pub(super) state: State,
+    pub(super) log: Log,
 }
 
 const ENTRY_BYTES_MAX: u64 = 12;
@@ -260,6 +279,7 @@ impl Run {
             Event::Deliver(envelope) => Some(envelope.to),
             Event::Sync(node) => Some(*node),
             Event::Fetched(fetch) => Some(fetch.node),
+            Event::Checkpointed(checkpoint) => Some(checkpoint.node),
             Event::Join(node, _) => Some(*node),
             Event::Leave(dismissal) => Some(dismissal.node),
             Event::Restart(_) | Event::Client | Event::Fault | Event::Members => None,
@@ -285,6 +305,10 @@ impl Run {
                     self.figures.snapshots += 1;
                     self.group.fetch(fetch)?;
                 }
+                Ok(())
+            }
+            Event::Checkpointed(checkpoint) => {
+                self.end_checkpoint(checkpoint);
                 Ok(())
             }
             Event::Restart(node) => self.restart(node),
