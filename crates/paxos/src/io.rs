@@ -10,7 +10,7 @@ use bincode::{Decode, Encode};
 use crate::ids::{Ballot, NodeId, Slot};
 use crate::message::{Entry, Envelope, Message};
 use crate::mutants::Mutant;
-use crate::quorum::{DesiredMembers, Membership};
+use crate::quorum::{DesiredMembers, Membership, NodeSet};
 
 /// Identifies a read, or a batch of reads. Assigned by the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -85,6 +85,8 @@ pub enum Input<C> {
     /// Replaces [`Limits::keep_bytes_max`](crate::limits::Limits::keep_bytes_max), unless it is 0. A higher value
     /// holds the entries that are chosen while a snapshot is on its way. A lower one frees only applied entries.
     HoldBytes(u64),
+    /// The other nodes that the driver can send messages to, members or not. A replica that finds no leader asks them.
+    Peers(NodeSet),
 }
 
 /// A change that must survive a crash. Replaying all of them gives [`crate::durable::Durable`] (P0).

@@ -318,8 +318,8 @@ seeded! {
         "A node tells a caller that its write has expired, although a try of the node may have run." against "P9: only a write that never ran gets a new timestamp";
     132 ResentWriteNotExecuted "resent-write-not-executed" in "crates/kvserver/src/clients/unary.rs":
         "A busy or stopping node ignores that a gRPC library has sent a write before." against "P9: an outcome holds for all tries";
-    133 FormerMembersNotAsked "former-members-not-asked" in "crates/paxos/src/replica/learner.rs":
-        "A replica without its state asks only the present members for one." against "P10: a group that has moved serves after a restart";
+    133 FormerMembersNotAsked "former-members-not-asked" in "crates/paxos/src/replica/search.rs":
+        "A replica without a leader asks only the members that it knows." against "P10: a group that has moved serves after a restart";
     134 EmptyGroupAwaited "empty-group-awaited" in "crates/shardmaster/src/reconcile.rs":
         "A group that owns nothing can leave only if it answers." against "P25: an operator gets back to health";
     135 OldAddressKept "old-address-kept" in "crates/runtime/src/peers/addresses.rs":
@@ -328,7 +328,7 @@ seeded! {
         "No node passes a call on to a leader that the caller can't reach." against "P24: a connected majority serves during a partition";
     137 NewOwnerIgnored "new-owner-ignored" in "crates/kvserver/src/node/directory.rs":
         "A node ignores the new owner that a refusal names." against "P24: keys don't need the shardmaster";
-    138 FullLeaderStays "full-leader-stays" in "crates/runtime/src/node/capacity/mod.rs":
+    138 FullLeaderStays "full-leader-stays" in "crates/runtime/src/node/succession.rs":
         "A leader whose disk is full keeps leading." against "P24: a majority with space accepts writes";
     0 Canary "canary" in "crates/paxos/src/replica.rs":
         "Every step of a replica fails." against "whoever runs the suite notices failures";

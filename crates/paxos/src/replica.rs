@@ -4,7 +4,7 @@
 //! handles it. Each role of the Paxos papers has a module, which also defines the state of this role. A batch
 //! passes through `leader` (`on_propose`), the `acceptor` of each voter (`on_accept`), `leader` again
 //! (`on_accepted`) and `learner` (`deliver`). What a change of the group's members means for the roles is in
-//! `membership`.
+//! `membership`. `search` finds a group whose members this replica no longer knows.
 //!
 //! To keep P1 and P2, only one function raises the promise and only one votes.
 
@@ -15,6 +15,7 @@ mod leader;
 mod learner;
 mod membership;
 mod reader;
+mod search;
 mod seeded;
 mod transfer;
 
@@ -27,13 +28,14 @@ use crate::limits::Limits;
 use crate::log::Log;
 use crate::message::{Command, Entry, Envelope, Message};
 use crate::mutants::Mutant;
-use crate::quorum::{Membership, Voters};
+use crate::quorum::{Membership, NodeSet, Voters};
 use acceptor::HeartbeatRound;
 pub use candidate::Promised;
 pub(crate) use candidate::adopted;
 use candidate::{Candidate, PreVoteRound, PromisePart};
 use leader::{Ack, Leader};
 use learner::CommitNotice;
+use search::Search;
 
 /// Maximum increase of the ballot round in one message. Without this limit, one forged round near the end of
 /// the range would make further elections impossible.
@@ -155,6 +157,7 @@ pub struct Replica<C: Command> {
     deferred: bool,
     /// Maximum size of the log, in bytes; 0 for the usual limit.
     hold_bytes: u64,
+    search: Search,
 }
 
 impl<C: Command> Replica<C> {
@@ -214,6 +217,7 @@ impl<C: Command> Replica<C> {
             disk_wait: None,
             deferred: false,
             hold_bytes: 0,
+            search: Search::default(),
         };
         // Advance `chosen_end` to the first hole, and repeat the changes of the members on the way. The first step
         // returns these entries, so that the driver applies them again.
@@ -239,6 +243,7 @@ impl<C: Command> Replica<C> {
             Input::Transfer(to) => self.on_transfer_wanted(now, to, &mut out),
             Input::ChangeMembers(desired) => self.on_change_members(now, &desired, &mut out),
             Input::HoldBytes(bytes) => self.hold_bytes = bytes,
+            Input::Peers(peers) => self.search.peers = peers,
         }
         self.settle(since, &mut out);
         out
@@ -408,6 +413,11 @@ impl<C: Command> Replica<C> {
     /// The membership with which the group began.
     pub fn first_membership(&self) -> Membership {
         Membership::first(self.config.voters.clone())
+    }
+
+    /// The nodes of the last [`Input::Peers`].
+    pub fn peers(&self) -> &NodeSet {
+        &self.search.peers
     }
 
     /// The highest ballot promised.

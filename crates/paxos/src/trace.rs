@@ -165,7 +165,7 @@ impl Topic {
             Input::Read(_) => Topic::Read,
             Input::Expired(Timer::Heartbeat | Timer::CheckQuorum) => Topic::Heartbeat,
             Input::Expired(_) | Input::Start | Input::Installed(..) | Input::Transfer(_) => Topic::Other,
-            Input::ChangeMembers(_) | Input::HoldBytes(_) => Topic::Other,
+            Input::ChangeMembers(_) | Input::HoldBytes(_) | Input::Peers(_) => Topic::Other,
         }
     }
 
@@ -303,6 +303,7 @@ impl<C: Command> Writer<'_, C> {
                 Event::Other(format!("change members to {nodes}, request {number}"))
             }
             Input::HoldBytes(bytes) => Event::Other(format!("may hold {bytes} B that can't be applied yet")),
+            Input::Peers(nodes) => Event::Other(format!("can reach {nodes}")),
         }
     }
 

@@ -255,7 +255,13 @@ impl Group {
             checked: None,
             timers: BTreeMap::new(),
         });
-        self.step(id, Input::Start)
+        self.step(id, Input::Start)?;
+        // Every node knows all others from its start, so this step isn't worth a line.
+        let tracing = std::mem::take(&mut self.tracing);
+        let stepped =
+            self.step(id, Input::Peers(self.nodes.keys().copied().filter(|node| *node != id).collect()));
+        self.tracing = tracing;
+        stepped
     }
 
     /// Crashes a node. Only the first `survive` of its unsynced writes become durable.

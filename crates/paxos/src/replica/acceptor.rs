@@ -254,6 +254,7 @@ impl<C: Command> Replica<C> {
         self.set_promised(ballot, out);
         self.follow(out);
         self.deferred = false;
+        self.search.end();
         self.arm_election(out);
         if self.limits().pre_vote {
             out.arm(Timer::LeaderSilent, Delay::Exactly(self.limits().lease_us));

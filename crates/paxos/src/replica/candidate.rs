@@ -201,6 +201,7 @@ impl<C: Command> Replica<C> {
             Role::Follower | Role::PreCandidate(_) => false,
         };
         self.arm_election(out);
+        self.search_group(out);
         if self.voters().contains(self.node())
             && !self.state_lost()
             && !waits_for_disk

@@ -216,6 +216,7 @@ impl<C: Command> Replica<C> {
         debug_assert_eq!(ballot, self.promised, "a higher promise ends a candidacy");
         self.followed = None;
         self.deferred = false;
+        self.search.end();
         let reads = self.kept_reads();
         let Elected { ahead, chosen_end, .. } = elected;
         // `resume_proposals` proposes the adopted entries, beginning at the end of this step.

@@ -130,9 +130,8 @@ impl<C: Command> Replica<C> {
     }
 
     fn next_other(&self, node: NodeId) -> NodeId {
-        let others = self.others();
-        let next = others.iter().find(|other| **other > node).or(others.first());
-        next.copied().unwrap_or(node)
+        let others = || self.others().into_iter().chain(self.search.nodes());
+        others().filter(|other| *other > node).min().or(others().min()).unwrap_or(node)
     }
 
     fn ask(&mut self, node: NodeId, out: &mut Output<C>) {
@@ -245,7 +244,7 @@ impl<C: Command> Replica<C> {
 
     /// Requests a snapshot from the other members. The checkpoint that belongs to the trimmed log is lost, and
     /// only a snapshot can restore the state. The members that this replica knows may all be gone, so it asks
-    /// its leader, too.
+    /// its leader, too. Without a leader, [`Replica::search_group`] asks all other nodes.
     pub(super) fn request_snapshot(&mut self, out: &mut Output<C>) {
         let leader = self.followed.map(|ballot| ballot.node).filter(|node| !self.membership.contains(*node));
         for to in self.others().into_iter().chain(leader) {

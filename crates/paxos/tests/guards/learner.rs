@@ -1,6 +1,6 @@
 //! Catch-up: when a replica asks, what it answers, and which answers it believes.
 
-use paxos::ids::{Ballot, Slot};
+use paxos::ids::{Ballot, NodeId, Slot};
 use paxos::io::{Input, Timer};
 use paxos::limits::Limits;
 use paxos::message::{CaughtUpEntry, Entry, Message};
@@ -12,6 +12,20 @@ fn answer(n1: &mut Probe, held: &[(Slot, Ballot)]) -> Vec<CaughtUpEntry<u8>> {
     n1.receive(3, Message::CatchUp { from: Slot(1), held: held.to_vec() });
     let Message::CatchUpResponse { entries, .. } = &n1.out.sends[0].message else { panic!("{:?}", n1.out) };
     entries.clone()
+}
+
+#[test]
+fn missing_entries_are_requested_from_outsiders_only_while_there_is_no_leader() {
+    let receivers = |n1: &mut Probe| [(); 4].map(|()| n1.expire(Timer::CatchUp).receivers("CatchUp")[0]);
+    let mut n1 = Probe::new();
+    n1.step(Input::Peers([2, 3, 7].map(NodeId).into_iter().collect()));
+    n1.expire(Timer::Election);
+    assert_eq!(n1.expire(Timer::Election).receivers("PreVote"), [2, 3]);
+    assert_eq!(n1.expire(Timer::Election).receivers("PreVote"), [7, 2, 3]);
+    n1.receive(7, Message::AlreadyChosen { ballot: Ballot::ZERO, slot: Slot(4), chosen_end: Slot(5) });
+    assert_eq!(receivers(&mut n1), [7, 2, 3, 7]);
+    n1.receive(2, heartbeat(THEIRS, 5));
+    assert_eq!(receivers(&mut n1), [2, 3, 2, 3]);
 }
 
 #[test]

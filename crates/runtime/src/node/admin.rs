@@ -37,7 +37,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Starts a leadership transfer. An idle leader first logs the time since its last batch, because its successor
     /// can't count it (P12).
-    fn hand_over(&mut self, index: usize, to: Option<NodeId>) {
+    pub(super) fn hand_over(&mut self, index: usize, to: Option<NodeId>) {
         if self.stop_reason.is_none() && self.hosted[index].wakes_at().is_some() && self.may_propose(index) {
             self.propose_batch(index, 0, self.env().now());
         }

@@ -60,7 +60,7 @@ impl<S: StateMachine> Node<S> {
             // Another follower may lack entries that the leader has kept.
             Stage::Replaying { .. } if !is_from_leader && now < catch_up.advanced_at.plus(RETRY_US) => return,
             Stage::Waiting(_) if catch_up.unloaded.is_some() => return,
-            Stage::Waiting(_) => {}
+            Stage::Waiting(replaced) => catch_up.on_replaced_request(replaced),
             Stage::Idle | Stage::Replaying { .. } | Stage::Done => catch_up.since = now,
         }
         catch_up.stage = Stage::Waiting(wanted);
@@ -142,7 +142,9 @@ impl<S: StateMachine> Node<S> {
     ) -> Option<BatchedStateMachine<S>> {
         let index = self.index_of_instance(instance).filter(|_| self.stop_reason.is_none())?;
         let hosted = &mut self.hosted[index];
-        let Stage::Fetching { wanted, .. } = &mut hosted.catch_up.own.stage else { return None };
+        if !matches!(hosted.catch_up.own.stage, Stage::Fetching { .. }) {
+            return None;
+        }
         let replica = &hosted.replica;
         let start = replica.chosen_end();
         // Without a hole, the replica could reach `end` from its own log, and would need its state for that.
@@ -150,7 +152,6 @@ impl<S: StateMachine> Node<S> {
         if !has_hole || replica.leading().is_some() || replica.is_candidate() {
             return None;
         }
-        wanted.at_least = end;
         hosted.catch_up.own.unloaded =
             Some(hosted.machine.state_bytes() - hosted.machine.reclaimable_bytes());
         Some(std::mem::replace(&mut hosted.machine, empty))
@@ -245,10 +246,18 @@ impl<S: StateMachine> Node<S> {
         hosted.catch_up.own.spool_failed = matches!(reason, FetchError::Disk(_));
         hosted.catch_up.own.stage = Stage::Done;
         if hosted.catch_up.own.unloaded.is_some() {
-            // The replica itself can't repeat its request.
+            // The replica itself can't repeat its request. It takes any state that continues its log, because a new leader
+            // may need its vote to reach the end of the snapshot that has failed (P10).
             let from = hosted.replica.leader_hint().unwrap_or(wanted.from);
-            hosted.catch_up.own.stage = Stage::Waiting(Wanted { from, ..wanted });
+            let at_least = hosted.replica.applied_end();
+            hosted.catch_up.own.stage = Stage::Waiting(Wanted { from, at_least, ..wanted });
             hosted.catch_up.own.since = now.plus(RETRY_US);
+        } else if hosted.replica.state_lost()
+            && matches!(reason, FetchError::Transfer(_))
+            && let Some(from) = hosted.catch_up.own.take_next_source(wanted.from)
+        {
+            hosted.catch_up.own.stage = Stage::Waiting(Wanted { from, ..wanted });
+            hosted.catch_up.own.since = now;
         }
         // This leader can't serve, and a disputed peer refuses snapshots for as long as the dispute lasts (P10).
         if hosted.replica.leading().is_some() && hosted.replica.applied_end() < wanted.at_least {

@@ -99,6 +99,8 @@ impl<S: StateMachine> Node<S> {
         for index in 0..self.hosted.len() {
             self.review_catch_up(index, now);
             self.hold_entries(index, now);
+            self.name_peers(index);
+            self.hand_over_if_full(index, now);
             if drops_clones && let Some(clones) = self.hosted[index].machine.take_clones() {
                 let group = self.hosted[index].instance.0;
                 tracing::warn!(%group, "memory is scarce: dropped this node's copies of the cluster snapshots");

@@ -15,7 +15,7 @@ use paxos::ids::{Incarnation, NodeId, Slot};
 use paxos::io::Input;
 use paxos::limits::Limits;
 use paxos::message::Payload;
-use paxos::quorum::{Membership, Voters};
+use paxos::quorum::{Membership, NodeSet, Voters};
 use paxos::replica::{Config, FIRST_SLOT, Recovered, Replica};
 use paxos::rsm::assembled::BatchedStateMachine;
 use paxos::rsm::state_machine::StateMachine;
@@ -365,6 +365,18 @@ impl<S: StateMachine> Node<S> {
         self.shared.updates.send_replace(());
     }
 
+    /// Gives a replica without a leader the list of all peers. Any of them may have the state of its group (P10).
+    pub(super) fn name_peers(&mut self, index: usize) {
+        let replica = &self.hosted[index].replica;
+        if replica.leader_hint().is_some() {
+            return;
+        }
+        let peers: NodeSet = self.links.all.iter().map(|link| link.peer).collect();
+        if peers != *replica.peers() {
+            self.step(index, Input::Peers(peers));
+        }
+    }
+
     /// Sets identities and addresses of peers.
     pub(crate) fn set_peers(&mut self, peers: Vec<Peer>) {
         for Peer { node, incarnation, address } in peers {
@@ -372,6 +384,7 @@ impl<S: StateMachine> Node<S> {
                 self.network.addresses.learn(node, AddressSource::Table, &address);
             }
         }
+        self.peer_knowledge.on_peers(&self.options);
     }
 
     /// Disconnects from a node that is gone for good.

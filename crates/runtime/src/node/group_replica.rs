@@ -22,6 +22,7 @@ use crate::node::catch_up::CatchUp;
 use crate::node::clock::Clock;
 use crate::node::digests::{Digests, Standing};
 use crate::node::overload::Overload;
+use crate::node::succession::Succession;
 use crate::node::timers::Timers;
 use crate::options::Bounds;
 use crate::record::{GroupInstance, LogRecord};
@@ -51,6 +52,7 @@ pub(crate) struct GroupReplica<S: StateMachine> {
     /// The ballot at which the replica led after its last step, if it did.
     pub(crate) was_leading: Option<Ballot>,
     pub(crate) leader_changes: LeaderChanges,
+    pub(crate) succession: Succession,
 }
 
 /// The result of a leader's last check for a backlog. A check may take long, so not every turn has one.
@@ -108,6 +110,7 @@ impl<S: StateMachine> GroupReplica<S> {
             members_progress: None,
             was_leading: None,
             leader_changes: LeaderChanges::default(),
+            succession: Succession::default(),
         }
     }
 

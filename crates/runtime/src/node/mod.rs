@@ -15,6 +15,7 @@
 //! | `calls` | holds reads and writes until they are answered |
 //! | `overload` | decides which writes wait or get `BUSY`, and lists all reasons |
 //! | `capacity` | measures memory and disk |
+//! | `succession` | moves leadership away from a full disk |
 //! | `catch_up`, `fetching`, `flow_control` | help a replica that lags |
 //! | `digests`, `divergence`, `disputes`, `verdicts` | find and stop a replica whose state differs |
 //! | `group_replica` | has one replica with its part of all this |
@@ -39,6 +40,7 @@ mod overload;
 mod peer_knowledge;
 mod reporting;
 mod startup;
+mod succession;
 mod timers;
 mod trace;
 pub(crate) mod verdicts;

@@ -115,6 +115,26 @@ impl PeerKnowledge {
         }
     }
 
+    /// Makes a write due if there are new peers. After a restart, they may have the only state of a group.
+    pub(crate) fn on_peers(&mut self, options: &NodeOptions) {
+        if self.peers_to_save(options) != self.joined {
+            self.write_due = MonotonicTime::default();
+        }
+    }
+
+    /// The nodes that joined later, and the founders that the configuration doesn't name.
+    fn peers_to_save(&self, options: &NodeOptions) -> Vec<Peer> {
+        let mut peers = self.network.joined();
+        let founders = self.network.genesis.lock().as_ref().map_or_else(Vec::new, |it| it.voters.clone());
+        for (node, incarnation) in founders {
+            let is_named =
+                options.nodes.iter().any(|it| it.id == node) || peers.iter().any(|it| it.node == node);
+            let address = self.network.addresses.of(node).into_iter().next().filter(|_| !is_named);
+            peers.extend(address.map(|address| Peer { node, incarnation, address }));
+        }
+        peers
+    }
+
     /// Writes new data about peers to disk on a background thread. Also discards the longer lease duration of
     /// earlier processes once their leases have expired.
     pub(crate) fn write_peer_memory(
@@ -134,7 +154,7 @@ impl PeerKnowledge {
         }
         let has_news = memory.has_news();
         drop(memory);
-        let joined = self.network.joined();
+        let joined = self.peers_to_save(options);
         let has_joined = joined != self.joined;
         if !(has_news || has_joined) || self.network.memory_file.is_locked() {
             return;

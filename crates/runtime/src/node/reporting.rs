@@ -60,7 +60,8 @@ impl<S: StateMachine> Node<S> {
             },
             compacted_end: hosted.replica.log().compacted_end(),
             durable_end: hosted.positions.durable_end,
-            checkpoint_end: hosted.positions.checkpoint_end,
+            // Nobody can use the checkpoint of a stopped replica, so former members must not leave because of it (P6).
+            checkpoint_end: if stopped { Slot::default() } else { hosted.positions.checkpoint_end },
             log_bytes: hosted.replica.log().bytes(),
             state_bytes: hosted.machine.state_bytes(),
             reclaimable_bytes: hosted.machine.reclaimable_bytes(),

@@ -7,7 +7,9 @@ use std::time::Duration;
 use paxos::ids::{GroupId, NodeId};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use runtime::api::{Call, CallResult, Health, ReadConsistency, RefusedReason, ReplicaStatus, WriteFlags};
+use runtime::api::{
+    Call, CallResult, Health, LinkFaults, ReadConsistency, RefusedReason, ReplicaStatus, WriteFlags,
+};
 use runtime::options::Bounds;
 use simulated::WorldOptions;
 use tokio::time::sleep;
@@ -238,6 +240,38 @@ async fn a_snapshot_that_is_damaged_after_the_state_was_unloaded_costs_no_data()
         }
         scene.finish().await;
     }
+}
+
+#[tokio::test]
+async fn an_unloaded_replica_takes_an_older_snapshot_if_its_source_is_gone() {
+    let mut scene = Scene::new(SLOW).await;
+    let Scene { leader, follower, .. } = scene;
+    let third = 6 - leader - follower;
+    scene.cluster.stop_node(follower).await;
+    sleep(Duration::from_secs(2)).await;
+    for _ in 0..5 {
+        scene.write().await;
+    }
+    // The third node never learns that the last write is chosen, and can't run for leader yet.
+    let end = scene.replica(leader).await.applied_end.next();
+    let cut = async {
+        sleep(SLOW / 2).await;
+        let faults = LinkFaults { drop_to: vec![NodeId(third)], ..LinkFaults::default() };
+        scene.cluster.handle(leader).set_faults(faults);
+        scene.cluster.machine(third).unwrap().drift_clock(-999_000);
+    };
+    tokio::join!(scene.write(), cut);
+    scene.cluster.start_node(follower).await;
+    scene.until_phase(CatchUpPhase::Loading).await;
+    let file = scene.cluster.dir(follower).join("snapshot.tmp");
+    scene.cluster.machine(follower).unwrap().disk().flip_bit(&file, 9, 0);
+    scene.until_phase(CatchUpPhase::Waiting).await;
+    assert_eq!(scene.replica(leader).await.applied_end, end);
+    assert!(scene.replica(third).await.applied_end < end);
+    scene.cluster.crash_node(leader);
+    scene.cluster.machine(third).unwrap().drift_clock(0);
+    tokio::time::timeout(Duration::from_secs(30), scene.write()).await.expect("the group has no quorum");
+    scene.finish().await;
 }
 
 #[tokio::test]

@@ -52,13 +52,16 @@ pub(crate) struct Cluster {
     world: Option<World>,
     pub(crate) nodes: Vec<NodeAddress>,
     pub(crate) handles: Vec<Option<Handle<Journal>>>,
-    bounds: Bounds,
+    /// The bounds of nodes, from their next start on.
+    pub(crate) bounds: Bounds,
     /// The release of nodes, from their next start on.
     pub(crate) release: Release,
     /// The formats that the state machines read, from their next start on.
     pub(crate) machine_formats: Formats,
     /// The limits of nodes, from their next start on.
     pub(crate) limits: Limits,
+    /// The founders that the configurations of later nodes name, from their next start on.
+    pub(crate) seeds: Vec<u32>,
 }
 
 impl Cluster {
@@ -95,6 +98,7 @@ impl Cluster {
             release,
             machine_formats: Formats::NEWEST,
             limits: Limits { keep_bytes_min: 1 << 10, keep_bytes_max: 64 << 10, ..Limits::default() },
+            seeds: (1..=FOUNDERS).collect(),
         };
         for _ in 1..=FOUNDERS {
             cluster.add_node();
@@ -120,13 +124,14 @@ impl Cluster {
 
     /// The options for the next start of a node. This boots its simulated machine.
     pub(crate) fn boot(&self, id: u32) -> NodeOptions {
-        let known = |node: &&NodeAddress| node.id.0 <= FOUNDERS || node.id.0 == id;
+        let founders: Vec<u32> = if id <= FOUNDERS { (1..=FOUNDERS).collect() } else { self.seeds.clone() };
+        let known = |node: &&NodeAddress| founders.contains(&node.id.0) || node.id.0 == id;
         NodeOptions {
             node: NodeId(id),
             data_dir: self.dir(id),
             listen_peer: self.nodes[id as usize - 1].peer.clone(),
             nodes: self.nodes.iter().filter(known).cloned().collect(),
-            founders: (1..=FOUNDERS).map(NodeId).collect(),
+            founders: founders.iter().copied().map(NodeId).collect(),
             // Nodes that join later use the configuration in Genesis and ignore these options.
             groups: if id <= FOUNDERS { GROUPS.to_vec() } else { Vec::new() },
             other_genesis: None,
@@ -226,7 +231,7 @@ impl Cluster {
         self.until_some(what, async || holds().await.then_some(())).await;
     }
 
-    async fn until_some<T>(&self, what: &str, find: impl AsyncFn() -> Option<T>) -> T {
+    pub(crate) async fn until_some<T>(&self, what: &str, find: impl AsyncFn() -> Option<T>) -> T {
         let began = Instant::now();
         while began.elapsed() < TIMEOUT {
             if let Some(found) = find().await {

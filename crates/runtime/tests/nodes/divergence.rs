@@ -116,6 +116,23 @@ async fn an_outvoted_leader_stops_only_in_its_group() {
 }
 
 #[tokio::test]
+async fn the_checkpoint_of_an_outvoted_voter_lets_no_former_member_leave() {
+    let mut cluster = start().await;
+    let guest = cluster.add_guest().await;
+    let report = cluster.move_group(1, &[1, 2, guest]).await;
+    cluster.damage(&[(1, 99)]).await;
+    cluster.until("n1 isn't outvoted", async || cluster.is_outvoted(1).await).await;
+    cluster.machine(2).unwrap().limit_disk(Some(0));
+    for _ in 0..2 {
+        assert!(!cluster.dismiss_others(&report).await, "only one checkpoint has the right state");
+        sleep(COMPARED).await;
+    }
+    assert!(cluster.replica(guest, GROUP).await.unwrap().checkpoint_end > report.membership.since);
+    assert!(cluster.replica(3, GROUP).await.is_some());
+    cluster.finish().await;
+}
+
+#[tokio::test]
 async fn a_verdict_survives_a_crash_and_the_log_is_still_trimmed() {
     let mut cluster = start().await;
     cluster.damage(&[(1, 99)]).await;

@@ -70,6 +70,19 @@ impl Cluster {
         panic!("the members don't change: {:#?}", self.statuses().await);
     }
 
+    /// Gives the group these members. Nobody is asked for a checkpoint, and the others keep their replicas.
+    pub(crate) async fn move_group(&self, number: u64, nodes: &[u32]) -> MembersReport {
+        let desired = self.desired(number, nodes);
+        let is_done = async || {
+            let report = self.step_members(Some(desired.clone())).await.ok()?;
+            for node in report.membership.nodes() {
+                self.join(node, &report).await;
+            }
+            (report.progress == MembersProgress::Done && report.dismisses_at.is_some()).then_some(report)
+        };
+        self.until_some("the members don't change", is_done).await
+    }
+
     pub(crate) async fn join(&self, node: NodeId, report: &MembersReport) {
         let handle = self.handles[node.0 as usize - 1].as_ref();
         let Some(handle) = handle.filter(|handle| !handle.hosted().contains(&(GROUP, LIFE))) else { return };
@@ -81,7 +94,7 @@ impl Cluster {
 
     /// Lets nodes that aren't members drop their replicas, as soon as a majority has saved the membership.
     /// Returns whether no such node is left.
-    async fn dismiss_others(&self, report: &MembersReport) -> bool {
+    pub(crate) async fn dismiss_others(&self, report: &MembersReport) -> bool {
         let MembersReport { membership, dismisses_at, .. } = report;
         let mut saved = 0;
         for node in membership.voters().iter() {

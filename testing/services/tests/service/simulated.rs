@@ -55,6 +55,16 @@ async fn a_node_that_was_away_finds_members_that_it_has_never_seen() {
 }
 
 #[tokio::test]
+async fn a_leader_with_a_full_disk_hands_over() {
+    let (cluster, client) = start().await;
+    let full = cluster.leader().await.unwrap();
+    cluster.world().machine(full).limit_disk(Some(0));
+    sleep(Duration::from_secs(3)).await;
+    assert_ne!(cluster.leader().await.unwrap(), full);
+    assert_eq!(client.execute(Command::Add(1)).await, Ok(1));
+}
+
+#[tokio::test]
 async fn a_removal_that_would_lose_the_majority_waits_and_can_be_undone() {
     let (cluster, client) = start().await;
     cluster.crash(3);

@@ -2,6 +2,7 @@
 
 mod command_line;
 mod detours;
+mod full_leader;
 mod groups;
 mod locks;
 mod replay;

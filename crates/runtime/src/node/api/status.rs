@@ -109,7 +109,7 @@ pub struct ReplicaStatus {
     pub compacted_end: Slot,
     /// Slots below aren't needed from the log any more.
     pub durable_end: Slot,
-    /// `applied_end` of the checkpoint on disk; 0 if it doesn't contain the group.
+    /// `applied_end` of the checkpoint on disk; 0 if it doesn't contain the group, or if the replica has stopped.
     pub checkpoint_end: Slot,
     /// Size of the log entries in memory, in bytes.
     pub log_bytes: u64,

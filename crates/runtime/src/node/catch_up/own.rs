@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use paxos::ids::{MonotonicTime, NodeId, Slot};
 use paxos::message::{Message, Payload};
+use paxos::quorum::NodeSet;
 use tokio::sync::oneshot;
 use wire::v1::{self, CatchUpPhase};
 
@@ -57,6 +58,8 @@ pub(crate) struct OwnCatchUp {
     pub(crate) is_losing: bool,
     /// The `chosen_end` of the last heartbeat.
     pub(crate) leader_end: Slot,
+    /// The peers that have offered a snapshot during the present fetch. Its source may have no state itself.
+    offers: NodeSet,
     sample: Sample,
 }
 
@@ -74,7 +77,22 @@ impl OwnCatchUp {
     pub(crate) fn on_repeated_request(&mut self, repeated: Wanted) {
         if let Stage::Fetching { wanted, .. } = &mut self.stage {
             wanted.at_least = wanted.at_least.max(repeated.at_least);
+            self.offers.insert(repeated.from);
         }
+    }
+
+    /// Records a request that has given way to a later one before its fetch began.
+    pub(crate) fn on_replaced_request(&mut self, replaced: Wanted) {
+        self.offers.insert(replaced.from);
+    }
+
+    /// Returns the peer to ask after a fetch from `failed`, if another one has offered a snapshot. Peers take turns, so one
+    /// that answers first and has no state can't hide the others (P10).
+    pub(crate) fn take_next_source(&mut self, failed: NodeId) -> Option<NodeId> {
+        self.offers.remove(failed);
+        let next = self.offers.iter().find(|node| *node > failed).or(self.offers.iter().next())?;
+        self.offers.remove(next);
+        Some(next)
     }
 
     /// Whether the entries that a snapshot should replace have arrived after all.
@@ -104,6 +122,7 @@ impl OwnCatchUp {
         self.advanced_at = now;
         self.unloaded = None;
         self.spool_failed = false;
+        self.offers.clear();
     }
 
     pub(crate) fn end_replay(&mut self) {
@@ -147,6 +166,22 @@ impl OwnCatchUp {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn peers_that_always_offer_a_snapshot_first_hide_no_other_source() {
+        let offer = |node| Wanted { from: NodeId(node), at_least: Slot(2), saves_space: false };
+        let stage =
+            Stage::Fetching { wanted: offer(4), progress: Arc::default(), _cancel: oneshot::channel().0 };
+        let mut catch_up = OwnCatchUp { stage, ..OwnCatchUp::default() };
+        catch_up.on_repeated_request(offer(1));
+        let mut sources = vec![NodeId(4)];
+        for attempt in 0..3 {
+            catch_up.on_repeated_request(offer(4));
+            catch_up.on_repeated_request(offer(5));
+            sources.extend(catch_up.take_next_source(sources[attempt]));
+        }
+        assert_eq!(sources, [4, 5, 1, 4].map(NodeId));
+    }
 
     #[test]
     fn a_transfer_goes_on_until_all_compacted_entries_have_arrived() {
