@@ -126,7 +126,8 @@ def test_the_role_upgrades_under_load_but_never_risks_the_majority(cluster, star
     # Without the previous release, today's programs stand in for it.
     run("install", "-Dt", tmp_path / "old/bin", *Path(os.getenv("PREVIOUS_BIN", tmp_path / "bin")).glob("kv*"))
     run("tar", "-cf", "old.tar", "old", cwd=tmp_path)
-    cluster.play(synod_version="0.6.0", synod_archive=str(tmp_path / "old.tar"))
+    stands_in = "PREVIOUS_BIN" not in os.environ
+    cluster.play(synod_version="0.6.0", synod_archive=str(tmp_path / "old.tar"), synod_hold_upgrade=stands_in)
     before = cluster.state()
     paused = cluster.pids()[0]
     os.kill(paused, signal.SIGSTOP)
