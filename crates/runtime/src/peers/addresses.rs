@@ -4,6 +4,7 @@
 //! answered stays first until the peer answers at another one (P10).
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use paxos::ids::NodeId;
@@ -35,6 +36,8 @@ pub(crate) struct PeerAddresses {
 struct Addresses {
     /// The address at which the peer last answered.
     answered: Option<String>,
+    /// The time that the last successful connection took.
+    connect_time: Option<Duration>,
     /// At most one address per source, the newest first.
     reported: Vec<(AddressSource, String)>,
 }
@@ -46,7 +49,7 @@ impl PeerAddresses {
             return;
         }
         let mut known = self.known.lock();
-        let Addresses { answered, reported } = known.entry(node).or_default();
+        let Addresses { answered, reported, .. } = known.entry(node).or_default();
         if reported.iter().any(|(said_by, known)| *said_by == source && known == address) {
             return;
         }
@@ -59,7 +62,7 @@ impl PeerAddresses {
 
     /// Removes an address that a process reported as `node`, but which turned out not to be that node.
     pub(crate) fn unlearn(&self, node: NodeId, address: &str) {
-        if let Some(Addresses { answered, reported }) = self.known.lock().get_mut(&node) {
+        if let Some(Addresses { answered, reported, .. }) = self.known.lock().get_mut(&node) {
             reported.retain(|(said_by, known)| *said_by != AddressSource::Peer || known != address);
             let is_reported = reported.iter().any(|(_, known)| known == address);
             answered.take_if(|answered| answered == address && !is_reported);
@@ -77,11 +80,17 @@ impl PeerAddresses {
         known.iter().filter(|(_, known)| known.all().next().is_some()).map(|(node, _)| *node).collect()
     }
 
-    /// Records that `node` answered at this address.
-    pub(crate) fn confirm(&self, node: NodeId, address: &str) {
+    /// Records that `node` answered at this address, `connect_time` after the attempt began.
+    pub(crate) fn confirm(&self, node: NodeId, address: &str, connect_time: Duration) {
         if let Some(addresses) = self.known.lock().get_mut(&node) {
             addresses.answered = Some(address.to_string());
+            addresses.connect_time = Some(connect_time);
         }
+    }
+
+    /// The time that the last successful connection to `node` took.
+    pub(crate) fn connect_time(&self, node: NodeId) -> Option<Duration> {
+        self.known.lock().get(&node)?.connect_time
     }
 
     /// The best address of `node`.
@@ -141,11 +150,11 @@ mod tests {
     fn an_address_that_has_answered_is_first_until_another_one_answers() {
         let addresses = PeerAddresses::default();
         addresses.learn(NODE, AddressSource::Configuration, "a:1");
-        addresses.confirm(NODE, "a:1");
+        addresses.confirm(NODE, "a:1", Duration::ZERO);
         addresses.learn(NODE, AddressSource::Table, "b:1");
         addresses.learn(NODE, AddressSource::Peer, "c:1");
         assert_eq!(addresses.for_calls(NODE), ["a:1", "c:1", "b:1"]);
-        addresses.confirm(NODE, "b:1");
+        addresses.confirm(NODE, "b:1", Duration::ZERO);
         addresses.learn(NODE, AddressSource::Table, "d:1");
         assert_eq!(addresses.for_calls(NODE), ["b:1", "d:1", "c:1", "a:1"]);
     }

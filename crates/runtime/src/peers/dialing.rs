@@ -21,6 +21,8 @@ use crate::peers::Network;
 /// First timeout for connecting, and for the identification that follows. It grows each time that it expires, because an
 /// answer can take seconds on a long or lossy path.
 const TIMEOUT_FIRST: Duration = Duration::from_secs(1);
+/// Minimum timeout for the TCP connection of a single call. It is short, because the caller may have other peers to ask.
+const CALL_CONNECT_MIN: Duration = Duration::from_millis(300);
 /// Time for which an address is tried alone, before the next one is tried too.
 const HEAD_START: Duration = Duration::from_millis(50);
 /// First and longest pause between two attempts. The pause doubles each time.
@@ -41,13 +43,15 @@ pub(crate) struct Dialer<'a> {
     address: &'a str,
     /// The timeout of the next attempt.
     within: Duration,
-    /// Number of attempts that have timed out since the last answer.
+    /// The timeout of its TCP connection, if that may be shorter.
+    tcp_within: Option<Duration>,
+    /// Number of attempts that have timed out.
     timeouts: u32,
 }
 
 impl<'a> Dialer<'a> {
     pub(crate) fn new(peer: NodeId, address: &'a str) -> Dialer<'a> {
-        Dialer { peer, address, within: TIMEOUT_FIRST, timeouts: 0 }
+        Dialer { peer, address, within: TIMEOUT_FIRST, tcp_within: None, timeouts: 0 }
     }
 
     /// Connects, and requests the identity of the node at the address.
@@ -62,9 +66,10 @@ impl<'a> Dialer<'a> {
     }
 
     async fn try_identify(&self, env: &Env) -> Result<(Channel, Response<v1::PeerHello>), String> {
-        let Dialer { peer, address, within, .. } = *self;
-        let connecting =
-            hedge::connect(within, |within| env.connect(peer, address, move |it| tuned(it, within)));
+        let Dialer { peer, address, within, tcp_within, .. } = *self;
+        let connecting = hedge::connect(tcp_within.unwrap_or(within), |within| {
+            env.connect(peer, address, move |it| tuned(it, within))
+        });
         let connected =
             timeout(within, connecting).await.map_err(|_| format!("no connection in {within:?}"))?;
         let channel = connected.map_err(|error| root_cause(&*error))?;
@@ -76,13 +81,14 @@ impl<'a> Dialer<'a> {
 
     /// Connects, and checks the identity and the release of the node that answers.
     async fn connect(&mut self, network: &Network) -> Result<Found, String> {
+        let began = Instant::now();
         let (channel, response) = self.identify(&network.env).await?;
         let hello = response.get_ref();
         network.is_peer(self.peer, hello)?;
         network.check_release(hello, response.metadata())?;
         // The formats must be known before messages are sent.
         network.record_formats(self.peer, hello.formats);
-        network.addresses.confirm(self.peer, self.address);
+        network.addresses.confirm(self.peer, self.address, began.elapsed());
         Ok(Found { address: self.address.to_string(), channel, boot: hello.boot })
     }
 
@@ -103,13 +109,17 @@ impl<'a> Dialer<'a> {
 /// The reason of the last failure at each address.
 type Failures = Mutex<BTreeMap<String, String>>;
 
-/// Tries each address of `peer` once, with the longest timeout. Returns the errors of all addresses if none answers.
+/// Tries each address of `peer` once. Returns the errors of all addresses if none answers.
+///
+/// The link to the peer has timeouts that grow, so the time of its last connection shows how far away the peer is.
 pub(crate) async fn connect(network: &Network, peer: NodeId) -> Result<Found, String> {
     let addresses = network.addresses.for_calls(peer);
+    let within = hedge::grown(TIMEOUT_FIRST, u32::MAX);
+    let tcp_within =
+        Some(network.addresses.connect_time(peer).map_or(TIMEOUT_FIRST, |time| CALL_CONNECT_MIN + time));
     let mut attempts = Vec::new();
     for address in &addresses {
-        let mut dialer =
-            Dialer { within: hedge::grown(TIMEOUT_FIRST, u32::MAX), ..Dialer::new(peer, address) };
+        let mut dialer = Dialer { within, tcp_within, ..Dialer::new(peer, address) };
         attempts
             .push(async move { dialer.connect(network).await.map_err(|why| format!("{address}: {why}")) });
     }

@@ -84,6 +84,20 @@ async fn nodes_that_are_seconds_apart_connect_and_keep_their_links() {
     let calls = cluster.world().traffic().calls;
     sleep(30 * SECOND).await;
     assert_eq!(cluster.world().traffic().calls, calls, "no stream is opened again");
+    cluster.handle(1).connect(NodeId(2)).await.unwrap();
+    cluster.finish().await;
+}
+
+/// A replica that needs a state goes on to the next peer only then.
+#[tokio::test]
+async fn a_call_to_a_near_but_silent_peer_fails_soon() {
+    let cluster = Cluster::simulated(Bounds::default()).await;
+    cluster.write(1, 10).await;
+    sleep(SECOND).await;
+    cluster.world().clog(1, 2, true);
+    let began = Instant::now();
+    assert!(cluster.handle(1).connect(NodeId(2)).await.is_err());
+    assert!(began.elapsed() < SECOND / 2, "{:?}", began.elapsed());
     cluster.finish().await;
 }
 
