@@ -57,6 +57,9 @@ def test_the_package_reports_a_configuration_that_its_program_refuses(new_host):
     run(*host, "install", "-Dm644", "/dev/stdin", "/etc/synod/node.toml", input=NODE.replace("127.0.0.", "192.0.2."))
     output = run(*host, "sh", "-c", 'dpkg --install "$0" 2>&1', *PACKAGES.glob("*.deb"))
     assert 'tls.peers = "off"' in output and "won't start" in output
+    variables = "KVSERVER_TLS__PEERS=off\nKVSERVER_TLS__CLIENTS='off'\n# Trusted.\nKVSERVER_TLS__HTTP = \"off\""
+    run(*host, "tee", "/etc/synod/kvserver.env", input=variables)
+    assert "won't start" not in run(*host, "sh", "-c", 'dpkg --install "$0" 2>&1', *PACKAGES.glob("*.deb"))
 
 
 def test_the_package_uses_an_existing_group_and_restrains_needrestart(new_host):

@@ -34,7 +34,7 @@ fn an_expired_certificate_fails_the_check_and_the_probe_and_is_logged() {
     let mut check = Command::new(tests::binaries().join("kvserver"));
     let checked = check.args(["config", "check"]).arg(&file).output().unwrap();
     let message = String::from_utf8_lossy(&checked.stderr);
-    assert_eq!(checked.status.code(), Some(2), "{message}");
+    assert_eq!(checked.status.code(), Some(1), "{message}");
     assert!(message.contains(expired), "{message}");
 
     // The node still starts, because the other nodes need its votes.

@@ -46,6 +46,8 @@ pub struct Failure {
     command: Option<u8>,
     is_temporary: bool,
     wrong_cluster: Option<WrongCluster>,
+    /// Whether a file with credentials doesn't exist.
+    lacks_credentials: bool,
 }
 
 /// The reason why a whole cluster rejects a client.
@@ -90,6 +92,7 @@ impl Failure {
             command: None,
             is_temporary,
             wrong_cluster: None,
+            lacks_credentials: false,
         }
     }
 
@@ -151,6 +154,22 @@ impl Failure {
     pub fn at(mut self, place: impl std::fmt::Display) -> Failure {
         self.message = format!("{place}: {}", self.message);
         self
+    }
+
+    /// Notes whether the cause is a file with credentials that doesn't exist.
+    pub(crate) fn with_missing_credentials(self, lacks_credentials: bool) -> Failure {
+        Failure { lacks_credentials, ..self }
+    }
+
+    /// Adapts the failure for a program that a service manager runs, which doesn't retry after [`Exit::Usage`].
+    /// Another service may still write missing credentials, so they get another code.
+    #[must_use]
+    pub fn of_service(self) -> Failure {
+        if self.lacks_credentials {
+            Failure { exit: Exit::Failed, code: "IO".to_owned(), ..self }
+        } else {
+            self
+        }
     }
 
     /// Reports that the operation had no effect.
@@ -300,6 +319,7 @@ impl From<client::Error> for Failure {
             hint: hint.map(str::to_owned),
             outcome: Some(error.outcome),
             is_temporary: error.is_temporary(),
+            lacks_credentials: false,
             wrong_cluster: replaced.or(error.is_not_primary().then_some(WrongCluster::NotPrimary)),
             message: error.message,
             command: None,

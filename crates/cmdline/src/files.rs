@@ -23,6 +23,11 @@ pub fn refusal(why: &NotText, path: &Path) -> Failure {
     Failure::usage(&why.reason).at(shown(path))
 }
 
+/// Explains why a certificate, a key or a token can't be used.
+pub fn credentials_refusal(why: &NotText, path: &Path) -> Failure {
+    refusal(why, path).with_missing_credentials(matches!(path.try_exists(), Ok(false)))
+}
+
 /// Formats a path for a message. Control characters are escaped.
 pub fn shown(path: &Path) -> String {
     let escape = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };

@@ -87,24 +87,52 @@ pub fn print(text: &str) -> ExitCode {
 }
 
 /// Reports the errors and the unsafe settings of a node with this file, these flags and the variables of this process.
+///
+/// A service manager doesn't retry after [`Exit::Usage`], so a problem that may end by itself has another code.
 pub fn check(file: &Path, flags: Layers) -> ExitCode {
     let program = flags.program();
-    let checked = layers(Some(file), flags).and_then(|(layers, origin)| {
-        let config = read(layers, &origin)?;
-        warnings_of(program, &config).map_err(|(key, reason)| ConfigError { origin, key, reason })
-    });
-    match checked {
+    let parsed = layers(Some(file), flags)
+        .and_then(|(layers, origin)| Ok((Config::from_layers(layers, &origin)?, origin)));
+    let (config, origin) = match parsed {
+        Ok(parsed) => parsed,
+        Err(error) => return refuse(&error),
+    };
+    match warnings_of(program, &config) {
         Ok(warnings) => {
             warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
             print(&format!("{}: ok\n", file.display()))
         }
-        Err(error) => refuse(&error),
+        Err((key, reason)) => {
+            let may_pass_later = may_pass_later(&config, &key);
+            let code = refuse(&ConfigError { origin, key, reason });
+            if may_pass_later { Exit::Failed.into() } else { code }
+        }
     }
+}
+
+/// Whether the problem with `key` may end by itself. After a boot, the clock may be wrong, and another service may
+/// still have to write or renew credentials.
+fn may_pass_later(config: &Config, key: &str) -> bool {
+    let file = match key {
+        "tls.cert" if load_security(config).is_ok_and(|it| it.date_problem(now_s()).is_some()) => {
+            return true;
+        }
+        "tls.cert" => &config.tls.cert,
+        "tls.key" => &config.tls.key,
+        "tls.ca" => &config.tls.ca,
+        "tls.client_ca" => &config.tls.client_ca,
+        "auth.file" => &config.auth.file,
+        "auth.token_file" => &config.auth.token_file,
+        "consul.token_file" => &config.consul.token_file,
+        _ => return false,
+    };
+    !file.as_os_str().is_empty() && matches!(file.try_exists(), Ok(false))
 }
 
 /// Returns the warnings about a configuration, or a problem that doesn't keep the node from starting, but keeps
 /// others from using it.
 fn warnings_of(program: Program, config: &Config) -> Result<Vec<String>, (String, String)> {
+    exposure::check(config)?;
     let security = load_security(config)?;
     config.check_reachable()?;
     security.check_dates(now_s())?;

@@ -96,7 +96,7 @@ async fn execute(cli: &Cli) -> Result<(), Failure> {
     };
     match &cli.command {
         Command::Run(args) => tokio::select! {
-            result = run::run(args, &cli.flags) => result,
+            result = run::run(args, &cli.flags) => result.map_err(Failure::of_service),
             () = stop => Ok(()),
         },
         Command::Check => tokio::select! {

@@ -91,7 +91,7 @@ fn start(cli: &Cli, format: Format) -> Result<(), Failure> {
         tokio::runtime::Builder::new_current_thread().enable_all().thread_stack_size(STACK_BYTES).build()?;
     let result = match &cli.demo {
         Some(kvctl) => runtime.block_on(demo::run(cli, kvctl)),
-        None => runtime.block_on(run(cli, format)),
+        None => runtime.block_on(run(cli, format)).map_err(Failure::of_service),
     };
     // Scripts may still run, and need the runtime until the process ends.
     std::mem::forget(runtime);

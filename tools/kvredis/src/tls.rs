@@ -81,7 +81,8 @@ impl Certificate {
 
 impl Paths {
     fn read(&self) -> Result<Pems, Failure> {
-        let read = |path, what| textfile::read_pem(path, what).map_err(|why| files::refusal(&why, path));
+        let read =
+            |path, what| textfile::read_pem(path, what).map_err(|why| files::credentials_refusal(&why, path));
         Ok(Pems { cert: read(&self.cert, "CERTIFICATE")?, key: read(&self.key, "PRIVATE KEY")? })
     }
 

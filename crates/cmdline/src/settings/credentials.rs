@@ -96,12 +96,12 @@ impl AccessFiles {
 }
 
 fn pem(path: &Path, what: &str) -> Result<Vec<u8>, Failure> {
-    textfile::read_pem(path, what).map_err(|why| files::refusal(&why, path))
+    textfile::read_pem(path, what).map_err(|why| files::credentials_refusal(&why, path))
 }
 
 /// Returns the first token in a file. The file may be a node's token file, with comments.
 fn token(path: &Path) -> Result<Token, Failure> {
-    let text = textfile::read(path).map_err(|why| files::refusal(&why, path))?;
+    let text = textfile::read(path).map_err(|why| files::credentials_refusal(&why, path))?;
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let first = lines.next().ok_or_else(|| Failure::usage("contains no token").at(files::shown(path)))?;
     Token::new(first).map_err(|error| Failure::usage(error.message).at(files::shown(path)))

@@ -171,7 +171,9 @@ async fn until_stopped(cli: &Cli) -> Result<(), Failure> {
     | Command::Failover { file, .. }
     | Command::Rejoin { file, .. }) = &cli.command;
     let is_run = matches!(cli.command, Command::Run(_));
-    let console = Arc::new(Console::new(Config::load(&file.file)?, cli.output, is_run));
+    let config =
+        Config::load(&file.file).map_err(|failure| if is_run { failure.of_service() } else { failure })?;
+    let console = Arc::new(Console::new(config, cli.output, is_run));
     let mut context = Context { mirror: Mirror::new(console.clone(), rand::random()), console };
     tokio::select! {
         result = execute(&cli.command, &mut context) => return result,
