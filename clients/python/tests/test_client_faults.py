@@ -87,6 +87,8 @@ def test_faults_work_with_tls(synod_cluster: Cluster) -> None:
     synod_cluster.heal()
     assert replies_to_drop(synod_cluster) == 0
     assert synod_cluster.kvctl("get", "a") == "1\n"
+    with synod.Client(synod_cluster.endpoints, timeout=TIMEOUT_S, tls=synod_cluster.tls) as client:
+        assert client.get("a") == b"1"
 
 
 @pytest.mark.slow

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support import until
 
 from synod.testing import Cluster
 
@@ -127,6 +128,14 @@ def test_heal_raises_only_if_a_paused_node_has_link_faults(cluster: Cluster) -> 
 def test_an_impossible_request_raises(three_nodes: Cluster, call: Callable[[Cluster], None], message: str) -> None:
     with pytest.raises((RuntimeError, TypeError, ValueError), match=message):
         call(three_nodes)
+
+
+@pytest.mark.slow
+@pytest.mark.synod(nodes=4, groups=1, replicas=3, shards=4)
+def test_the_restart_of_a_removed_node_names_the_reason(synod_cluster: Cluster) -> None:
+    synod_cluster.kvctl("node", "remove", 4, "--wait")
+    with pytest.raises(RuntimeError, match="never becomes ready: it was removed"):
+        until(lambda: synod_cluster.restart(4))
 
 
 def test_an_unknown_group_raises(shared: Cluster) -> None:

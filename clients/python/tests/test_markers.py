@@ -1,11 +1,13 @@
 """The marker `synod` decides the arguments of the fixture's cluster."""
 
+import sys
 from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from support import run
 
 from synod import pytest_plugin
 
@@ -32,6 +34,16 @@ class TestSubclass(Base):
     @pytest.mark.synod(nodes=1, tls=True)
     def test_markers_combine_and_the_closest_wins(self, synod_cluster: Any) -> None:
         assert synod_cluster.arguments == "--redis --nodes=1 --groups=4 --tls"
+
+
+def test_a_subclass_wins_in_any_order_of_pytest() -> None:
+    base, subclass = (vars(cls)["pytestmark"][-1] for cls in (Base, TestSubclass))
+    assert pytest_plugin._sort_bases_first([subclass, base], TestSubclass) == [base, subclass]
+
+
+def test_the_import_of_the_plugin_needs_no_class_of_a_recent_pytest() -> None:
+    old_pytest = "import pytest; del pytest.Config, pytest.FixtureRequest, pytest.TempPathFactory, pytest.Mark"
+    run(sys.executable, "-c", f"{old_pytest}; import synod.pytest_plugin")
 
 
 @pytest.mark.synod(redis=False, nodes=None)

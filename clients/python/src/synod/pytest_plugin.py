@@ -1,4 +1,9 @@
-"""The fixture `synod_cluster`. pytest finds it through the package's entry point."""
+"""The fixture `synod_cluster`. pytest finds it through the package's entry point.
+
+Every run of pytest imports this module, so its import must work with any version of pytest.
+"""
+
+from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator
@@ -38,10 +43,23 @@ def _demo_arguments(test: pytest.Item) -> list[str]:
     flags: dict[str, list[str]] = {}
     # iter_markers would prefer a base class to its subclass, and a function to its pytest.param.
     for node in test.listchain():
-        for marker in node.own_markers:
-            if marker.name == "synod":
-                flags |= _parse_marker(marker)
+        markers = [marker for marker in node.own_markers if marker.name == "synod"]
+        if isinstance(node, pytest.Class):
+            markers = _sort_bases_first(markers, node.obj)
+        for marker in markers:
+            flags |= _parse_marker(marker)
     return [word for words in flags.values() for word in words]
+
+
+def _sort_bases_first(markers: list[pytest.Mark], cls: type) -> list[pytest.Mark]:
+    """pytest 7.2.0 to 7.4.2 list the markers of a class before those of its bases."""
+    depths: dict[int, int] = {}
+    for depth, base in enumerate(reversed(cls.__mro__)):
+        own = vars(base).get("pytestmark", [])
+        for marker in own if isinstance(own, list) else [own]:
+            depths.setdefault(id(getattr(marker, "mark", marker)), depth)
+    # A plugin may have added further markers.
+    return sorted(markers, key=lambda marker: depths.get(id(marker), len(cls.__mro__)))
 
 
 def _parse_marker(marker: pytest.Mark) -> dict[str, list[str]]:

@@ -16,6 +16,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
+from ._tls import Tls
 from ._values import Seconds, to_seconds
 
 Argument = str | float | os.PathLike[str]
@@ -32,7 +33,7 @@ class Cluster:
     """Runs `kvctl demo` with further `arguments`, such as `--redis`. Node N is `endpoints[N - 1]`.
 
     The data stays in `directory`. Without one, the demo removes its data at the end, even if this process is killed.
-    A method that can't do what it is asked raises an exception.
+    With `--tls`, `tls` has the files of the user `admin`. A method that can't do what it is asked raises an exception.
     """
 
     def __init__(self, directory: str | Path | None = None, *arguments: Argument) -> None:
@@ -71,6 +72,8 @@ class Cluster:
                 raise
         self.endpoints: list[str] = self._demo["endpoints"]
         self.directory = Path(self._demo["nodes"][0]["data_dir"]).parents[1]
+        files = (self.directory / "certs" / name for name in ("ca.pem", "admin.pem", "admin.key"))
+        self.tls = Tls(*files) if "--tls" in demo else None
 
     @cached_property
     def redis(self) -> str:

@@ -19,6 +19,8 @@ const STOP_WITHIN: Duration = Duration::from_secs(10);
 const KILLED_WITHIN: Duration = Duration::from_secs(5);
 /// Maximum time for a node to replay its log and become ready, unless `--timeout` is longer.
 const READY_WITHIN: Duration = Duration::from_secs(10);
+/// Time after which the shardmaster is asked about a node that isn't ready.
+const USUALLY_READY_WITHIN: Duration = Duration::from_secs(1);
 const TAIL_LINES: usize = 15;
 
 impl Demo<'_> {
@@ -89,7 +91,12 @@ impl Demo<'_> {
         let within = READY_WITHIN.max(self.context.settings.timeout);
         for node in &started {
             let runs = || self.home.state(node) != State::Gone;
-            if !cluster::wait_ready(&node.http, within, runs).await {
+            let is_ready = tokio::select! {
+                biased;
+                is_ready = cluster::wait_ready(&node.http, within, runs) => is_ready,
+                failure = self.notice_removal(node.id) => return Err(failure),
+            };
+            if !is_ready {
                 let what = if runs() { "is running but isn't ready" } else { "exited during startup" };
                 let tail = self.home.log_tail(node.id, TAIL_LINES);
                 let message = format!("node {} {what}; its log ends with:\n{}", node.id, tail.trim_end());
@@ -98,6 +105,18 @@ impl Demo<'_> {
             }
         }
         self.print_nodes(&started.iter().collect::<Vec<_>>(), "is ready")
+    }
+
+    /// Returns only if the shardmaster doesn't list the node. A removed node never becomes ready.
+    async fn notice_removal(&self, id: u32) -> Failure {
+        tokio::time::sleep(USUALLY_READY_WITHIN).await;
+        let listed = async { self.context.client().await.ok()?.shardmaster().nodes().await.ok() };
+        if listed.await.is_none_or(|listed| listed.nodes.iter().any(|node| node.node == id)) {
+            return std::future::pending().await;
+        }
+        let message =
+            format!("node {id} is running, but never becomes ready: it was removed from the cluster");
+        Failure::new(Exit::Failed, "NOT_READY", message).hint(format!("`kvctl fault stop n{id}` stops it"))
     }
 
     /// Returns the nodes whose state fits the command. For each of the others it prints a notice that nothing
