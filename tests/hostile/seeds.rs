@@ -169,7 +169,7 @@ fn kv() -> Vec<Call> {
         max_response_bytes: 1,
     };
     let operations = [Some(v1::batch_operation::Request::Put(put.clone())), None];
-    let operations = operations.map(|request| v1::BatchOperation { request }).into();
+    let operations = operations.map(|request| v1::BatchOperation { request, lock_token: 0 }).into();
     let batch = v1::BatchRequest { operations, session: session(), max_response_bytes: 1 };
     vec![
         call("/synod.v1.Kv/Batch", vec![batch.encode_to_vec()]),

@@ -46,7 +46,8 @@ fn get(key: impl Into<Bytes>) -> Request {
 
 /// A batch in the session of a client.
 pub(crate) fn batch(client: u8, requests: impl IntoIterator<Item = Request>) -> v1::BatchRequest {
-    let operations = requests.into_iter().map(|it| v1::BatchOperation { request: Some(it) }).collect();
+    let operations =
+        requests.into_iter().map(|it| v1::BatchOperation { request: Some(it), lock_token: 0 }).collect();
     let session = v1::Session { client: vec![client; 16].into(), sequence: 1, ack_through: 0, sent_at: 1 };
     v1::BatchRequest { operations, session: Some(session), max_response_bytes: 0 }
 }

@@ -263,7 +263,8 @@ impl Client {
 
     /// Takes a lock, and waits while another client has it. `name` is a key. No other client can have the lock until
     /// it is [released](Claim::release), or until its holder has vanished for as long as the time to live.
-    /// Waiters get the lock in their order of arrival.
+    /// Waiters get the lock in their order of arrival. A key without a time to live blocks the lock until somebody
+    /// deletes it. A waiter then logs a warning, and its error has the cause [`PermanentKey`](crate::Cause::PermanentKey).
     ///
     /// ```no_run
     /// # async fn example(client: client::Client) -> Result<(), client::Error> {
@@ -308,7 +309,22 @@ impl Client {
     /// # Errors
     /// The same as [`Client::lock`].
     pub async fn campaign(&self, name: &[u8], value: &[u8], options: ClaimOptions) -> Result<Claim, Error> {
-        claim::obtain(self, name, value, options).await
+        claim::obtain(self, name, value, options, &|_| ()).await
+    }
+
+    /// Like [`Client::campaign`]. It passes each reason for waiting to `on_wait`.
+    ///
+    /// # Errors
+    /// The same as [`Client::lock`].
+    #[doc(hidden)]
+    pub async fn campaign_observed(
+        &self,
+        name: &[u8],
+        value: &[u8],
+        options: ClaimOptions,
+        on_wait: &(dyn Fn(&Error) + Sync),
+    ) -> Result<Claim, Error> {
+        claim::obtain(self, name, value, options, on_wait).await
     }
 
     /// Runs a task that goes on if its caller no longer waits.

@@ -68,7 +68,9 @@ impl Error {
             Some(Cause::SnapshotGone) => "SNAPSHOT_GONE",
             Some(Cause::QuotaExceeded { .. }) => "QUOTA_EXCEEDED",
             Some(Cause::Throttled) => "THROTTLED",
-            Some(Cause::OldRelease | Cause::StateFull | Cause::ClusterFull) | None => self.kind.code(),
+            Some(Cause::OldRelease | Cause::StateFull | Cause::ClusterFull | Cause::PermanentKey) | None => {
+                self.kind.code()
+            }
         }
     }
 

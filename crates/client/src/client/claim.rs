@@ -18,7 +18,7 @@ use wire::ordered_watch;
 
 use super::Client;
 use super::lock_key::LockKey;
-use super::waiter::{NotJoined, Waiter};
+use super::waiter::{NotJoined, OnWait, Waiter};
 use crate::backoff;
 use crate::boot_time::BootTime;
 use crate::error::{Error, ErrorKind, Outcome};
@@ -39,7 +39,8 @@ pub struct ClaimOptions {
     /// How long others have to wait after the holder has vanished, at least 9 seconds.
     pub ttl: Duration,
     /// Maximum time to wait while another client is the holder. [`Duration::ZERO`] tries once, even if others
-    /// are waiting, and [`Duration::MAX`] waits as long as it takes.
+    /// are waiting, and [`Duration::MAX`] waits as long as it takes. It also limits the wait for an unavailable cluster,
+    /// but a claim that has been sent has the client's timeout.
     pub wait: Duration,
 }
 
@@ -206,6 +207,7 @@ pub(super) async fn obtain(
     name: &[u8],
     value: &[u8],
     options: ClaimOptions,
+    on_wait: OnWait<'_>,
 ) -> Result<Claim, Error> {
     let ClaimOptions { ttl, wait } = options;
     if ttl < TTL_MIN {
@@ -213,44 +215,60 @@ pub(super) async fn obtain(
     }
     // An invalid request must not wait for its turn.
     millis(ttl)?;
-    let waiter = Waiter::new(client, name, value, wait)?;
+    let waiter = Waiter::new(client, name, value, wait, on_wait)?;
+    wait_and_claim(client, &waiter, name, value, ttl).await.map_err(|error| waiter.explain(error))
+}
+
+async fn wait_and_claim(
+    client: &Client,
+    waiter: &Waiter<'_>,
+    name: &[u8],
+    value: &[u8],
+    ttl: Duration,
+) -> Result<Claim, Error> {
     loop {
         let (error, not_joined) = match waiter.await_turn().await {
             Ok(turn) => match attempt(client, name, value, ttl).await {
                 Ok(claim) => return Ok(claim),
                 Err(error) => (error, turn.err()),
             },
+            Err(error) if matches!(error.kind, ErrorKind::Mismatch { .. }) => return Err(error),
             Err(error) => (error, Some(NotJoined::Unavailable)),
         };
         // A request within the limits is too large only while a node has no memory left, or the tenant is full.
         let is_full = error.kind == ErrorKind::TooLarge;
-        let error = if is_full { mismatch_if_taken(client, name).await.unwrap_or(error) } else { error };
+        let error =
+            if is_full { mismatch_if_taken(client, waiter, name).await.unwrap_or(error) } else { error };
         let left = waiter.time_left();
         let is_taken = matches!(error.kind, ErrorKind::Mismatch { .. });
+        if is_taken && left.is_zero() {
+            waiter.inspect_key().await;
+        }
         if !(is_taken || is_full || error.is_temporary()) || left.is_zero() {
             return Err(error);
         }
         if is_taken && not_joined.is_none() {
             continue;
         }
+        waiter.report(&error);
         let next_chance = async {
             if is_taken && not_joined == Some(NotJoined::Refused) {
                 return tokio::select! {
                     biased;
-                    result = watch_until_free(client, name) => result,
+                    result = watch_until_free(client, waiter, name) => result,
                     () = waiter.await_admission() => Ok(()),
                 };
             }
             // A claim that is sent during an outage may succeed unnoticed, and block the lock.
-            poll_until(client, name, |_| true).await
+            poll_until(client, waiter, |_| true).await
         };
         timeout(left, next_chance).await.unwrap_or(Err(error))?;
     }
 }
 
 /// A full node refuses a claim without looking at the key. Returns the error that it would have given otherwise.
-async fn mismatch_if_taken(client: &Client, name: &[u8]) -> Option<Error> {
-    let version = client.get(name, Consistency::Linearizable).await.ok()??.version;
+async fn mismatch_if_taken(client: &Client, waiter: &Waiter<'_>, name: &[u8]) -> Option<Error> {
+    let version = waiter.within_wait(client.get(name, Consistency::Linearizable)).await.ok()??.version;
     Some(Error::not_executed(ErrorKind::Mismatch { version }, "another client has the lock"))
 }
 
@@ -291,15 +309,15 @@ async fn take(client: Client, name: Vec<u8>, value: &[u8], ttl: Duration) -> Res
 }
 
 /// Waits outside the queue until the key seems to be free. It is polled only as long as no node accepts a watch.
-async fn watch_until_free(client: &Client, name: &[u8]) -> Result<(), Error> {
+async fn watch_until_free(client: &Client, waiter: &Waiter<'_>, name: &[u8]) -> Result<(), Error> {
     let mut watch = tokio::select! {
         biased;
         Ok(watch) = client.watch(WatchedKeys::Key(name.to_vec()), WatchOptions::default()) => watch,
-        polled = poll_until(client, name, |ttl| ttl == Ttl::Absent) => return polled,
+        polled = poll_until(client, waiter, |ttl| ttl == Ttl::Absent) => return polled,
     };
     loop {
         // The key may have gone before the watch began, and another waiter may have taken it since the last event.
-        let pause = match client.ttl(name, Consistency::Lease).await {
+        let pause = match waiter.read_ttl().await {
             Ok(Ttl::Absent) => return Ok(()),
             Ok(Ttl::Never | Ttl::In(_)) => watch.next().await.map_or(backoff::CLAIM, |_| backoff::RELEASED),
             Err(error) if error.is_temporary() => backoff::CLAIM,
@@ -310,10 +328,10 @@ async fn watch_until_free(client: &Client, name: &[u8]) -> Result<(), Error> {
 }
 
 /// Reads the key's time to live about once a second, until the cluster gives an answer that `is_awaited`.
-async fn poll_until(client: &Client, name: &[u8], is_awaited: fn(Ttl) -> bool) -> Result<(), Error> {
+async fn poll_until(client: &Client, waiter: &Waiter<'_>, is_awaited: fn(Ttl) -> bool) -> Result<(), Error> {
     loop {
         sleep(client.pause(backoff::CLAIM)).await;
-        match client.ttl(name, Consistency::Lease).await {
+        match waiter.read_ttl().await {
             Ok(ttl) if is_awaited(ttl) => return Ok(()),
             Err(error) if !error.is_temporary() => return Err(error),
             Ok(_) | Err(_) => {}

@@ -3,6 +3,7 @@
 //! The queue only says when to claim the key. So a client that can't join it claims the key without a turn.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kvstore::command::{Op, ShardId};
@@ -16,7 +17,8 @@ use wire::{hedge, ordered_watch};
 use super::Client;
 use super::lock_key::taken;
 use crate::backoff;
-use crate::error::{Error, ErrorKind};
+use crate::error::{Cause, Error, ErrorKind};
+use crate::expiry::Ttl;
 use crate::monitor::Monitor;
 use crate::options::Consistency;
 
@@ -26,7 +28,14 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(5);
 /// Time after which a node that is too old or full is asked again.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
+/// Minimum timeout of a read, so that even the shortest wait can take a free lock.
+const READ_TIMEOUT_MIN: Duration = Duration::from_millis(500);
+/// Timeout of a read that only improves an error.
+const EXPLANATION_TIMEOUT: Duration = Duration::from_secs(1);
+const PERMANENT: &str = "the lock's key never expires, so the lock is taken until you delete the key";
 
+/// Receives each reason for waiting.
+pub(super) type OnWait<'a> = &'a (dyn Fn(&Error) + Sync);
 type Joined = Result<Place, NotJoined>;
 
 /// One call of [`Client::campaign`].
@@ -42,6 +51,9 @@ pub(super) struct Waiter<'a> {
     timeouts: Mutex<u32>,
     /// The duration of the last join. On a long path, a ping takes about as long.
     join_time: Mutex<Duration>,
+    /// Whether the key had no time to live when the waiter last heard of it.
+    is_permanent: AtomicBool,
+    on_wait: OnWait<'a>,
 }
 
 /// A place in the queue. The waiter leaves when this is dropped.
@@ -68,8 +80,10 @@ impl<'a> Waiter<'a> {
         name: &'a [u8],
         value: &[u8],
         wait: Duration,
+        on_wait: OnWait<'a>,
     ) -> Result<Self, Error> {
         let shard = client.shard(name, value)?;
+        let is_permanent = AtomicBool::new(false);
         Ok(Waiter {
             client,
             name,
@@ -79,6 +93,8 @@ impl<'a> Waiter<'a> {
             ticket: Mutex::new(None),
             timeouts: Mutex::new(0),
             join_time: Mutex::default(),
+            is_permanent,
+            on_wait,
         })
     }
 
@@ -97,6 +113,8 @@ impl<'a> Waiter<'a> {
         };
         self.report_to_observer();
         let error = taken(place.last.version);
+        self.note_permanence(place.last.permanent);
+        self.report(&error);
         timeout(self.time_left(), self.stay_until_turn(place)).await.unwrap_or(Err(error))
     }
 
@@ -110,13 +128,65 @@ impl<'a> Waiter<'a> {
         }
     }
 
+    /// Runs a read, which ends with the wait. A caller that tries only once has the client's timeout.
+    pub(super) async fn within_wait<T>(
+        &self,
+        read: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        if self.wait.is_zero() {
+            return read.await;
+        }
+        timeout(self.time_left().max(READ_TIMEOUT_MIN), read).await.unwrap_or_else(|_| {
+            Err(Error::not_executed(
+                ErrorKind::Unavailable,
+                "the lock's group didn't answer before the wait ended",
+            ))
+        })
+    }
+
+    /// Reads the key's time to live.
+    pub(super) async fn read_ttl(&self) -> Result<Ttl, Error> {
+        let ttl = self.within_wait(self.client.ttl(self.name, Consistency::Lease)).await?;
+        self.note_permanence(ttl == Ttl::Never);
+        Ok(ttl)
+    }
+
+    /// Finds out whether a taken key is permanent, if the cluster says so quickly.
+    pub(super) async fn inspect_key(&self) {
+        let _optional = timeout(EXPLANATION_TIMEOUT, self.read_ttl()).await;
+    }
+
+    /// Passes on why the waiter goes on waiting.
+    pub(super) fn report(&self, reason: &Error) {
+        if !self.time_left().is_zero() {
+            (self.on_wait)(&self.explain(reason.clone()));
+        }
+    }
+
+    /// Names a permanent key as the cause of a mismatch.
+    pub(super) fn explain(&self, error: Error) -> Error {
+        if !(matches!(error.kind, ErrorKind::Mismatch { .. }) && self.is_permanent.load(Ordering::Relaxed)) {
+            return error;
+        }
+        Error { kind: error.kind, outcome: error.outcome, ..Cause::PermanentKey.error(PERMANENT) }
+    }
+
+    /// Only a person can end the wait for a permanent key, so the log must name it.
+    fn note_permanence(&self, is_permanent: bool) {
+        let was_permanent = self.is_permanent.swap(is_permanent, Ordering::Relaxed);
+        if is_permanent && !was_permanent && !self.time_left().is_zero() {
+            tracing::warn!(lock = %self.name.escape_ascii(), "{PERMANENT}; waiting");
+            (self.on_wait)(&Cause::PermanentKey.error(PERMANENT));
+        }
+    }
+
     /// Joins again whenever the place is lost.
     async fn stay_until_turn(&self, mut place: Place) -> Result<Joined, Error> {
         loop {
             let monitor = place.monitor.clone();
             tokio::select! {
                 biased;
-                has_turn = place.reaches_turn() => if has_turn {
+                has_turn = self.reaches_turn(&mut place) => if has_turn {
                     return Ok(Ok(place));
                 },
                 other = self.join_after_silence(&monitor) => {
@@ -150,6 +220,18 @@ impl<'a> Waiter<'a> {
         silence.max(2 * *self.join_time.lock())
     }
 
+    /// Returns `false` if the queue or the connection ends before the turn.
+    async fn reaches_turn(&self, place: &mut Place) -> bool {
+        loop {
+            self.note_permanence(place.last.permanent);
+            if place.last.turn {
+                return true;
+            }
+            let Some(response) = place.next_response().await else { return false };
+            place.last = response;
+        }
+    }
+
     /// Retries for as long as the cluster is unavailable.
     async fn rejoin(&self) -> Result<Joined, Error> {
         sleep(self.client.pause(backoff::RELEASED)).await;
@@ -167,7 +249,7 @@ impl<'a> Waiter<'a> {
             return Ok(joined);
         }
         // A read waits for the leader, and connects to it.
-        self.client.ttl(self.name, Consistency::Lease).await?;
+        self.read_ttl().await?;
         Ok(self.join().await)
     }
 
@@ -220,18 +302,13 @@ impl<'a> Waiter<'a> {
 }
 
 impl Place {
-    /// Returns `false` if the queue or the connection ends before the turn.
-    async fn reaches_turn(&mut self) -> bool {
-        while !self.last.turn {
-            let response = tokio::select! {
-                biased;
-                response = timeout(SILENCE, self.responses.message()) => response,
-                _ = self.link.changed() => return false,
-            };
-            let Ok(Ok(Some(response))) = response else { return false };
-            self.last = response;
+    /// Returns `None` if the queue or the connection has ended.
+    async fn next_response(&mut self) -> Option<WaitResponse> {
+        tokio::select! {
+            biased;
+            response = timeout(SILENCE, self.responses.message()) => response.ok()?.ok()?,
+            _ = self.link.changed() => None,
         }
-        true
     }
 }
 

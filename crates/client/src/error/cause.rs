@@ -27,6 +27,8 @@ pub enum Cause {
     },
     /// A tenant is above its rate.
     Throttled,
+    /// The key of a lock has no time to live, so the lock is taken until somebody deletes the key.
+    PermanentKey,
 }
 
 /// A limit on the data of a tenant.
@@ -53,6 +55,7 @@ impl Cause {
             }
             Cause::StateFull | Cause::ClusterFull | Cause::QuotaExceeded { .. } => ErrorKind::TooLarge,
             Cause::Throttled => ErrorKind::Busy,
+            Cause::PermanentKey => ErrorKind::Mismatch { version: 0 },
         }
     }
 }

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use client::{Claim, ClaimOptions, Client, ClientOptions, Consistency, ErrorKind, Outcome, Transaction, Ttl};
+use client::{
+    Cause, Claim, ClaimOptions, Client, ClientOptions, Consistency, ErrorKind, Outcome, Transaction, Ttl,
+};
 use fakecluster::{Act, Fake};
 use kvstore::command::Op;
 use kvstore::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -60,6 +62,18 @@ async fn a_holder_that_vanishes_is_waited_out() {
     assert_eq!(began.elapsed().as_secs(), 5);
     lock(&other).await;
     assert!((12..15).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_outside_the_queue_names_a_permanent_key() {
+    let fake = Fake::in_memory(1);
+    let client = fake.client().await;
+    let version = client.put(NAME, b"ordinary").await.unwrap().version;
+    for wait in [Duration::ZERO, seconds(5)] {
+        let error = client.lock(NAME, ClaimOptions { wait, ..ONCE }).await.unwrap_err();
+        assert_eq!(error.kind, ErrorKind::Mismatch { version });
+        assert_eq!(error.cause, Some(Cause::PermanentKey));
+    }
 }
 
 #[tokio::test(start_paused = true)]

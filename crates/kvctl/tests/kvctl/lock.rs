@@ -133,7 +133,10 @@ fn a_command_runs_while_nobody_else_has_the_lock() {
     let held = format!("error[LOCK_HELD]: \"a\" is held by \"process {} on ", holder.child.id());
     assert_eq!(code, 4, "{code} {stderr}");
     assert!(stderr.starts_with(&held), "{code} {stderr}");
-    let (code, _, stderr) = run(&cluster, &["-o", "json", "lock", "--wait=1s", "a", "--", "true"]);
+    // On a slow machine, a short wait may end before the cluster has answered.
+    let tries = ["--wait=1s", "--wait=10s", "--wait=60s"].into_iter();
+    let mut tries = tries.map(|wait| run(&cluster, &["-o", "json", "lock", wait, "a", "--", "true"]));
+    let (code, _, stderr) = tries.find(|(code, _, _)| *code != 5).unwrap();
     let error: serde_json::Value = serde_json::from_str(&stderr).unwrap();
     assert_eq!((code, error["error"]["code"].as_str()), (4, Some("LOCK_HELD")));
 
@@ -327,6 +330,29 @@ fn a_failed_check_and_a_failed_release_are_reported() {
     holder.signal(Signal::TERM);
     assert!(lines.any(|line| line.contains("can't be released")));
     assert_eq!(holder.end().0, 143);
+}
+
+#[test]
+fn a_candidate_names_a_permanent_key_and_wins_after_its_deletion() {
+    let cluster = Fake::start(1);
+    run(&cluster, &["put", "boss", "ordinary"]);
+    let mut candidate = kvctl(&cluster, &["elect", "boss", "me", "--", "true"]).spawn().unwrap();
+    let mut stderr = BufReader::new(candidate.stderr.take().unwrap());
+    let mut line = String::new();
+    stderr.read_line(&mut line).unwrap();
+    run(&cluster, &["del", "boss"]);
+    assert_eq!(candidate.wait().unwrap().code(), Some(0));
+    assert!(line.contains("\"ordinary\", and the key never expires; waiting"), "{line}");
+}
+
+#[test]
+fn a_wait_ends_before_the_timeout_if_no_node_answers() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let arguments = ["--timeout", "20m", "lock", "a", "--wait=1ms", "--", "true"];
+    let output = kvctl_at(&silent.local_addr().unwrap().to_string(), &arguments).output().unwrap();
+    let (code, _, stderr) = result_of(&output);
+    assert_eq!(code, 5, "{stderr}");
+    assert!(stderr.contains("before the wait ended"), "{stderr}");
 }
 
 #[test]

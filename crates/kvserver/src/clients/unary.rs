@@ -104,6 +104,17 @@ impl Head {
         self.batch_budget.clone().unwrap_or_else(|| CallBudget::new(&self.headers))
     }
 
+    /// The head of an operation of a batch that the holder of a lock has marked.
+    fn with_lock_token(&self, lock_token: u64) -> Head {
+        let mut budget = self.budget();
+        budget.lock_token = lock_token;
+        Head {
+            headers: self.headers.clone(),
+            extensions: self.extensions.clone(),
+            batch_budget: Some(budget),
+        }
+    }
+
     /// Returns the final status of a write without a session. The caller's library may have sent it before, so even a
     /// write that this node never tried may have been executed.
     fn end_without_session(&self, status: Status) -> Status {

@@ -372,7 +372,8 @@ async fn a_stopping_process_doesnt_know_the_outcome_of_a_resent_write_without_a_
     for (session, expected) in [(None, "unknown"), (Some(session(&[1; 16])), "not executed")] {
         let put = put(session).into_inner();
         assert_eq!(outcome(&kv.put(resent(put.clone())).await.unwrap_err()), expected);
-        let operations = vec![v1::BatchOperation { request: Some(v1::batch_operation::Request::Put(put)) }];
+        let operations =
+            vec![v1::BatchOperation { request: Some(v1::batch_operation::Request::Put(put)), lock_token: 0 }];
         let batch = kv.batch(resent(v1::BatchRequest { operations, ..Default::default() })).await;
         assert_eq!(outcome(&batch.err().unwrap()), expected);
     }

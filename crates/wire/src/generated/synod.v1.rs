@@ -246,6 +246,9 @@ pub struct BatchRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BatchOperation {
+    /// As the metadata `synod-lock-token`, for this operation. Release 0.6.0 ignores it, and so may answer THROTTLED.
+    #[prost(uint64, tag = "15")]
+    pub lock_token: u64,
     #[prost(oneof = "batch_operation::Request", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub request: ::core::option::Option<batch_operation::Request>,
 }
@@ -3233,7 +3236,7 @@ pub mod kv_client {
     ///   Get  of the lock's key. The value is left out, and the key counts as absent if its version isn't the token. A
     ///        value above 64 KiB is read and limited as usual.
     ///   Txn  that requires the token as the key's version, and either renews or deletes only that key.
-    /// Other calls ignore the metadata.
+    /// Other calls ignore the metadata. In a Batch, each operation has its own `lock_token`.
     ///
     /// A node answers UNAVAILABLE only if it didn't execute the call. But gRPC libraries also report UNAVAILABLE
     /// when a connection breaks. A retry policy for UNAVAILABLE then repeats the call, although it may have been
@@ -3866,7 +3869,7 @@ pub mod kv_server {
     ///   Get  of the lock's key. The value is left out, and the key counts as absent if its version isn't the token. A
     ///        value above 64 KiB is read and limited as usual.
     ///   Txn  that requires the token as the key's version, and either renews or deletes only that key.
-    /// Other calls ignore the metadata.
+    /// Other calls ignore the metadata. In a Batch, each operation has its own `lock_token`.
     ///
     /// A node answers UNAVAILABLE only if it didn't execute the call. But gRPC libraries also report UNAVAILABLE
     /// when a connection breaks. A retry policy for UNAVAILABLE then repeats the call, although it may have been

@@ -21,6 +21,9 @@ pub struct WaitResponse {
     pub version: u64,
     #[prost(message, optional, tag = "3")]
     pub ticket: ::core::option::Option<Ticket>,
+    /// whether the key now exists without a time to live; always false from release 0.6.0
+    #[prost(bool, tag = "4")]
+    pub permanent: bool,
 }
 /// A place in a queue. Callers only pass it back.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -85,7 +85,7 @@ async fn attempt(
         // This stays if no result arrives.
         operation.attempts.may_have_run = true;
         let stamped = stamp(operation.request.clone(), operation.attempts.sent_at);
-        request.get_mut().operations.push(v1::BatchOperation { request: Some(stamped) });
+        request.get_mut().operations.push(v1::BatchOperation { request: Some(stamped), lock_token: 0 });
     }
     let mut responses = node.batch(request).await.ok()?.into_inner();
     while let Some(response) = responses.message().await.ok()? {

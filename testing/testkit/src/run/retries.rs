@@ -190,7 +190,8 @@ async fn resent_write_at_a_busy_node() -> Result<()> {
     node.incr(incr.clone()).await?;
     // These writes fill the window of the node's session.
     let _stall = cluster.nodes.stall_disk(1).await?;
-    let operation = v1::BatchOperation { request: Some(v1::batch_operation::Request::Incr(incr.clone())) };
+    let operation =
+        v1::BatchOperation { request: Some(v1::batch_operation::Request::Incr(incr.clone())), lock_token: 0 };
     let _results =
         node.batch(v1::BatchRequest { operations: vec![operation; 1024], ..Default::default() }).await?;
     sleep(TURN).await;

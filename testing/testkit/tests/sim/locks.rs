@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use client::{ClaimOptions, Client, Consistency, ErrorKind, Outcome, SnapshotOptions, Transaction};
+use client::{Cause, ClaimOptions, Client, Consistency, ErrorKind, Outcome, SnapshotOptions, Transaction};
 use kvstore::key::shard_of;
 use parking_lot::Mutex;
 use testcluster::{Mode, TestCluster};
@@ -384,6 +384,42 @@ async fn a_wait_ends_on_time_during_an_outage() -> Result<()> {
         assert_eq!(error.kind, ErrorKind::Mismatch { version: claim.token() });
         assert_eq!(error.outcome, Outcome::Executed);
     }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_that_begins_during_an_outage_ends_on_time() -> Result<()> {
+    let cluster = start().await?;
+    let client = cluster.client().await?;
+    for node in 2..EMPTY_NODE {
+        cluster.crash(node).await?.keep();
+    }
+    sleep(5 * SECOND).await;
+    for wait in [SECOND, 3 * SECOND, client.timeout() + 3 * SECOND] {
+        let error =
+            timeout(wait + SECOND, client.lock(LOCK, ClaimOptions { wait, ..ONCE })).await?.unwrap_err();
+        assert!(error.is_temporary(), "{error}");
+        assert_eq!(error.outcome, Outcome::NotExecuted);
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_in_the_queue_learns_that_the_key_has_become_permanent() -> Result<()> {
+    let cluster = start().await?;
+    let client = cluster.client().await?;
+    let _claim = client.lock(LOCK, ONCE).await?;
+    let causes = Mutex::new(Vec::new());
+    let on_wait = |reason: &client::Error| causes.lock().push(reason.cause.clone());
+    let overwrite = async {
+        sleep(5 * SECOND).await;
+        client.put(LOCK, b"mine").await
+    };
+    let options = ClaimOptions { wait: 8 * SECOND, ..ONCE };
+    let (claimed, written) = tokio::join!(client.campaign_observed(LOCK, b"", options, &on_wait), overwrite);
+    written?;
+    assert_eq!(*causes.lock(), [None, Some(Cause::PermanentKey)]);
+    assert_eq!(claimed.unwrap_err().cause, Some(Cause::PermanentKey));
     Ok(())
 }
 

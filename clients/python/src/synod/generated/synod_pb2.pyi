@@ -298,7 +298,7 @@ class BatchRequest(_message.Message):
     def __init__(self, operations: _Optional[_Iterable[_Union[BatchOperation, _Mapping]]] = ..., session: _Optional[_Union[Session, _Mapping]] = ..., max_response_bytes: _Optional[int] = ...) -> None: ...
 
 class BatchOperation(_message.Message):
-    __slots__ = ("get", "put", "append", "delete", "cas", "incr", "expire", "ttl", "txn")
+    __slots__ = ("get", "put", "append", "delete", "cas", "incr", "expire", "ttl", "txn", "lock_token")
     GET_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
     APPEND_FIELD_NUMBER: _ClassVar[int]
@@ -308,6 +308,7 @@ class BatchOperation(_message.Message):
     EXPIRE_FIELD_NUMBER: _ClassVar[int]
     TTL_FIELD_NUMBER: _ClassVar[int]
     TXN_FIELD_NUMBER: _ClassVar[int]
+    LOCK_TOKEN_FIELD_NUMBER: _ClassVar[int]
     get: GetRequest
     put: PutRequest
     append: AppendRequest
@@ -317,7 +318,8 @@ class BatchOperation(_message.Message):
     expire: ExpireRequest
     ttl: TtlRequest
     txn: TxnRequest
-    def __init__(self, get: _Optional[_Union[GetRequest, _Mapping]] = ..., put: _Optional[_Union[PutRequest, _Mapping]] = ..., append: _Optional[_Union[AppendRequest, _Mapping]] = ..., delete: _Optional[_Union[DeleteRequest, _Mapping]] = ..., cas: _Optional[_Union[CasRequest, _Mapping]] = ..., incr: _Optional[_Union[IncrRequest, _Mapping]] = ..., expire: _Optional[_Union[ExpireRequest, _Mapping]] = ..., ttl: _Optional[_Union[TtlRequest, _Mapping]] = ..., txn: _Optional[_Union[TxnRequest, _Mapping]] = ...) -> None: ...
+    lock_token: int
+    def __init__(self, get: _Optional[_Union[GetRequest, _Mapping]] = ..., put: _Optional[_Union[PutRequest, _Mapping]] = ..., append: _Optional[_Union[AppendRequest, _Mapping]] = ..., delete: _Optional[_Union[DeleteRequest, _Mapping]] = ..., cas: _Optional[_Union[CasRequest, _Mapping]] = ..., incr: _Optional[_Union[IncrRequest, _Mapping]] = ..., expire: _Optional[_Union[ExpireRequest, _Mapping]] = ..., ttl: _Optional[_Union[TtlRequest, _Mapping]] = ..., txn: _Optional[_Union[TxnRequest, _Mapping]] = ..., lock_token: _Optional[int] = ...) -> None: ...
 
 class BatchResponse(_message.Message):
     __slots__ = ("results",)

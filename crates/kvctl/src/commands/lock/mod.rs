@@ -1,5 +1,6 @@
 //! `lock` and `elect`: run a command while this process is the only holder of a claim.
 
+mod candidate;
 mod list;
 
 use std::convert::Infallible;
@@ -9,25 +10,23 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::time::Duration;
 
-use client::{Claim, ClaimOptions, Client, Consistency, ErrorKind};
+use client::Claim;
 use connections::context::Context;
 use connections::shutdown::{self, ShutdownSignals};
-use kvstore::limits::KEY_BYTES_MAX;
 use serde_json::json;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::commands::expiry;
+use crate::commands::lock::candidate::Candidate;
 use crate::commands::values::Key;
 use crate::failure::{Exit, Failure};
-use crate::output::{self, json_bytes, message, message_in_background, progress_is_seen, quoted};
+use crate::output::{self, json_bytes, message, message_in_background, quoted};
 use crate::supervisor::{self, Ended, Job};
 
 /// Minimum time to live of a lock in the client library.
 const TTL_MIN: Duration = Duration::from_secs(9);
 /// How long `kvctl` tries to release a claim that it holds.
 const RELEASE_WITHIN: Duration = Duration::from_secs(10);
-/// Pause between two attempts to connect.
-const CONNECT_RETRY: Duration = Duration::from_millis(500);
 /// How long `kvctl` waits for the cluster when it has been interrupted or has lost its claim.
 const SETTLE: Duration = Duration::from_secs(1);
 /// Pause between two looks at the errors of a claim.
@@ -190,8 +189,7 @@ impl<'a> Holder<'a> {
     /// Gets the claim. Waits for as long as `wait` while another client has it, or while the cluster is unavailable.
     async fn claim(&mut self, wait: Option<Duration>) -> Result<Claim, Failure> {
         let Holder { name, value, work, context, stops } = self;
-        let mut candidate =
-            Candidate { name, context, began: Instant::now(), wait, has_reported_outage: false };
+        let mut candidate = Candidate::new(name, context, wait);
         let client = tokio::select! {
             biased;
             () = stops.any() => return Err(Failure::silent(Exit::Interrupted)),
@@ -315,81 +313,6 @@ async fn report_errors(claim: &Claim, context: &Context) -> Infallible {
             .await;
         }
         is_reported = error.is_some();
-    }
-}
-
-/// The wait for a claim.
-struct Candidate<'a> {
-    name: &'a [u8],
-    context: &'a Context,
-    began: Instant,
-    wait: Option<Duration>,
-    has_reported_outage: bool,
-}
-
-impl Candidate<'_> {
-    async fn connect(&mut self) -> Result<Client, Failure> {
-        loop {
-            match self.context.client().await {
-                Ok(client) => return Ok(client),
-                Err(failure) => self.wait_out(failure)?,
-            }
-            sleep(CONNECT_RETRY.min(self.time_left())).await;
-        }
-    }
-
-    /// Tries once, so that it can say why it waits, and then for the rest of the time.
-    async fn campaign(&mut self, client: &Client, value: &[u8], ttl: Duration) -> Result<Claim, Failure> {
-        let is_taken = |error: &client::Error| matches!(error.kind, ErrorKind::Mismatch { .. });
-        // Any wait above zero keeps the first try from overtaking the queue.
-        let wait = self.wait.unwrap_or_default().min(Duration::from_nanos(1));
-        match client.campaign(self.name, value, ClaimOptions { ttl, wait }).await {
-            Ok(claim) => return Ok(claim),
-            // The second attempt waits if the cluster is full, and fails at once if the name or the value is too long.
-            Err(error) if error.kind == ErrorKind::TooLarge && self.wait.is_some() => {
-                if !self.context.is_json() && self.name.len() <= KEY_BYTES_MAX {
-                    message(format!("{error}; waiting for room"));
-                }
-            }
-            Err(error) if !is_taken(&error) => self.wait_out(error.into())?,
-            Err(_) if self.wait.is_none() => {
-                return Err(self.held(client).await.hint("--wait waits until it is free"));
-            }
-            Err(_) if progress_is_seen() && !self.context.is_json() => {
-                message(format!("{}; waiting", self.held(client).await.message()));
-            }
-            Err(_) => {}
-        }
-        match client.campaign(self.name, value, ClaimOptions { ttl, wait: self.time_left() }).await {
-            Ok(claim) => Ok(claim),
-            Err(error) if is_taken(&error) => Err(self.held(client).await),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    /// Returns the failure, unless it is temporary and there is time to wait.
-    fn wait_out(&mut self, failure: Failure) -> Result<(), Failure> {
-        if !failure.is_temporary() || self.time_left().is_zero() {
-            return Err(failure);
-        }
-        if !std::mem::replace(&mut self.has_reported_outage, true) && !self.context.is_json() {
-            message(format!("{}; waiting for the cluster", failure.message()));
-        }
-        Ok(())
-    }
-
-    fn time_left(&self) -> Duration {
-        self.wait.unwrap_or_default().saturating_sub(self.began.elapsed())
-    }
-
-    /// Says who has the claim.
-    async fn held(&self, client: &Client) -> Failure {
-        let name = quoted(self.name);
-        let what = match client.get(self.name, Consistency::Linearizable).await {
-            Ok(Some(found)) => format!("{name} is held by {}", quoted(&found.value)),
-            Ok(None) | Err(_) => format!("{name} was held by another client"),
-        };
-        Failure::new(Exit::Precondition, "LOCK_HELD", what)
     }
 }
 

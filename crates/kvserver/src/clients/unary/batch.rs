@@ -118,15 +118,16 @@ pub(super) fn begin(
         result_bytes_max: RESPONSE_BYTES.max(request.max_response_bytes as usize) - OVERHEAD_BYTES,
         read_bytes: AtomicUsize::new(0),
     });
-    let operations = (0..).zip(request.operations).map(|(index, it)| batch.clone().run(index, it.request));
+    let operations = (0..).zip(request.operations).map(|(index, it)| batch.clone().run(index, it));
     Ok(results::run(&unary.context.env, operations.collect(), |results| v1::BatchResponse { results }))
 }
 
 impl Batch {
-    async fn run(self: Arc<Batch>, index: u32, mut asked: Option<Asked>) -> Finished<v1::BatchResult> {
+    async fn run(self: Arc<Batch>, index: u32, operation: v1::BatchOperation) -> Finished<v1::BatchResult> {
+        let v1::BatchOperation { request: mut asked, lock_token } = operation;
         let op = asked.as_mut().map_or(Operation::Other, |asked| parts_of(asked).op);
         let call = UnaryCall::begin(self.unary.stats.clone(), op, None);
-        let (response, held) = match self.execute(index, asked).await {
+        let (response, held) = match self.execute(index, asked, lock_token).await {
             Ok(answered) => {
                 call.end_with(None);
                 answered
@@ -144,6 +145,7 @@ impl Batch {
         &self,
         index: u32,
         asked: Option<Asked>,
+        lock_token: u64,
     ) -> Result<(Answered, Option<BacklogPermit>), Status> {
         let Batch { unary, head, .. } = self;
         let mut asked =
@@ -160,10 +162,12 @@ impl Batch {
         let connection = head.connection().map(|connection| connection.number());
         let _place =
             unary.batched.take(group, connection).ok_or_else(|| refuse(unary.rejected(&Rejected::Busy)))?;
+        let marked = (lock_token != 0).then(|| Box::new(head.with_lock_token(lock_token)));
+        let head = marked.as_deref().unwrap_or(head);
         let answered = match asked {
-            Asked::Get(request) => return self.get(request).await,
+            Asked::Get(request) => return self.get(head, request).await,
             // Otherwise each operation would need the memory of this large future.
-            Asked::Txn(request) => return Box::pin(self.txn(request)).await,
+            Asked::Txn(request) => return Box::pin(self.txn(head, request)).await,
             Asked::Put(request) => Answered::Put(unary.on_put(head, request).await?.into_inner()),
             Asked::Append(request) => Answered::Append(unary.on_append(head, request).await?.into_inner()),
             Asked::Delete(request) => Answered::Delete(unary.on_delete(head, request).await?.into_inner()),
@@ -175,10 +179,14 @@ impl Batch {
         Ok((answered, None))
     }
 
-    async fn get(&self, request: v1::GetRequest) -> Result<(Answered, Option<BacklogPermit>), Status> {
+    async fn get(
+        &self,
+        head: &Head,
+        request: v1::GetRequest,
+    ) -> Result<(Answered, Option<BacklogPermit>), Status> {
         let mut reserved = None;
         loop {
-            let mut response = self.unary.on_get(&self.head, request.clone()).await?;
+            let mut response = self.unary.on_get(head, request.clone()).await?;
             let bytes = message_bytes(response.get_ref());
             if bytes > self.result_bytes_max {
                 let message = "the value exceeds max_response_bytes: raise that, or use GetChunks";
@@ -194,11 +202,15 @@ impl Batch {
         }
     }
 
-    async fn txn(&self, mut request: v1::TxnRequest) -> Result<(Answered, Option<BacklogPermit>), Status> {
+    async fn txn(
+        &self,
+        head: &Head,
+        mut request: v1::TxnRequest,
+    ) -> Result<(Answered, Option<BacklogPermit>), Status> {
         if !(1..=self.result_bytes_max).contains(&(request.max_response_bytes as usize)) {
             request.max_response_bytes = self.result_bytes_max as u32;
         }
-        let mut response = self.unary.on_txn(&self.head, request).await?;
+        let mut response = self.unary.on_txn(head, request).await?;
         let bytes = message_bytes(response.get_ref());
         let mut held = response.extensions_mut().remove::<BacklogPermit>();
         if !self.try_reserve(&mut held, bytes) {

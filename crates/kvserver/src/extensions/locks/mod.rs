@@ -10,13 +10,13 @@ pub(super) mod service;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use daemon::refusal::status;
 use kvstore::command::{Op, Request, ShardId};
 use kvstore::machine::{self, Machine};
-use kvstore::query::{Answer, KeysAnswer, Query, Values};
+use kvstore::query::{Answer, KeyState, KeysAnswer, Query, Values};
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
 use rand::RngExt as _;
@@ -57,6 +57,8 @@ pub(crate) struct LockQueues {
 struct SharedQueue {
     queue: Mutex<Queue>,
     changed: Notify,
+    /// Whether the key had no time to live at the last read. Its waiters then need a person's help.
+    is_permanent: AtomicBool,
 }
 
 /// The key of a lock, and where it is stored.
@@ -127,7 +129,11 @@ impl LockQueues {
             let room = self.queue_room.clone().try_acquire_many_owned(1 + name.key.len() as u32 / 1024);
             let room = room.map_err(|_| full("locks with waiters"))?;
             let queue = Queue::new(self.context.env.rng().random(), now);
-            let shared = Arc::new(SharedQueue { queue: Mutex::new(queue), changed: Notify::new() });
+            let shared = Arc::new(SharedQueue {
+                queue: Mutex::new(queue),
+                changed: Notify::new(),
+                is_permanent: AtomicBool::new(false),
+            });
             by_name.insert(name.key.clone(), shared.clone());
             self.count.store(by_name.len(), Ordering::Relaxed);
             self.context.env.spawn(self.clone().run(name.clone(), shared, room));
@@ -143,8 +149,8 @@ impl LockQueues {
         let mut updates = self.context.node.updates();
         loop {
             updates.mark_unchanged();
-            let version = self.read_version(&name).await;
-            if !self.update(&name, &shared, version) {
+            let key = self.read_key(&name).await;
+            if !self.update(&name, &shared, key) {
                 return;
             }
             let deadline = shared.queue.lock().deadline();
@@ -172,13 +178,20 @@ impl LockQueues {
     }
 
     /// Passes the result of a read to a queue. Returns `false` if the queue has been removed.
-    fn update(&self, name: &LockName, shared: &SharedQueue, version: Result<Option<u64>, Elsewhere>) -> bool {
+    fn update(
+        &self,
+        name: &LockName,
+        shared: &SharedQueue,
+        key: Result<Option<KeyState>, Elsewhere>,
+    ) -> bool {
         let now = Instant::now();
         // No waiter can join between the decision and the removal.
         let mut by_name = self.by_name.lock();
         let mut queue = shared.queue.lock();
-        if let Ok(version) = version {
-            queue.on_version(version, now);
+        if let Ok(key) = key {
+            let is_permanent = key.as_ref().is_some_and(|key| key.deadline.is_none());
+            shared.is_permanent.store(is_permanent, Ordering::Relaxed);
+            queue.on_version(key.map(|key| key.version), now);
             if !queue.is_unused(now) {
                 return true;
             }
@@ -189,8 +202,8 @@ impl LockQueues {
         false
     }
 
-    /// Reads the version of a key from the replica here. An outdated result costs only a failed claim or a delay.
-    async fn read_version(&self, name: &LockName) -> Result<Option<u64>, Elsewhere> {
+    /// Reads a key without its value from the replica here. An outdated result costs only a failed claim or a delay.
+    async fn read_key(&self, name: &LockName) -> Result<Option<KeyState>, Elsewhere> {
         let context = &self.context;
         if context.leader_of(name.group) != Some(context.directory.node) || context.mirror_role.is_passive() {
             return Err(Elsewhere);
@@ -198,7 +211,7 @@ impl LockQueues {
         let query = Query::KeysAndRevisions(vec![(name.shard, name.key.to_vec())], Values::Omitted);
         match context.read(name.group, machine::Query::Store(query)).await {
             Some(machine::Answer::Store(Answer::Keys(KeysAnswer::WithRevisions { states, .. }))) => {
-                Ok(states.into_iter().flatten().next().map(|state| state.version))
+                Ok(states.into_iter().flatten().next())
             }
             _ => Err(Elsewhere),
         }
@@ -207,6 +220,13 @@ impl LockQueues {
 
 /// This node doesn't lead the group that serves a key.
 struct Elsewhere;
+
+impl Place {
+    /// Adds the present state of the key to a response.
+    fn complete(&self, response: WaitResponse) -> WaitResponse {
+        WaitResponse { permanent: self.shared.is_permanent.load(Ordering::Relaxed), ..response }
+    }
+}
 
 impl Drop for Place {
     fn drop(&mut self) {

@@ -188,10 +188,11 @@ async fn join_here(
     let seniority = Seniority { waited: Duration::from_millis(request.waited_ms), ticket: request.ticket };
     let mut place = queues.join(name, seniority)?;
     let first = place.responses.recv().await.ok_or_else(no_queue)?;
+    let first = place.complete(first);
     let heartbeat = WaitResponse { turn: false, ..first };
     let next = move |mut place: Place| async move {
         let response = timeout(HEARTBEAT, place.responses.recv()).await.unwrap_or(Some(heartbeat))?;
-        Some((response, place))
+        Some((place.complete(response), place))
     };
     Ok(stream::iter([first]).chain(stream::unfold(place, next)).map(Ok).boxed())
 }
