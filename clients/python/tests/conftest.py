@@ -18,6 +18,13 @@ def patient_survey(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("synod._survey.MIRROR_GRACE_S", TIMEOUT_S)
 
 
+@pytest.fixture(autouse=True)
+def patient_with_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A slow machine doesn't make a client take a node for silent, or end a short wait for a lock without an answer."""
+    monkeypatch.setattr("synod._silence.QUIET_S", 10 * TIMEOUT_S)
+    monkeypatch.setattr("synod._waiter.READ_S_MIN", TIMEOUT_S)
+
+
 @pytest.fixture(scope="session")
 def shared() -> Iterator[Cluster]:
     with tempfile.TemporaryDirectory() as directory, Cluster(directory, "--nodes", "1", "--shards", "8") as cluster:

@@ -108,7 +108,7 @@ class Relay(grpc.GenericRpcHandler):
         method = path.rpartition("/")[2]
         self.calls.append((method, context.peer()))
         fault = self.broken.get(method)
-        if method not in (*PROBES, "Get", "Wait"):
+        if method not in (*PROBES, "Get", "Ttl", "Wait"):
             self.writes.append(request)
             fault = self.faults.popleft() if self.faults else fault
         call: grpc.UnaryStreamMultiCallable[bytes, bytes] = self.channel.unary_stream(path)

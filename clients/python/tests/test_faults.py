@@ -11,13 +11,15 @@ from support import TIMEOUT_S, next_event, until
 
 import synod
 from synod import Client, EventKind
+from synod._silence import QUIET_S
 from synod.testing import Cluster
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def client(synod_cluster: Cluster) -> Iterator[Client]:
+def client(synod_cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
+    monkeypatch.setattr("synod._silence.QUIET_S", QUIET_S)
     with Client(synod_cluster.endpoints, timeout=TIMEOUT_S) as client:
         yield client
 

@@ -7,7 +7,9 @@ import os
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
+import bridge
 import pytest
 from grpc import StatusCode
 from support import TIMEOUT_S, Fault, Relay, program, until
@@ -317,3 +319,32 @@ def test_a_waiter_without_a_queue_polls(relay: Relay, client: Client, key: bytes
             waiting = pool.submit(waiter.lock, key, ttl=TTL_S)
             until(lambda: relay.count("Get"))
         assert waiting.result().release()
+
+
+@pytest.mark.usefixtures("patient")
+@pytest.mark.parametrize("connect", [Client, bridge.connect], ids=["blocking", "asyncio"])
+def test_a_waiter_names_a_key_that_has_become_permanent(
+    client: Client, shared: Cluster, key: bytes, connect: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    with ThreadPoolExecutor() as pool, connect(shared.endpoints, timeout=TIMEOUT_S) as waiter:
+        client.put(key, "holder", ttl=TTL_S)
+        until(lambda: not _waiter._places)
+        waiting = pool.submit(waiter.lock, key, ttl=TTL_S)
+        until(count_queued)
+        assert "never expires" not in caplog.text
+        client.put(key, "corrected")
+        until(lambda: f"the key {key!r} never expires" in caplog.text)
+        for wait in (0, 0.01):
+            with pytest.raises(synod.LockHeldError, match="never expires"):
+                waiter.lock(key, wait=wait)
+        client.delete(key)
+        assert waiting.result().release()
+
+
+def test_the_reads_of_a_waiter_end_with_its_wait(relay: Relay, key: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("synod._waiter.READ_S_MIN", 0.01)
+    relay.broken["Wait"] = relay.broken["Get"] = Fault(code="NO_LEADER")
+    with ThreadPoolExecutor() as pool, Client(relay.address, timeout=1800) as client:
+        error = pool.submit(client.lock, key, wait=0.1).exception(TIMEOUT_S)
+    assert isinstance(error, synod.UnavailableError)
+    assert error.outcome is synod.Outcome.NOT_EXECUTED

@@ -1,6 +1,7 @@
 """The choice of nodes and connections: one call's failure or size doesn't change the way of the others."""
 
 import math
+from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
@@ -122,6 +123,23 @@ def test_retries_large_requests_and_watches_leave_the_main_connection_free(relay
     watched, large, first, retry, later = (peer for method, peer in relay.calls if method not in PROBES)
     assert len({watched, large, first, retry}) == 4
     assert later == first
+
+
+def test_endless_calls_have_connections_of_their_own_with_a_limit(
+    relay: Relay, key: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("synod._routes._ENDLESS_CALLS_MAX", 2)
+    monkeypatch.setattr("synod._waiter.JOIN_S", TIMEOUT_S)
+    monkeypatch.setattr("synod._waiter.SILENCE_S", TIMEOUT_S)
+    monkeypatch.setattr("synod._waiter.ATTEMPT_S", TIMEOUT_S)
+    with ThreadPoolExecutor(3) as pool, Client(relay.address, timeout=TIMEOUT_S) as client, ExitStack() as watches:
+        client.put(key, "", ttl=3600)
+        for _ in range(3):
+            pool.submit(client.lock, key)
+            watches.enter_context(client.watch(key))
+        until(lambda: relay.count("Wait") == 3)
+    peers = Counter(peer for method, peer in relay.calls if method in ("Put", "Wait", "Watch"))
+    assert sorted(peers.values()) == [1, 1, 1, 2, 2]
 
 
 def test_a_call_avoids_a_connection_full_of_stuck_calls(

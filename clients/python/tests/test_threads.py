@@ -162,7 +162,7 @@ def test_an_interrupted_lock_is_not_renewed(relay: Relay, key: bytes, monkeypatc
         keepers[0].start()
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("synod._lock.start", interrupt)
+    monkeypatch.setattr("synod._keeper.start", interrupt)
     relay.broken["Txn"] = Fault(grpc.StatusCode.RESOURCE_EXHAUSTED, "STATE_FULL")
     with Client(relay.address, timeout=TIMEOUT_S) as client:
         with pytest.raises(KeyboardInterrupt):

@@ -12,7 +12,7 @@ from . import _sessions
 from ._calls import Attempts, Caller, Write
 from ._clock import now
 from ._errors import BatchError, ClosedError, Error, LimitError, Outcome
-from ._exchange import OPERATIONS_MAX, Exchange, find_write, set_session
+from ._exchange import OPERATIONS_MAX, Deliver, Exchange, find_write, set_session
 from ._log_time import find_correction, stamp_exactly
 from ._routes import Route, may_pass_elsewhere
 from ._values import Data, Seconds, encode, to_ms
@@ -31,6 +31,9 @@ _DECODERS: dict[str, Callable[[Any], Any]] = {
     "cas": lambda _: True,
     "expire": attrgetter("exists"),
 }
+
+# Writes that certainly haven't run, each with the session that gets the time before it is sent.
+Unsent = list[tuple[Write | pb.TxnRequest, pb.Session]]
 
 
 class Batch:
@@ -95,7 +98,8 @@ async def execute(caller: Caller, batch: Batch, consistency: pb.Consistency) -> 
     ticket = _sessions.writes.open(len(batch))
     try:
         ticket.stamp(request.session)
-        results = await _run(caller, request, size)
+        first_write = next(filter(None, map(find_write, request.operations)), None)
+        results = await run_operations(caller, request, size, [(first_write, request.session)] if first_write else [])
         ticket.close()
     finally:
         ticket.close()
@@ -131,15 +135,19 @@ def _merge(errors: list[Error]) -> Error:
     return next((error for error in errors if error.outcome is Outcome.UNKNOWN), errors[0])
 
 
-async def _run(caller: Caller, request: pb.BatchRequest, size: int) -> list[Any]:
-    """Returns the response or the last error of each operation. Retries that are due together share a call."""
+async def run_operations(
+    caller: Caller, request: pb.BatchRequest, size: int, unsent: Unsent, on_success: Deliver | None = None
+) -> list[Any]:
+    """Returns the response or the last error of each operation. Retries that are due together share a call.
+
+    `unsent` covers all sessions of the request. `on_success` gets each response as soon as it arrives.
+    """
     transport = caller.transport
     deadline = now() + caller.timeout
     timeout = caller.first_attempt_s(size)
     route = Route(transport.nodes)
-    first_write = next(filter(None, map(find_write, request.operations)), None)
-    unsent = [(first_write, request.session)] if first_write else []
-    results = await _attempt(caller, route, lambda: request, unsent, range(len(request.operations)), timeout, deadline)
+    indices = range(len(request.operations))
+    results = await _attempt(caller, route, lambda: request, unsent, indices, timeout, deadline, on_success)
     pending = {index: Attempts(caller, timeout, deadline) for index, it in enumerate(results) if isinstance(it, Error)}
     transport.retry_budget.record_success(took_token=False, count=len(results) - len(pending))
     for index, attempts in pending.items():
@@ -166,7 +174,8 @@ async def _run(caller: Caller, request: pb.BatchRequest, size: int) -> list[Any]
             correctable = [position for position, index in enumerate(due) if pending[index].may_correct()]
             again = partial(pb.BatchRequest, operations=[request.operations[index] for index in due])
             timeout = max(pending[index].timeout for index in due)
-            retried = await _attempt(caller, route, again, unsent, correctable, timeout, deadline)
+            on_retried = _renumber(on_success, due) if on_success else None
+            retried = await _attempt(caller, route, again, unsent, correctable, timeout, deadline, on_retried)
             for index, result in zip(due, retried, strict=True):
                 if isinstance(result, Error):
                     pending[index].record_failure(result)
@@ -176,19 +185,24 @@ async def _run(caller: Caller, request: pb.BatchRequest, size: int) -> list[Any]
     return results
 
 
+def _renumber(deliver: Deliver, indices: list[int]) -> Deliver:
+    return lambda position, result: deliver(indices[position], result)
+
+
 async def _attempt(
     caller: Caller,
     route: Route,
     build: Callable[[], pb.BatchRequest],
-    unsent: list[tuple[Write, pb.Session]],
+    unsent: Unsent,
     correctable: Iterable[int],
     timeout: float,
     deadline: float,
+    on_success: Deliver | None,
 ) -> list[Any]:
     """Returns the response or the error of each operation. The route moves on if that may help one of them.
 
-    `unsent` has the writes that certainly haven't run, each with the session that gets the time before `build` runs.
-    The route stays if the node names a lower time for an operation at one of the positions `correctable`.
+    `build` runs after `unsent` has got the time. The route stays if the node names a lower time for an operation at one
+    of the positions `correctable`.
     """
     log_time = caller.transport.log_time
     try:
@@ -202,7 +216,13 @@ async def _attempt(
         log_time.stamp(session)
     request = build()
     results: list[Any] = [None] * len(request.operations)
-    exchange = Exchange(caller.transport, route.node, request, results.__setitem__)
+
+    def deliver(position: int, result: object) -> None:
+        results[position] = result
+        if on_success and not isinstance(result, Error):
+            on_success(position, result)
+
+    exchange = Exchange(caller.transport, route.node, request, deliver if on_success else results.__setitem__)
     lane = route.choose_lane(request.ByteSize())
     try:
         await caller.offload(lambda: exchange.run(lane, timeout, deadline - now()), deadline)

@@ -11,6 +11,7 @@ from . import _acknowledgements
 from ._batch import Batch
 from ._blocking import run
 from ._calls import Caller
+from ._keeper import Keeper
 from ._lock import Lock, acquire
 from ._operations import Operations, Scan
 from ._read_keys import KeysRead
@@ -40,6 +41,7 @@ class Client:
     ) -> None:
         self._caller = Caller(Transport(endpoints, tls, token), to_seconds(timeout, "timeout"))
         self._operations = Operations(self._caller, consistency)
+        self._keeper = Keeper()
 
     def get(self, key: Data, *, timeout: Seconds | None = None, consistency: Consistency | None = None) -> bytes | None:
         """Returns the value, or `None` if the key is absent."""
@@ -144,11 +146,12 @@ class Client:
     def lock(self, name: Data, *, ttl: Seconds = 12, wait: Seconds = math.inf) -> Lock:
         """Acquires a lock, and renews it in the background. It isn't reentrant.
 
-        It waits while another client has it, and while the cluster is unavailable or full. No attempt begins later
-        than `wait`. If the holder vanishes, or nothing references the lock, others have to wait for `ttl`. Waiters get
-        the lock in their order of arrival, but a `wait` of 0 doesn't queue.
+        It waits while another client has it, and while the cluster is unavailable or full. The wait ends after
+        `wait`, unless a claim is in flight. If the holder vanishes, or nothing references the lock, others have to wait
+        for `ttl`. Waiters get the lock in their order of arrival. A `wait` of 0 tries once, and doesn't queue.
         """
-        return run(acquire(Lock, self._caller, encode(name), to_seconds(ttl, "ttl"), to_seconds(wait, "wait")))
+        times = to_seconds(ttl, "ttl"), to_seconds(wait, "wait")
+        return run(acquire(Lock, self._caller, self._keeper.add, encode(name), *times))
 
     def close(self) -> None:
         """Cancels all calls, and ends all watches. Its locks are lost, and expire unless they are released."""

@@ -11,18 +11,17 @@ import math
 import os
 import socket
 import threading
-import weakref
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from ._blocking import run
 from ._calls import ATTEMPT_S, Caller
 from ._clock import backoff, now
 from ._errors import ClosedError, Error, LockHeldError, LockLostError, Outcome, UnavailableError
 from ._sessions import Pin
-from ._threads import Flag, is_exiting, start
+from ._threads import Flag, is_exiting
 from ._txn import Txn, execute
 from ._values import Seconds, to_ms, to_seconds
 from ._waiter import Waiter, held_error
@@ -30,8 +29,6 @@ from .generated import synod_pb2 as pb
 
 # Minimum time to live. Its last quarter covers errors of the clocks.
 TTL_S_MIN = 9
-# Pause between two checks whether another client has removed the key.
-_CHECK_S = 0.25
 # Pause between two checks whether a claim can be undone. It is about the duration of a write.
 _POLL_S = 0.01
 # Maximum time until a waiting holder notices that its lock is lost.
@@ -42,8 +39,15 @@ _TEMPORARY = ("DISK_FULL", "OLD_RELEASE", "QUOTA_EXCEEDED", "STATE_FULL")
 _log = logging.getLogger("synod")
 
 
+class Request(NamedTuple):
+    """A check or a renewal, with a time before its first attempt."""
+
+    is_renewal: bool
+    sent: float
+
+
 class BaseLock:
-    """The state of a lock, and the thread that renews it. A busy event loop can't delay that thread."""
+    """The state of a lock. Its client's `Keeper` checks and renews it."""
 
     def __init__(self, caller: Caller, name: bytes, token: int, ttl: float, since: float) -> None:
         self.name = name
@@ -104,45 +108,30 @@ class BaseLock:
             self._ended.wait(min(TICK_S, deadline - now()))
         return not self.is_held
 
-    def _maintain(self, caller: Caller) -> bool:
-        """Checks or renews the lock. Returns `False` if it has ended."""
-        if not self.is_held:
-            return False
-        request = "check" if now() - self._renewed < self._ttl / 4 else "renewal"
-        try:
-            if not (self._check(caller) if request == "check" else self._renew(caller)):
-                self._ended.set()
-            self._errors.pop(request, None)
-        except Error as error:
-            # After a release, a request that was in flight no longer matters.
-            if self._was_held is None:
-                self._report(request, error)
-            if error.code == "ANOTHER_CLUSTER":
-                self._ended.set()
-        return True
-
-    def _start_renewals(self) -> None:
-        # Short calls keep a slow check from delaying the renewal.
-        timeout = min(self._ttl / 4, 10)
-        caller = Caller(self._caller.transport, timeout, self._caller.pin, self.token, retries_throttled=False)
-        start("synod-lock", partial(_keep, weakref.ref(self), self.name, self._ended, caller))
-
-    def _check(self, caller: Caller) -> bool:
-        try:
-            return run(_read(caller, self.name)).version == self.token
-        except UnavailableError as error:
-            # A node throttles the check of a lock with a large value, but never a renewal.
-            if error.code != "THROTTLED":
-                raise
-        return self._renew(caller)
-
-    def _renew(self, caller: Caller) -> bool:
+    def _begin_request(self) -> Request:
         sent = now()
-        if not (run(execute(caller, self._when_held().expire(self.name, self._ttl))) and self.is_held):
-            return False
-        self._renewed = sent
-        self._errors.clear()
-        return True
+        return Request(is_renewal=sent - self._renewed >= self._ttl / 4, sent=sent)
+
+    def _make_renewal(self) -> Txn:
+        return self._when_held().expire(self.name, self._ttl)
+
+    def _end_request(self, request: Request, result: bool | Error) -> None:
+        """`result` says whether the key still has the token."""
+        kind = "renewal" if request.is_renewal else "check"
+        # After a release, a request that was in flight no longer matters.
+        if self._was_held is not None:
+            return
+        if isinstance(result, Error):
+            self._report(kind, result)
+            if result.code == "ANOTHER_CLUSTER":
+                self._ended.set()
+            return
+        self._errors.pop(kind, None)
+        if not (result and self.is_held):
+            self._ended.set()
+        elif request.is_renewal:
+            self._renewed = max(self._renewed, request.sent)
+            self._errors.clear()
 
     def _report(self, request: str, error: Error) -> None:
         if request not in self._errors and not isinstance(error, ClosedError):
@@ -170,24 +159,13 @@ class Lock(BaseLock):
             raise self._lost_error()
 
 
-def _keep(reference: weakref.ref[BaseLock], name: bytes, ended: Flag, caller: Caller) -> None:
-    """Runs on the thread of a lock. It has no reference while it pauses, so that a forgotten lock is collected."""
-    while True:
-        ended.wait(_CHECK_S)
-        lock = reference()
-        if lock is None:
-            break
-        if not lock._maintain(caller):
-            return
-        del lock
-    if not (ended.is_set() or caller.transport.closed.is_set()):
-        _log.warning("nothing references the lock %r, so it expires: keep the Lock until you release it", name)
-
-
 AnyLock = TypeVar("AnyLock", bound=BaseLock)
 
 
-async def acquire(kind: type[AnyLock], caller: Caller, name: bytes, ttl: float, wait: float) -> AnyLock:
+async def acquire(
+    kind: type[AnyLock], caller: Caller, keep: Callable[[BaseLock], None], name: bytes, ttl: float, wait: float
+) -> AnyLock:
+    """`keep` begins the renewals."""
     if not (TTL_S_MIN <= ttl < math.inf and wait >= 0):
         raise ValueError(f"a lock needs a ttl of at least {TTL_S_MIN} seconds, and a wait of at least 0")
     # `kvctl lock list` recognizes this form. The random part identifies a claim whose response was lost.
@@ -205,7 +183,9 @@ async def acquire(kind: type[AnyLock], caller: Caller, name: bytes, ttl: float, 
             has_turn = False
             try:
                 has_turn = not may_hold and await waiter.await_turn()
-                lock = await _claim(kind, caller, name, holder, ttl, has_turn=has_turn)
+                token, since = await _take(caller, waiter, name, holder, ttl, has_turn=has_turn)
+                lock = kind(replace(caller, lock_token=token), name, token, ttl, since)
+                _begin_renewals(lock, keep)
                 pin.fix()
                 return lock
             except Error as error:
@@ -264,24 +244,21 @@ async def _remove(caller: Caller, removal: Txn) -> bool:
     return True
 
 
-async def _claim(
-    kind: type[AnyLock], caller: Caller, name: bytes, holder: bytes, ttl: float, *, has_turn: bool
-) -> AnyLock:
-    token, since = await _take(caller, name, holder, ttl, has_turn=has_turn)
-    lock = kind(replace(caller, lock_token=token), name, token, ttl, since)
+def _begin_renewals(lock: BaseLock, keep: Callable[[BaseLock], None]) -> None:
     try:
-        lock._start_renewals()
+        keep(lock)
     except BaseException:
-        # After an interruption the thread may run, and the traceback keeps the lock alive.
+        # After an interruption the keeper may have the lock, and the traceback keeps it alive.
         lock._ended.set()
         raise
-    return lock
 
 
-async def _take(caller: Caller, name: bytes, holder: bytes, ttl: float, *, has_turn: bool) -> tuple[int, float]:
+async def _take(
+    caller: Caller, waiter: Waiter, name: bytes, holder: bytes, ttl: float, *, has_turn: bool
+) -> tuple[int, float]:
     """Returns the token, and the time from which the key lives for `ttl`."""
     taken = held_error(name)
-    found = pb.GetResponse() if has_turn else await _read(caller, name)
+    found = pb.GetResponse() if has_turn else await waiter.read_key()
     token = found.version
     since = -math.inf
     if not found.found:
@@ -292,7 +269,7 @@ async def _take(caller: Caller, name: bytes, holder: bytes, ttl: float, *, has_t
         except Error as error:
             raise (taken if error.code == "MISMATCH" else error) from None
     elif found.value != holder:
-        raise taken
+        raise await waiter.explain_holder()
     # After a late or lost response, the key may be about to expire.
     while now() - since > ttl / 4:
         since = now()
@@ -300,7 +277,3 @@ async def _take(caller: Caller, name: bytes, holder: bytes, ttl: float, *, has_t
         if not await execute(replace(caller, lock_token=token), renewal):
             raise taken
     return token, since
-
-
-async def _read(caller: Caller, name: bytes) -> pb.GetResponse:
-    return await caller.read("Get", pb.GetRequest(key=name), pb.GetResponse)

@@ -8,6 +8,7 @@ does. No lock guards this state: a lost update costs at most one attempt.
 import enum
 import math
 import threading
+import weakref
 from collections import deque
 from dataclasses import dataclass, field
 
@@ -26,6 +27,10 @@ _CROWD_CALLS = 200
 _CROWD_S = 0.25
 # Minimum time that it takes to stop a node, and to start one of another cluster at its address.
 _REPLACEMENT_S_MIN = 0.2
+# Maximum number of endless calls on a connection. A proxy may hold back further ones (RFC 9113, section 6.5.2).
+_ENDLESS_CALLS_MAX = 100
+# Minimum timeout of the check whether a node is silent. TCP can repeat a lost packet within it.
+PING_S_MIN = 0.6
 
 
 class Lane(enum.Enum):
@@ -35,6 +40,12 @@ class Lane(enum.Enum):
     LARGE = enum.auto()
     RETRY = enum.auto()
     WATCH = enum.auto()
+    WAIT = enum.auto()
+    PING = enum.auto()
+
+
+# The lanes of the calls that have no timeout: watches, and waits for locks.
+ENDLESS_LANES = (Lane.WATCH, Lane.WAIT)
 
 
 @dataclass(eq=False)
@@ -48,8 +59,12 @@ class Connection:
     is_admitted: bool = False
     # Whether its node checks the cluster that a call names, which release 0.6.0 doesn't.
     checks_cluster: bool = False
-    # One item for each call in progress. Changes of a list are atomic.
-    calls: list[None] = field(default_factory=list)
+    # Whether the client has closed it, because its node was silent.
+    is_abandoned: bool = False
+    # One time for each call in progress. There have been calls ever since the first one. Changes of a list are atomic.
+    calls: list[float] = field(default_factory=list)
+    # Number of endless calls that use it, or are about to. The transport's mutex guards it.
+    endless_calls: int = 0
 
     def needs_greeting(self) -> bool:
         """gRPC reconnects unnoticed, so another cluster may answer after a pause."""
@@ -62,16 +77,23 @@ class Node:
 
     address: str
     connections: dict[Lane, Connection] = field(default_factory=dict)
+    # All connections, including replaced ones that still have calls. The transport's mutex guards it.
+    opened: weakref.WeakSet[Connection] = field(default_factory=weakref.WeakSet)
     served_at: float = -math.inf
     failed_at: float = -math.inf
     silent_at: float = -math.inf
     is_avoided: bool = False
+    # The timeout of the next check whether it is silent, and whether one is in progress.
+    ping_s: float = PING_S_MIN
+    is_examined: bool = False
 
     def find_connection(self, lane: Lane) -> Connection | None:
-        """Returns `None` also if stuck calls may fill the lane's connection. Watches don't count at the node."""
+        """Returns `None` also if the lane's connection is full, or stuck calls may fill it."""
         connection = self.connections.get(lane)
-        if not connection or lane is Lane.WATCH:
-            return connection
+        if not connection or connection.is_abandoned:
+            return None
+        if connection.endless_calls:
+            return connection if connection.endless_calls < _ENDLESS_CALLS_MAX else None
         is_crowded = len(connection.calls) >= _CROWD_CALLS and now() - connection.opened_at >= _CROWD_S
         return None if is_crowded else connection
 

@@ -6,7 +6,6 @@ import copy
 import os
 import re
 import threading
-import weakref
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
@@ -14,13 +13,13 @@ from typing import Any, NoReturn
 
 import grpc
 
-from . import _replies, _streams
+from . import _replies, _silence, _streams
 from ._budget import RetryBudget
 from ._clock import now
 from ._errors import ClosedError, Error, Outcome, UnavailableError, translate
 from ._identity import CLUSTER_KEY, TIMELINE_KEY, Identity
 from ._log_time import LogTime
-from ._routes import Connection, Lane, Node, Nodes
+from ._routes import ENDLESS_LANES, Connection, Lane, Node, Nodes
 from ._survey import Greeting, Survey
 from ._threads import Flag, Result, shield
 from ._tls import Tls, read_pems
@@ -30,7 +29,9 @@ from .generated import synod_pb2 as pb
 MESSAGE_BYTES_MAX = 18 << 20
 # Minimum time that a deadline must leave for a probe, if its timeout is to show that the node is silent.
 _SILENCE_S_MIN = 0.5
-_HEALTH_CHECK = "/grpc.health.v1.Health/Check"
+_HEALTH_SERVICE = "grpc.health.v1.Health"
+# The statuses with which gRPC itself, or a proxy, reports that a node hasn't answered.
+_UNANSWERED = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.CANCELLED)
 _FORK_VARIABLE = "GRPC_ENABLE_FORK_SUPPORT"
 _OPTIONS = [
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
@@ -71,7 +72,8 @@ class Transport:
         self.closed = Flag()
         # Only shielded work takes it. It is reentrant for a signal handler in a process that can start no worker.
         self._mutex = threading.RLock()
-        self._channels: weakref.WeakSet[grpc.Channel] = weakref.WeakSet()
+        # With one endpoint, calls can't leave a silent node.
+        self.is_monitored = self.endpoint_count == 1
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a client, lock or watch can't be pickled: create a Client in each process")
@@ -104,10 +106,12 @@ class Transport:
         """Runs `send` with a connection and its timeout, and translates its failure.
 
         A node must first answer a greeting or a health check, as gRPC doesn't report whether it has sent a failed
-        request. Only small first attempts on a proven connection go without either.
+        request. Only small first attempts and waits for locks go without either, if their connection is proven.
         """
         self.check_open()
         deadline = now() + time_left
+        if lane in ENDLESS_LANES:
+            return shield(lambda: self._attempt_endless(node, lane, timeout, deadline, send))
         connection = node.find_connection(lane)
         if not (connection and lane is Lane.FIRST and not connection.needs_greeting()):
             connection = shield(lambda: self._connect(node, lane, timeout, deadline))
@@ -123,6 +127,39 @@ class Transport:
         self.check_open()
         deadline = now() + time_left
         shield(lambda: self._connect(node, lane, timeout, deadline, must_greet=True))
+
+    def list_connections(self, node: Node) -> list[Connection]:
+        with self._mutex:
+            return list(node.opened)
+
+    def ping(self, node: Node, timeout: float) -> bool:
+        """Whether a node answers a health check, even with an error."""
+        try:
+            connection = self._open(node, Lane.PING)
+        except Error:
+            return False
+        try:
+            with _streams.stream(connection.channel, "Check", b"", timeout, (), _HEALTH_SERVICE) as call:
+                list(call)
+        except grpc.RpcError as failure:
+            if failure.code() in _UNANSWERED and not _is_from_node(failure):
+                self._drop(node, Lane.PING, connection)
+                return False
+        except ValueError:
+            # This is how gRPC reports a closed channel.
+            return False
+        connection.answered_at = now()
+        return True
+
+    def abandon(self, node: Node) -> None:
+        """Ends all attempts at a silent node. Their calls continue at another one."""
+        with self._mutex:
+            node.avoid()
+            connections = self._take_connections(node)
+            for connection in connections:
+                connection.is_abandoned = True
+        for connection in connections:
+            connection.channel.close()
 
     def record(self, node: Node, error: Error) -> Error:
         """Notices if an error ends all calls of the client or corrects its log time, and returns it."""
@@ -150,18 +187,50 @@ class Transport:
         spare.log_time = self.log_time
         return spare
 
+    def _attempt_endless(
+        self, node: Node, lane: Lane, timeout: float, deadline: float, send: Callable[[Connection, float], Result]
+    ) -> Result:
+        """The call has its place on the connection from before its probe, since many calls may begin together."""
+        greeting = None if self.identity.id else self._await_survey(node, lane, timeout, deadline)
+        with self._mutex:
+            connection = self._open(node, lane)
+            connection.endless_calls += 1
+        try:
+            # A queue only gives advice, so a wait does no harm even if another cluster has taken the address.
+            if lane is Lane.WATCH or not connection.is_admitted:
+                self._prove(node, lane, connection, greeting, timeout, deadline)
+            with self._translating(node, lane, connection):
+                return send(connection, timeout)
+        finally:
+            with self._mutex:
+                connection.endless_calls -= 1
+
     def _connect(
         self, node: Node, lane: Lane, timeout: float, deadline: float, *, must_greet: bool = False
     ) -> Connection:
         greeting = None if self.identity.id else self._await_survey(node, lane, timeout, deadline)
         connection = self._open(node, lane)
+        self._prove(node, lane, connection, greeting, timeout, deadline, must_greet=must_greet)
+        return connection
+
+    def _prove(
+        self,
+        node: Node,
+        lane: Lane,
+        connection: Connection,
+        greeting: Greeting | None,
+        timeout: float,
+        deadline: float,
+        *,
+        must_greet: bool = False,
+    ) -> None:
+        """Fails unless the node answers on this connection, and may serve the client. `greeting` is the survey's."""
         if greeting and greeting.connection is connection:
             self._admit(node, greeting)
         elif must_greet or connection.needs_greeting():
             self._admit(node, self._probe(node, lane, connection, timeout, deadline, self._read_greeting))
         else:
             self._probe(node, lane, connection, timeout, deadline, _check_health)
-        return connection
 
     def _await_survey(self, node: Node, lane: Lane, timeout: float, deadline: float) -> Greeting:
         """Chooses the client's cluster if any endpoint answers. Returns the greeting of `node`."""
@@ -253,21 +322,27 @@ class Transport:
     def _translating(self, node: Node, lane: Lane, connection: Connection) -> Iterator[None]:
         """Translates the failure of a call, and gives the connection up if it may be broken."""
         began = now()
-        connection.calls.append(None)
+        connection.calls.append(began)
         try:
+            if not self.is_monitored:
+                _silence.monitor(self)
             yield
         except grpc.RpcError as failure:
-            details: Iterable[Any] = failure.trailing_metadata() or ()
-            if any(item.key == "synod-code" for item in details):
+            if _is_from_node(failure):
                 connection.answered_at = now()
+            elif connection.is_abandoned:
+                raise _silent_error(node) from None
             elif failure.code() is not grpc.StatusCode.DEADLINE_EXCEEDED or connection.answered_at < began:
                 self._drop(node, lane, connection)
-            raise self.record(node, translate(failure.code(), failure.details(), details, node.address)) from None
+            error = translate(failure.code(), failure.details(), failure.trailing_metadata(), node.address)
+            raise self.record(node, error) from None
         except ValueError:
             # This is how gRPC reports a closed channel.
-            if not self.closed.is_set():
-                raise
-            raise ClosedError("CANCELLED", "the client is closed", Outcome.UNKNOWN) from None
+            if self.closed.is_set():
+                raise ClosedError("CANCELLED", "the client is closed", Outcome.UNKNOWN) from None
+            if connection.is_abandoned:
+                raise _silent_error(node) from None
+            raise
         finally:
             connection.calls.pop()
         connection.answered_at = now()
@@ -282,8 +357,8 @@ class Transport:
                 channel = grpc.secure_channel(node.address, grpc.ssl_channel_credentials(*self._pems), _OPTIONS)
             else:
                 channel = grpc.insecure_channel(node.address, _OPTIONS)
-            self._channels.add(channel)
             connection = node.connections[lane] = Connection(channel)
+            node.opened.add(connection)
             return connection
 
     def _drop(self, node: Node, lane: Lane, connection: Connection) -> None:
@@ -291,16 +366,29 @@ class Transport:
             if node.connections.get(lane) is connection:
                 node.connections.pop(lane, None)
 
-    def _close_channels(self) -> None:
+    def _take_connections(self, node: Node) -> list[Connection]:
         with self._mutex:
-            channels = list(self._channels)
-            self._channels.clear()
-        for channel in channels:
-            channel.close()
+            connections = list(node.opened)
+            node.opened.clear()
+        return connections
+
+    def _close_channels(self) -> None:
+        for node in self.nodes.all:
+            for connection in self._take_connections(node):
+                connection.channel.close()
+
+
+def _is_from_node(failure: grpc.RpcError) -> bool:
+    details: Iterable[Any] = failure.trailing_metadata() or ()
+    return any(item.key == "synod-code" for item in details)
+
+
+def _silent_error(node: Node) -> Error:
+    return UnavailableError("UNAVAILABLE", f"{node.address}: no answer, although another node answers", Outcome.UNKNOWN)
 
 
 def _check_health(connection: Connection, timeout: float) -> None:
-    check: grpc.UnaryUnaryMultiCallable[bytes, bytes] = connection.channel.unary_unary(_HEALTH_CHECK)
+    check: grpc.UnaryUnaryMultiCallable[bytes, bytes] = connection.channel.unary_unary(f"/{_HEALTH_SERVICE}/Check")
     check(b"", timeout)
 
 

@@ -26,6 +26,8 @@ from .generated import synod_pb2 as pb
 
 # Maximum time without a response. A node sends one about every five seconds.
 SILENCE_S = 15.0
+# Maximum timeout for connecting. It doubles up to this value while the attempts time out.
+_CONNECT_S_MAX = 8.0
 # Maximum time until a waiting thread notices that the watch is closed.
 _TICK_S = 0.1
 # Maximum number of responses in a watch: the current one, and two that let the reader work meanwhile.
@@ -155,6 +157,7 @@ class _Reader:
         self._page_dropped = Flag()
         self._call: grpc.Call | None = None
         self._silent_since = math.inf
+        self._connect_s = ATTEMPT_S
         self._is_closed = False
         self._has_ended = False
         self._route = Route(transport.nodes)
@@ -207,11 +210,13 @@ class _Reader:
         """Returns the pause before the next attempt, or `None` if the watch has ended."""
         try:
             self.check_open()
-            self._transport.attempt(self._route.node, Lane.WATCH, ATTEMPT_S, math.inf, self._follow)
+            self._transport.attempt(self._route.node, Lane.WATCH, self._connect_s, math.inf, self._follow)
         except Error as error:
             if self._is_closed:
                 return None
             error.outcome = Outcome.NOT_EXECUTED
+            if error.code == "TIMEOUT" and self._connect_s < _CONNECT_S_MAX:
+                self._connect_s *= 2
             self._route.record_failure(error)
             pause = self._retries.choose_pause(error)
             self.error = self._retries.reason
@@ -238,7 +243,9 @@ class _Reader:
     def _read(self, connection: Connection, call: Any) -> None:
         is_served = False
         for number, response in enumerate(map(pb.WatchResponse.FromString, call)):
+            connection.answered_at = now()
             if number == 0:
+                self._connect_s = ATTEMPT_S
                 self._transport.read_headers(connection, call)
             # Even a node without a leader confirms a cursor, so that response doesn't end an outage.
             if not is_served and (number or response.events or not self._request.cursor):

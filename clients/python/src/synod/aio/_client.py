@@ -6,6 +6,7 @@ import math
 from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 
+from .._keeper import Keeper
 from .._lock import acquire
 from .._operations import Operations, Scan
 from .._tls import Tls
@@ -32,6 +33,7 @@ class Client(Operations):
         consistency: Consistency = "linearizable",
     ) -> None:
         super().__init__(AsyncCaller(Transport(endpoints, tls, token), to_seconds(timeout, "timeout")), consistency)
+        self._keeper = Keeper()
 
     async def scan(
         self,
@@ -64,7 +66,8 @@ class Client(Operations):
 
     def lock(self, name: Data, *, ttl: Seconds = 12, wait: Seconds = math.inf) -> Opening[Lock]:
         """Like `synod.Client.lock`, for `await` or `async with`."""
-        return Opening(acquire(Lock, self._caller, encode(name), to_seconds(ttl, "ttl"), to_seconds(wait, "wait")))
+        times = to_seconds(ttl, "ttl"), to_seconds(wait, "wait")
+        return Opening(acquire(Lock, self._caller, self._keeper.add, encode(name), *times))
 
     async def close(self) -> None:
         """Cancels all calls, and ends all watches. Its locks are lost, and expire unless they are released."""
