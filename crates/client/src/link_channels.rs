@@ -7,11 +7,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use paxos::ids::NodeId;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use wire::{hedge, ordered_watch};
 
 use crate::monitor::Monitor;
+use crate::watch_channels::CHANNEL_CALLS_MAX;
 
+/// Maximum number of waiters on the connection of a link, which also carries the link's stream.
+const WAITERS_MAX: usize = CHANNEL_CALLS_MAX - 1;
 /// Time for which a node counts as responsive after its last bytes, and after which the next node is pinged too.
 const RESPONSE_TIME: Duration = Duration::from_millis(250);
 /// Maximum time for which [`LinkChannels::put_responsive_first`] waits for any node.
@@ -28,6 +32,16 @@ struct LinkChannel {
     monitor: Arc<Monitor>,
     /// Closes when the link's stream ends.
     up: ordered_watch::Sender<()>,
+    waiter_room: Arc<Semaphore>,
+}
+
+/// The link that a waiter uses.
+pub(crate) struct ChosenLink {
+    pub(crate) address: String,
+    /// The link's connection with a place on it. `None` if it is full.
+    pub(crate) connection: Option<(Arc<Monitor>, OwnedSemaphorePermit)>,
+    /// Closes when the link goes down.
+    pub(crate) up: ordered_watch::Receiver<()>,
 }
 
 /// Keeps a connection listed until it is dropped.
@@ -40,23 +54,27 @@ impl LinkChannels {
     pub(crate) fn add(&self, node: NodeId, address: String, monitor: Arc<Monitor>) -> Listing<'_> {
         let mut channels = self.0.lock();
         let number = channels.last_key_value().map_or(0, |(last, _)| last + 1);
-        channels.insert(number, LinkChannel { node, address, monitor, up: ordered_watch::Sender::new(()) });
+        let up = ordered_watch::Sender::new(());
+        let waiter_room = Arc::new(Semaphore::new(WAITERS_MAX));
+        channels.insert(number, LinkChannel { node, address, monitor, up, waiter_room });
         Listing { channels: self, number }
     }
 
-    /// Returns the connection to `node`, or else the newest one. The receiver closes when its link goes down.
+    /// Returns the link to `node`, or else the newest one.
     ///
     /// Returns `None` if the connection has been silent for `patience`. A call through the engine then finds another
     /// leader or path, which the claim of the lock will need too.
-    pub(crate) fn prefer(
-        &self,
-        node: Option<NodeId>,
-        patience: Duration,
-    ) -> Option<(Arc<Monitor>, ordered_watch::Receiver<()>)> {
+    pub(crate) fn prefer(&self, node: Option<NodeId>, patience: Duration) -> Option<ChosenLink> {
         let channels = self.0.lock();
         let responds = |link: &LinkChannel| !link.monitor.is_silent(patience);
         let link = channels.values().max_by_key(|link| (Some(link.node) == node, responds(link)))?;
-        responds(link).then(|| (link.monitor.clone(), link.up.subscribe()))
+        let room = link.waiter_room.clone().try_acquire_owned().ok();
+        let connection = room.map(|room| (link.monitor.clone(), room));
+        responds(link).then(|| ChosenLink {
+            address: link.address.clone(),
+            connection,
+            up: link.up.subscribe(),
+        })
     }
 
     /// Moves the first address whose node answers a ping to the front. An idle link doesn't notice that its path has

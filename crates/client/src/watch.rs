@@ -13,7 +13,6 @@ use kvstore::limits::KEY_BYTES_MAX;
 use kvstore::query::WatchedKeys;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
-use tonic::transport::Endpoint;
 use tonic::{Code, Status, Streaming};
 use wire::v1::kv_client::KvClient;
 use wire::{hedge, v1};
@@ -410,9 +409,7 @@ async fn open_at(
     let (access, silence) =
         connection.shared.with(|engine| (engine.options.access.clone(), engine.options.silence));
     let channels = &connection.watch_channels;
-    let channel = channels.to(address);
-    let open = channel.channel.get_or_init(|| connect(&access, address, within)).await.clone();
-    let monitor = open.inspect_err(|_| channels.remove(&channel))?;
+    let (channel, monitor) = channels.open(&access, address, within).await?;
     let mut node = KvClient::with_interceptor(monitor.channel(), access.bearer())
         .max_decoding_message_size(wire::MESSAGE_BYTES_MAX);
     let failed = |status: Status| {
@@ -452,16 +449,6 @@ async fn open_at(
     let ended = || Error::not_executed(ErrorKind::Unavailable, format!("{address} ended the watch"));
     let first = first.ok_or_else(ended)?;
     Ok((Source { responses, channel, monitor, patience }, first))
-}
-
-async fn connect(access: &Access, address: &str, within: Duration) -> Result<Arc<Monitor>, Error> {
-    let tuned = |endpoint: Endpoint| endpoint.connect_timeout(within).tcp_nodelay(true);
-    let connected = access.connect(address, None, tuned).await;
-    connected.map(|channel| Monitor::new(channel, access)).map_err(|error| {
-        let kind =
-            if error.refused().is_some() { ErrorKind::NotAuthenticated } else { ErrorKind::Unavailable };
-        Error::not_executed(kind, format!("{address}: {}", error.describe()))
-    })
 }
 
 /// Returns the error if another node would refuse the watch, too.

@@ -1,16 +1,19 @@
-//! The pool of connections that the watches of a client share.
+//! The pool of connections that the watches of a client share. So do the waiters for locks that don't fit on a link.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
+use tonic::transport::Endpoint;
 
-use crate::error::Error;
+use crate::access::Access;
+use crate::error::{Error, ErrorKind};
 use crate::monitor::Monitor;
 
-/// Maximum number of watches on a connection. The rest get further connections. A proxy may allow only 100 calls on each
-/// (RFC 9113, section 6.5.2), and one is left for pings.
-const CHANNEL_WATCHES: usize = 99;
+/// Maximum number of endless calls on a connection. The rest get further connections. A proxy may allow only 100 calls on
+/// each (RFC 9113, section 6.5.2), and one is left for pings.
+pub(crate) const CHANNEL_CALLS_MAX: usize = 99;
 
 /// The result of an attempt to connect.
 type ChannelCell = OnceCell<Result<Arc<Monitor>, Error>>;
@@ -23,17 +26,30 @@ pub(crate) struct WatchChannels(Mutex<Vec<(String, Weak<ChannelCell>)>>);
 #[derive(Clone)]
 pub(crate) struct WatchChannel {
     /// Empty while one of the watches connects. The others wait for it, and share its result.
-    pub(crate) channel: Arc<ChannelCell>,
+    channel: Arc<ChannelCell>,
 }
 
 impl WatchChannels {
-    /// A connection to this node with room for another watch. It may not be open yet.
-    pub(crate) fn to(&self, address: &str) -> WatchChannel {
+    /// Returns an open connection to this node with room for another call. `within` is the timeout for connecting.
+    pub(crate) async fn open(
+        &self,
+        access: &Access,
+        address: &str,
+        within: Duration,
+    ) -> Result<(WatchChannel, Arc<Monitor>), Error> {
+        let channel = self.to(address);
+        let open = channel.channel.get_or_init(|| connect(access, address, within)).await.clone();
+        let monitor = open.inspect_err(|_| self.remove(&channel))?;
+        Ok((channel, monitor))
+    }
+
+    /// A connection to this node with room for another call. It may not be open yet.
+    fn to(&self, address: &str) -> WatchChannel {
         let mut channels = self.0.lock();
         channels.retain(|(_, channel)| channel.strong_count() > 0);
         let shared = channels
             .iter()
-            .filter(|(known, channel)| known == address && channel.strong_count() < CHANNEL_WATCHES)
+            .filter(|(known, channel)| known == address && channel.strong_count() < CHANNEL_CALLS_MAX)
             .find_map(|(_, channel)| channel.upgrade());
         let channel = shared.unwrap_or_else(|| {
             let added = Arc::new(ChannelCell::new());
@@ -47,6 +63,16 @@ impl WatchChannels {
     pub(crate) fn remove(&self, broken: &WatchChannel) {
         self.0.lock().retain(|(_, channel)| !std::ptr::eq(channel.as_ptr(), Arc::as_ptr(&broken.channel)));
     }
+}
+
+async fn connect(access: &Access, address: &str, within: Duration) -> Result<Arc<Monitor>, Error> {
+    let tuned = |endpoint: Endpoint| endpoint.connect_timeout(within).tcp_nodelay(true);
+    let connected = access.connect(address, None, tuned).await;
+    connected.map(|channel| Monitor::new(channel, access)).map_err(|error| {
+        let kind =
+            if error.refused().is_some() { ErrorKind::NotAuthenticated } else { ErrorKind::Unavailable };
+        Error::not_executed(kind, format!("{address}: {}", error.describe()))
+    })
 }
 
 #[cfg(test)]

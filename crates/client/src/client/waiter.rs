@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use kvstore::command::{Op, ShardId};
 use parking_lot::Mutex;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{Code, Streaming};
+use tonic::{Code, Status, Streaming};
 use wire::v2::locks_client::LocksClient;
 use wire::v2::{Ticket, WaitRequest, WaitResponse};
 use wire::{hedge, ordered_watch};
@@ -19,8 +20,10 @@ use super::lock_key::taken;
 use crate::backoff;
 use crate::error::{Cause, Error, ErrorKind};
 use crate::expiry::Ttl;
+use crate::link_channels::ChosenLink;
 use crate::monitor::Monitor;
 use crate::options::Consistency;
+use crate::watch_channels::WatchChannel;
 
 /// Timeout of the first response. By then, the client's other calls would try another node. It grows when it expires.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -63,6 +66,13 @@ pub(super) struct Place {
     /// Closes when the link to the node goes down.
     link: ordered_watch::Receiver<()>,
     monitor: Arc<Monitor>,
+    _room: Room,
+}
+
+/// Counts a call on its connection until it is dropped.
+enum Room {
+    Link { _permit: OwnedSemaphorePermit },
+    Pool { _channel: WatchChannel },
 }
 
 /// The reason why a waiter has no place.
@@ -260,18 +270,24 @@ impl<'a> Waiter<'a> {
             let leader = router.owner(self.shard).and_then(|group| router.group(group).leader);
             (leader, engine.options.access.bearer())
         });
-        let (monitor, link) =
+        let ChosenLink { address, connection, up: link } =
             shared.link_channels.prefer(leader, self.patience()).ok_or(NotJoined::Unavailable)?;
-        // The queue may be new after an election or a move. This time and the ticket restore the order.
-        let waited_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let request = WaitRequest { name: self.name.to_vec().into(), waited_ms, ticket: *self.ticket.lock() };
+        let within =
+            hedge::grown(JOIN_TIMEOUT, *self.timeouts.lock()).min(self.time_left().max(JOIN_TIMEOUT));
         let call = async {
+            let (monitor, room) = match connection {
+                Some((monitor, permit)) => (monitor, Room::Link { _permit: permit }),
+                None => self.open_pooled(&address, within).await?,
+            };
+            // The queue may be new after an election or a move. This time and the ticket restore the order.
+            let waited_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
+            let request =
+                WaitRequest { name: self.name.to_vec().into(), waited_ms, ticket: *self.ticket.lock() };
             let mut responses =
                 LocksClient::with_interceptor(monitor.channel(), bearer).wait(request).await?.into_inner();
             let first = responses.message().await?;
-            Ok::<_, tonic::Status>(first.map(|last| Place { responses, last, link, monitor }))
+            Ok::<_, Status>(first.map(|last| Place { responses, last, link, monitor, _room: room }))
         };
-        let within = hedge::grown(JOIN_TIMEOUT, *self.timeouts.lock());
         let began = Instant::now();
         match timeout(within, call).await {
             Ok(Ok(Some(place))) => {
@@ -286,6 +302,19 @@ impl<'a> Waiter<'a> {
                 Err(NotJoined::Unavailable)
             }
         }
+    }
+
+    /// Returns a connection for a waiter that doesn't fit on its link.
+    async fn open_pooled(&self, address: &str, within: Duration) -> Result<(Arc<Monitor>, Room), Status> {
+        let access = self.client.shared().with(|engine| engine.options.access.clone());
+        let pool = &self.client.connection.watch_channels;
+        let opened = pool.open(&access, address, within).await;
+        let (channel, monitor) = opened.map_err(|error| Status::unavailable(error.message))?;
+        if monitor.is_silent(self.patience()) {
+            pool.remove(&channel);
+            return Err(Status::unavailable("the connection is silent"));
+        }
+        Ok((monitor, Room::Pool { _channel: channel }))
     }
 
     /// Shows the wait as a claim that wasn't executed, so that a test cluster can name the waiters of a deadlock. A

@@ -1,16 +1,22 @@
 //! The queues of locks, in virtual time (P23).
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::Result;
-use client::{Cause, ClaimOptions, Client, Consistency, ErrorKind, Outcome, SnapshotOptions, Transaction};
+use client::{
+    Cause, ClaimOptions, Client, Consistency, Dialer, ErrorKind, Outcome, SnapshotOptions, Transaction,
+};
 use kvstore::key::shard_of;
 use parking_lot::Mutex;
 use testcluster::{Mode, TestCluster};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+use tonic::body::Body;
+use tonic::codegen::{BoxFuture, StdError, http};
 use tonic::{Code, Status, Streaming};
+use wire::channel::{Carry, Channel, Dial, Timeouts};
 use wire::v2::locks_client::LocksClient;
 use wire::v2::{WaitRequest, WaitResponse};
 
@@ -385,6 +391,47 @@ async fn a_wait_ends_on_time_during_an_outage() -> Result<()> {
         assert_eq!(error.outcome, Outcome::Executed);
     }
     Ok(())
+}
+
+/// A proxy that never answers the waits beyond the 99th of a connection.
+struct Proxy<T> {
+    inner: T,
+    waits: AtomicUsize,
+}
+
+impl Dial for Proxy<Dialer> {
+    fn dial(&self, address: &str, timeouts: Timeouts) -> BoxFuture<Channel, StdError> {
+        let dialed = self.inner.0.dial(address, timeouts);
+        Box::pin(
+            async move { Ok(Channel::instead(Arc::new(Proxy { inner: dialed.await?, waits: 0.into() }))) },
+        )
+    }
+}
+
+impl Carry for Proxy<Channel> {
+    fn carry(&self, request: http::Request<Body>) -> BoxFuture<http::Response<Body>, StdError> {
+        if request.uri().path().ends_with("/Wait") && self.waits.fetch_add(1, Ordering::Relaxed) >= 99 {
+            return Box::pin(std::future::pending());
+        }
+        Box::pin(self.inner.clone().send(request))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_beyond_the_limit_of_a_proxy_keep_their_order() -> Result<()> {
+    let cluster = start().await?;
+    let claim = cluster.client().await?.lock(LOCK, ONCE).await?;
+    let mut options = cluster.client_options();
+    let inner = options.access.dialer.take().expect("it is simulated");
+    options.access.dialer = Some(Dialer(Arc::new(Proxy { inner, waits: 0.into() })));
+    let client = Client::connect(options).await?;
+    client.get(LOCK, Consistency::Linearizable).await?;
+    let mut waiters = Waiters::default();
+    for _ in 0..120 {
+        waiters.add(&client).await;
+    }
+    claim.release().await?;
+    waiters.finish_in_order(60 * SECOND).await
 }
 
 #[tokio::test(start_paused = true)]
