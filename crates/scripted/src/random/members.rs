@@ -11,6 +11,9 @@ use crate::violation::Violation;
 impl Run {
     /// Draws other members, and begins to ask for them.
     pub(super) fn change_members(&mut self) {
+        if self.plan.awaits_members && !self.has_desired_members() {
+            return;
+        }
         let nodes = self.nodes();
         let share = self.plan.members_per_mille;
         let mut members: Vec<NodeId> = nodes.iter().copied().filter(|_| self.prng.chance(share)).collect();
@@ -80,14 +83,18 @@ impl Run {
         self.prng.below(most)
     }
 
-    /// Whether the group has the desired members, and all others have dropped their replicas.
-    pub(super) fn members_are_settled(&self) -> bool {
+    fn has_desired_members(&self) -> bool {
         let Some(desired) = &self.desired else { return true };
         let membership = self.group.membership().unwrap_or_default();
-        let is_desired = membership.members.desired == desired.number()
+        membership.members.desired == desired.number()
             && *membership.voters().nodes() == desired.nodes()
-            && membership.members.standbys.is_empty();
-        is_desired
-            && self.nodes().iter().all(|node| self.group.node(*node).hosts == membership.contains(*node))
+            && membership.members.standbys.is_empty()
+    }
+
+    /// Whether the group has the desired members, and all others have dropped their replicas.
+    pub(super) fn members_are_settled(&self) -> bool {
+        let membership = self.group.membership().unwrap_or_default();
+        let matches = |node: &NodeId| self.group.node(*node).hosts == membership.contains(*node);
+        self.desired.is_none() || (self.has_desired_members() && self.nodes().iter().all(matches))
     }
 }

@@ -12,6 +12,8 @@ pub(super) struct Plan {
     pub(super) voters: u32,
     /// Probability that a request for other members names a node, per mille. A low one moves the whole group.
     pub(super) members_per_mille: u64,
+    /// Whether a request for other members waits until the last one is carried out. Otherwise few are.
+    pub(super) awaits_members: bool,
     pub(super) limits: Limits,
     /// Duration of the faults, in µs.
     pub(super) faults_us: u64,
@@ -101,6 +103,7 @@ impl Plan {
             nodes,
             voters: nodes,
             members_per_mille: 0,
+            awaits_members: false,
             limits,
             faults_us: prng.between(2_000_000, 8_000_000),
             loss_per_mille: *prng.pick(&[0, 0, 20, 100, 300]),
@@ -124,6 +127,10 @@ impl Plan {
         self.nodes = 5;
         self.voters = *prng.pick(&[1, 2, 3, 3, 4, 5]);
         self.members_per_mille = *prng.pick(&[200, 600]);
+        self.awaits_members = prng.chance(500);
+        if self.awaits_members {
+            self.faults_us *= 2;
+        }
         self.faults.extend([Fault::Members, Fault::Members]);
         self.ending = Ending::Whole;
     }
