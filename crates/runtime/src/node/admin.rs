@@ -1,8 +1,8 @@
-//! Carries out administrative requests, and stops the node.
+//! Carries out administrative requests and transfers of leadership, and stops the node.
 
-use paxos::ids::{GroupId, NodeId, Slot};
+use paxos::ids::{GroupId, MonotonicTime, NodeId, Slot};
 use paxos::io::{Input, MembersProgress};
-use paxos::quorum::DesiredMembers;
+use paxos::quorum::{DesiredMembers, NodeSet};
 use paxos::rsm::state_machine::StateMachine;
 use tokio::sync::oneshot;
 
@@ -35,9 +35,32 @@ impl<S: StateMachine> Node<S> {
         Ok(())
     }
 
+    /// Transfers the leadership of a replica if this node's disk is full, and another leader could accept writes.
+    pub(super) fn hand_over_if_full(&mut self, index: usize, now: MonotonicTime) {
+        let is_full = self.capacity.disk_is_full(&self.log);
+        let GroupReplica { instance: (group, _), replica, digests, succession, .. } = &mut self.hosted[index];
+        succession.on_measured(is_full, now);
+        if !succession.is_due(now) || self.stopping.is_some() {
+            return;
+        }
+        // A replica that doesn't lead knows no able members.
+        let able = replica.able_members();
+        let has_space = |node: NodeId| self.network.rooms.full_disks(|peer| peer == node) == 0;
+        let others = replica.voters().iter().filter(|node| *node != replica.node() && able.contains(*node));
+        let candidates: NodeSet =
+            others.filter(|node| has_space(*node) && !digests.differs_from(*node)).collect();
+        if !replica.voters().is_quorum(&candidates) {
+            return;
+        }
+        // The groups of this node begin with different candidates.
+        let Some(to) = succession.choose(&candidates, index, now) else { return };
+        tracing::warn!(%group, %to, "the disk is full: transferring the leadership");
+        self.hand_over(index, Some(to));
+    }
+
     /// Starts a leadership transfer. An idle leader first logs the time since its last batch, because its successor
     /// can't count it (P12).
-    pub(super) fn hand_over(&mut self, index: usize, to: Option<NodeId>) {
+    fn hand_over(&mut self, index: usize, to: Option<NodeId>) {
         if self.stop_reason.is_none() && self.hosted[index].wakes_at().is_some() && self.may_propose(index) {
             self.propose_batch(index, 0, self.env().now());
         }

@@ -1,5 +1,5 @@
-//! Moves leadership away from a node whose disk is full. Such a leader refuses new data, although the other voters could
-//! store it. As a follower, the node drops the entries that don't fit, and catches up when it has space again.
+//! Decides when leadership moves away from a node whose disk is full. Such a leader refuses new data, although the other
+//! voters could store it. As a follower, the node drops the entries that don't fit, and catches up when it has space again.
 //!
 //! A leader stays unless the other voters with space are a quorum, because a successor would refuse the same writes. For that
 //! reason, it also stays if its memory is full: every leader keeps to the limit of the fullest voter (P19). A leader whose
@@ -8,10 +8,6 @@
 use paxos::ids::{MonotonicTime, NodeId};
 use paxos::mutants::{self, Mutant};
 use paxos::quorum::NodeSet;
-use paxos::rsm::state_machine::StateMachine;
-
-use crate::node::Node;
-use crate::node::group_replica::GroupReplica;
 
 /// Time for which a disk must be full before its leaders hand over, in µs. Disks of the same size fill up together, and the
 /// peers measure theirs once within this time.
@@ -38,44 +34,30 @@ struct Handover {
 }
 
 impl Succession {
-    fn is_due(&self, now: MonotonicTime) -> bool {
+    /// Records the state of the node's disk.
+    pub(super) fn on_measured(&mut self, is_full: bool, now: MonotonicTime) {
+        let is_full = is_full && !mutants::is_on(Mutant::FullLeaderStays);
+        self.full_since = is_full.then(|| self.full_since.unwrap_or(now));
+    }
+
+    pub(super) fn is_due(&self, now: MonotonicTime) -> bool {
         self.full_since.is_some_and(|since| now >= since.plus(FULL_US))
             && self.last.is_none_or(|last| now >= last.at.plus(last.pause_us))
     }
 
     /// Chooses the candidate after `start`, or after the last successor, which may have failed to take over.
-    fn choose(&mut self, candidates: &NodeSet, start: usize, now: MonotonicTime) -> Option<NodeId> {
+    pub(super) fn choose(
+        &mut self,
+        candidates: &NodeSet,
+        start: usize,
+        now: MonotonicTime,
+    ) -> Option<NodeId> {
         let last = self.last.filter(|last| now < last.at.plus(2 * PAUSE_MAX_US));
         let place = last.map_or(start, |last| candidates.iter().filter(|node| *node <= last.to).count());
         let to = candidates.iter().nth(place.checked_rem(candidates.len())?)?;
         let pause_us = last.map_or(PAUSE_FIRST_US, |last| (2 * last.pause_us).min(PAUSE_MAX_US));
         self.last = Some(Handover { to, at: now, pause_us });
         Some(to)
-    }
-}
-
-impl<S: StateMachine> Node<S> {
-    /// Transfers the leadership of a replica if this node's disk is full, and another leader could accept writes.
-    pub(super) fn hand_over_if_full(&mut self, index: usize, now: MonotonicTime) {
-        let is_full = self.capacity.disk_is_full(&self.log) && !mutants::is_on(Mutant::FullLeaderStays);
-        let GroupReplica { instance: (group, _), replica, digests, succession, .. } = &mut self.hosted[index];
-        succession.full_since = is_full.then(|| succession.full_since.unwrap_or(now));
-        if !succession.is_due(now) || self.stopping.is_some() {
-            return;
-        }
-        // A replica that doesn't lead knows no able members.
-        let able = replica.able_members();
-        let has_space = |node: NodeId| self.network.rooms.full_disks(|peer| peer == node) == 0;
-        let others = replica.voters().iter().filter(|node| *node != replica.node() && able.contains(*node));
-        let candidates: NodeSet =
-            others.filter(|node| has_space(*node) && !digests.differs_from(*node)).collect();
-        if !replica.voters().is_quorum(&candidates) {
-            return;
-        }
-        // The groups of this node begin with different candidates.
-        let Some(to) = succession.choose(&candidates, index, now) else { return };
-        tracing::warn!(%group, %to, "the disk is full: transferring the leadership");
-        self.hand_over(index, Some(to));
     }
 }
 
