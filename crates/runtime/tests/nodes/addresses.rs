@@ -25,7 +25,7 @@ async fn an_outdated_table_does_not_replace_an_address_that_has_answered() {
     let present = &cluster.nodes[1].peer;
     for outdated in ["10.0.9.2:7002", &cluster.nodes[2].peer] {
         report_address(&cluster, outdated).await;
-        assert_eq!(cluster.handle(1).addresses_of(N2), [present, outdated]);
+        assert_eq!(cluster.handle(1).address_of(N2).as_ref(), Some(present));
         assert_eq!(&cluster.handle(1).connect(N2).await.unwrap().0, present);
     }
     cluster.finish().await;

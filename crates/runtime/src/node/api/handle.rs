@@ -344,15 +344,9 @@ impl<S: StateMachine> Handle<S> {
     }
 
     /// `host:port` of a peer's port: the address where it last answered, otherwise the newest known one.
-    /// `None` if no address is known.
+    /// The peer's link tries all addresses, so this one soon follows a change. `None` if no address is known.
     pub fn address_of(&self, peer: NodeId) -> Option<String> {
         self.shared.network.addresses.first(peer)
-    }
-
-    /// All known addresses of a peer's port, beginning with [`Handle::address_of`]. Any of them may be outdated, and
-    /// lead to another node.
-    pub fn addresses_of(&self, peer: NodeId) -> Vec<String> {
-        self.shared.network.addresses.for_calls(peer)
     }
 
     /// Connects to a peer's port, at the first of its addresses where it proves its identity. Returns that address and
