@@ -47,7 +47,7 @@ impl ClusterStatus {
         }
         let leaderless = members.iter().filter(|(group, _)| leader_of(**group, &self.answers).is_none());
         leaderless
-            .filter(|(group, members)| !self.is_lost_and_empty(**group, members))
+            .filter(|(group, members)| self.is_needed(**group) || !self.is_lost(**group, members))
             .map(|(group, members)| {
                 let reached = groups.get(group).map_or(0, BTreeMap::len);
                 let name = group_name(*group);
@@ -66,28 +66,33 @@ impl ClusterStatus {
 
     /// Whether clients may need a group: it owns a shard, or a frozen shard may wait for it.
     pub(super) fn is_needed(&self, group: u32) -> bool {
-        let (Some(routing), Some(moving)) = (&self.routing, &self.migrations) else { return true };
         let may_be_frozen = [MigrationState::Copying, MigrationState::Cancelling, MigrationState::Abandoning];
+        self.may_have_shard(group, &may_be_frozen)
+    }
+
+    /// Whether a group owns a shard, or is the destination of a move in one of these states.
+    fn may_have_shard(&self, group: u32, states: &[MigrationState]) -> bool {
+        let (Some(routing), Some(moving)) = (&self.routing, &self.migrations) else { return true };
         let awaits_group =
-            |it: &Migration| it.to == group && may_be_frozen.iter().any(|state| state.word() == it.state);
+            |it: &Migration| it.to == group && states.iter().any(|state| state.word() == it.state);
         group == SHARDMASTER.0
             || routing.owners.contains(&group)
             || moving.migrations.iter().any(awaits_group)
     }
 
-    /// Whether no client needs a group, and too few of its nodes work for an election. A new group is soon ready instead.
-    fn is_lost_and_empty(&self, group: u32, members: &BTreeSet<u32>) -> bool {
+    /// Whether a group has no leader, and too few of its nodes work for an election. A new group is soon ready instead.
+    fn is_lost(&self, group: u32, members: &BTreeSet<u32>) -> bool {
         let working = self.answers.iter().flatten().filter(|it| members.contains(&it.node) && is_healthy(it));
-        leader_of(group, &self.answers).is_none()
-            && !self.is_needed(group)
-            && 2 * working.count() <= members.len()
+        leader_of(group, &self.answers).is_none() && 2 * working.count() <= members.len()
     }
 
+    /// Describes the lost groups that can leave. Before the upgrade is finished, only that cancels the moves to them.
     fn lost_empty_groups(&self) -> Vec<String> {
+        let can_leave = |group: u32| !self.may_have_shard(group, &[MigrationState::Abandoning]);
         let lost = self
             .expected_members()
             .into_iter()
-            .filter(|(group, members)| self.is_lost_and_empty(*group, members));
+            .filter(|(group, members)| self.is_lost(*group, members) && can_leave(*group));
         let describe = |(group, _)| {
             format!(
                 "group {group} has no leader and no shards; if its nodes are lost, run `kvctl group leave {group}`"
@@ -423,11 +428,20 @@ mod tests {
         picture.members = Some(Default::default());
         picture.migrations = Some(Default::default());
         assert!(picture.outages().is_empty());
-        assert!(picture.warnings().iter().any(|it| it.ends_with("run `kvctl group leave 2`")));
+        let advises_leave = |picture: &ClusterStatus| {
+            picture.warnings().iter().any(|it| it.ends_with("run `kvctl group leave 2`"))
+        };
+        assert!(advises_leave(&picture));
+
+        let copying = Migration { to: 2, state: "copying".into(), ..Default::default() };
+        picture.migrations.as_mut().unwrap().migrations.push(copying);
+        assert_eq!(picture.outages(), ["group 2 has no leader (0 of 1 replicas reachable)"]);
+        assert!(advises_leave(&picture), "older formats have no suspension that would cancel the move");
 
         let frozen =
             Migration { to: 2, state: "abandoning".into(), reason: "frozen".into(), ..Default::default() };
         picture.migrations.as_mut().unwrap().migrations.push(frozen);
+        assert!(!advises_leave(&picture));
         assert_eq!(
             picture.outages(),
             ["group 2 has no leader (0 of 1 replicas reachable)", "shard 0 is frozen"]
