@@ -113,6 +113,7 @@ const CASES: &[Case] = &[
     case("f", r"a\tC:\\temp\n", "--format csv", "a\tC:\\\\temp\n"),
     case("f", r"a\tC:\\temp\n", "--format tsv", "a\tC:\\temp\n"),
     case("f", r"a\tC:\\temp,1\r\n", "--format csv", "a\tC:\\\\temp,1\n"),
+    case("f", r"a/1\tCORP\\nina\n", "--format csv", "a/1\tCORP\\\\nina\n"),
     case("f", r"a\tC:\\dir\n", "--format csv", "a\tC:\\\\dir\n"),
     case("f", r"a/1\t5 \200\n", "--windows-1252", "a/1\t5 €\n"),
     case("f.csv", r"key,value,ttl\na,1,5\n", "--ignore-field ttl", "a\t1\n"),

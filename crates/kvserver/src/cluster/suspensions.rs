@@ -3,6 +3,7 @@
 //!
 //! A mistake is harmless: the group loses only partial copies, and joins again.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,9 +39,13 @@ impl GroupSuspender {
 
     /// Checks the groups until the process stops.
     pub(crate) async fn run(self) {
+        // Under a hold, a group stays silent in every round, and is logged only in the first.
+        let mut silent = BTreeSet::new();
         while self.groups.context.lifecycle.phase() == Phase::Serving {
             sleep(POLL_INTERVAL).await;
-            join_all(self.empty_groups().await.into_iter().map(|group| self.check(group))).await;
+            let groups = self.empty_groups().await;
+            let checks = groups.into_iter().map(|group| self.check(group, silent.contains(&group)));
+            silent = join_all(checks).await.into_iter().flatten().collect();
         }
     }
 
@@ -64,21 +69,23 @@ impl GroupSuspender {
         awaited.filter(|group| routing.owners.iter().all(|owner| owner.group != *group)).collect()
     }
 
-    /// Reads from a group until it answers, or suspends it.
-    async fn check(&self, group: GroupRef) {
+    /// Reads from a group until it answers, or suspends it. Returns the group if it was silent.
+    async fn check(&self, group: GroupRef, was_silent: bool) -> Option<GroupRef> {
         let began = Instant::now();
         while began.elapsed() < self.silence {
             let answer = self.groups.query_store(group, kvstore::query::Query::Duties).await;
             let has_leader = matches!(answer, Ok(_) | Err(GroupClientError::Refused(_)));
             if has_leader || !self.leads() || self.groups.context.directory.table().group(group).is_none() {
-                return;
+                return None;
             }
             sleep(POLL_INTERVAL).await;
         }
         match self.groups.submit(Command::Suspend(group), Duration::ZERO).await {
+            _ if was_silent => {}
             Ok(_) => tracing::info!(%group, "a group without shards doesn't answer"),
             Err(error) => tracing::warn!(%group, %error, "failed to suspend a group that doesn't answer"),
         }
+        Some(group)
     }
 
     fn leads(&self) -> bool {
