@@ -25,7 +25,7 @@ use serde_json::Value;
 const BEGIN: &str = "<!-- recorded by model/tests/mutants.rs -->\n";
 const END: &str = "<!-- end of what is recorded -->\n";
 /// The layers that CI runs without a bug anyway: with the programs `seeds` and `sim`, and in the slow tests of `testkit`.
-const CHECKED_ELSEWHERE: &str = "moves,transactions,schedules,clusters,members,waste,retries";
+const CHECKED_ELSEWHERE: &str = "moves,transactions,schedules,clusters,members,waste,healing,retries";
 
 /// The output of `model mutants`, and its exit code.
 fn mutants(arguments: &[&str]) -> (Value, Option<i32>) {
@@ -55,7 +55,7 @@ fn every_bug_is_caught() {
         .filter(|row| row["name"].is_null() != row["caught"].as_array().is_none_or(Vec::is_empty))
         .collect();
     assert!(missed.is_empty(), "false alarms, or not caught: {missed:#?}");
-    assert_eq!((output["caught"].as_u64(), output["of"].as_u64(), code), (Some(132), Some(132), Some(0)));
+    assert_eq!((output["caught"].as_u64(), output["of"].as_u64(), code), (Some(138), Some(138), Some(0)));
 
     let recorded = std::fs::read_to_string(table::PATH).expect("model/mutants.md");
     let (head, rest) = recorded.split_once(BEGIN).expect("where the table begins");
@@ -418,6 +418,7 @@ const OUT_OF_SCOPE: &[(&str, &[Mutant])] = &[
     ),
     ("they break reads", &[Mutant::ReadsBeforeBarrier, Mutant::ReadsBesideChange, Mutant::GrantForgotten]),
     ("they only slow the group down", &[Mutant::LateRejection, Mutant::WindowIgnored]),
+    ("it only keeps a group from serving", &[Mutant::FormerMembersNotAsked]),
     ("it breaks the time of the state machine", &[Mutant::DeposedTimeCounts]),
 ];
 

@@ -8,7 +8,7 @@
 //! The protocol is Multi-Paxos as in L. Lamport, "Paxos Made Simple" (2001), §2-3, with the leader's lease
 //! and check-quorum of R. van Renesse and D. Altinbuken, "Paxos Made Moderately Complex" (2015), §4.
 //!
-//! Comments name the property that a step keeps, such as P4 for agreement. `ARCHITECTURE.md` defines P0 to P23.
+//! Comments name the property that a step keeps, such as P4 for agreement. `ARCHITECTURE.md` defines P0 to P25.
 //!
 //! Lines that begin with `seeded::bug!` are deliberate mistakes for tests, which normal builds leave out. Skip them.
 

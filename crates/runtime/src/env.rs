@@ -57,9 +57,9 @@ pub trait Platform: Dial + Send + Sync {
     /// Runs a task until it finishes or the machine stops.
     fn spawn(&self, task: Task);
 
-    /// Runs work that has a thread of its own in production. It runs once, now or later, or never if the
+    /// Runs work that has a thread with this name in production. It runs once, now or later, or never if the
     /// machine stops before.
-    fn work(&self, work: Box<dyn FnOnce() + Send>);
+    fn work(&self, thread: &str, work: Box<dyn FnOnce() + Send>);
 
     /// A seed for a random number generator. Each call returns another one.
     fn random_seed(&self) -> u64;
@@ -202,7 +202,7 @@ impl Env {
             None => {
                 std::thread::Builder::new().name(name.to_string()).spawn(work)?;
             }
-            Some(machine) => machine.work(work),
+            Some(machine) => machine.work(name, work),
         }
         Ok(())
     }

@@ -254,6 +254,13 @@ impl Supervisor {
         self.on_host(id, Host::stop);
     }
 
+    /// Replaces the configuration of a node for its next start. If its own addresses change, the node must be down.
+    pub fn configure(&mut self, config: Config) {
+        if let Some(node) = self.nodes.get_mut(&config.node) {
+            node.config = config;
+        }
+    }
+
     /// Crashes a node, calls `act`, for example to replace the disk of its machine, and starts the node
     /// again.
     pub fn crash_and<T>(&mut self, id: u32, act: impl FnOnce() -> T) -> T {

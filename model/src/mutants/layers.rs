@@ -145,7 +145,13 @@ pub const LAYERS: &[Layer] = &[
         name: "waste",
         unit: "scripts",
         about: "simulated clusters with large values, slow links and small limits",
-        run: waste,
+        run: |at| simulate_scripts(at, |plan| plan.load.is_some()),
+    },
+    Layer {
+        name: "healing",
+        unit: "scripts",
+        about: "simulated clusters with slow checkpoints, new addresses, lasting faults and lost nodes",
+        run: |at| simulate_scripts(at, Plan::needs_healing),
     },
     Layer {
         name: "retries",
@@ -204,8 +210,8 @@ fn full(at: At<'_>) -> Result<u64, Found> {
     simulate((0..).map(draw).filter(fills_groups).take(feature_seeds()), at)
 }
 
-/// Runs the scripts of simulated clusters that have a load.
-fn waste(at: At<'_>) -> Result<u64, Found> {
+/// Runs some of the scripts of simulated clusters.
+fn simulate_scripts(at: At<'_>, is_wanted: fn(&Plan) -> bool) -> Result<u64, Found> {
     let read = || -> anyhow::Result<Vec<Plan>> {
         golden::scripts(&folder("sim"))?
             .iter()
@@ -213,7 +219,7 @@ fn waste(at: At<'_>) -> Result<u64, Found> {
             .collect()
     };
     let mut plans = read().map_err(|error| Found { what: format!("scripts of sim: {error}"), after: 0 })?;
-    plans.retain(|plan| plan.load.is_some());
+    plans.retain(is_wanted);
     simulate(plans, at)
 }
 

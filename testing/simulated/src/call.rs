@@ -24,11 +24,13 @@ use crate::pipe::{Item, Pipe, Reader};
 #[derive(Clone)]
 pub struct Outside {
     pub(crate) net: Arc<Net>,
+    pub(crate) machine: u32,
 }
 
 impl Dial for Outside {
     fn dial(&self, address: &str, timeouts: Timeouts) -> BoxFuture<Channel, StdError> {
-        Box::pin(dial(self.net.clone(), Endpoint::outside(), address.to_string(), timeouts))
+        let place = Endpoint { machine: self.machine, life: None };
+        Box::pin(dial(self.net.clone(), place, address.to_string(), timeouts))
     }
 }
 

@@ -19,7 +19,7 @@ mod trace;
 mod world;
 
 pub use call::Outside;
-pub use links::Traffic;
+pub use links::{REMOTE, Traffic};
 pub use machine::Machine;
 pub use trace::Trace;
 pub use world::{UnsuitableRuntime, World, WorldOptions};

@@ -12,8 +12,10 @@ use tokio::time::Instant;
 
 use crate::life::Lifetime;
 
-/// Number of the machine on which all clients run. It never crashes.
+/// Number of the machine on which clients run. It never crashes.
 pub(crate) const OUTSIDE: u32 = 0;
+/// Number of a second such machine. A test can cut its links, and still control the nodes from the first one.
+pub const REMOTE: u32 = u32::MAX;
 /// Number of turns per second that the calls on a saturated link take.
 const TURNS_PER_S: u64 = 250;
 /// Maximum time by which a timer fires late. A link makes up for it.
@@ -27,10 +29,6 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    pub(crate) fn outside() -> Endpoint {
-        Endpoint { machine: OUTSIDE, life: None }
-    }
-
     /// Whether this run has ended, so that it can't send or receive any more.
     pub(crate) fn is_over(&self) -> bool {
         self.life.as_ref().is_some_and(|life| life.is_over())
@@ -116,8 +114,10 @@ impl Links {
 
     pub(crate) fn bytes_received(&self, machine: u32) -> u64 {
         let state = self.state.lock();
-        let incoming =
-            state.links.iter().filter(|((from, to), _)| *to == machine && ![OUTSIDE, machine].contains(from));
+        let incoming = state
+            .links
+            .iter()
+            .filter(|((from, to), _)| *to == machine && ![OUTSIDE, REMOTE, machine].contains(from));
         incoming.map(|(_, link)| link.bytes_arrived).sum()
     }
 

@@ -31,6 +31,8 @@ const BEGINNING_MS: u64 = 1_750_000_000_000;
 const RAN_US: u64 = 100_000_000_000;
 /// Maximum duration of background work, in ms.
 const WORK_MS: u64 = 40;
+/// Name of the thread that writes a checkpoint.
+const CHECKPOINT_THREAD: &str = "checkpoint";
 /// When a machine crashes, background work may get as far as one of its next disk operations. This is the
 /// maximum number of them.
 const CRASH_OPERATIONS_MAX: u64 = 8;
@@ -60,6 +62,8 @@ struct Inner {
     stalled: bool,
     /// The write speed of the disk, if it is limited.
     disk_bytes_per_s: Option<u64>,
+    /// Maximum duration of a checkpoint, if it differs from that of other background work.
+    checkpoint_time: Option<Duration>,
     life: Arc<Lifetime>,
     /// Background work of the current run that isn't done yet.
     works: BTreeMap<u64, Box<dyn FnOnce() + Send>>,
@@ -86,6 +90,7 @@ impl Machine {
             clock,
             stalled: false,
             disk_bytes_per_s: None,
+            checkpoint_time: None,
             life,
             works: BTreeMap::new(),
             next_work: 0,
@@ -215,6 +220,12 @@ impl Machine {
         self.host.state.lock().disk_bytes_per_s = bytes_per_s;
     }
 
+    /// Lets each new checkpoint take between half of this time and all of it, like that of a large state. With `None`, it
+    /// takes as long as other background work.
+    pub fn set_checkpoint_time(&self, time: Option<Duration>) {
+        self.host.state.lock().checkpoint_time = time;
+    }
+
     /// While the disk is stalled, no sync completes.
     pub fn stall_disk(&self, stalled: bool) {
         self.host.state.lock().stalled = stalled;
@@ -314,7 +325,7 @@ impl InPlaceOf for Alive {
         self.life.spawn(task);
     }
 
-    fn work(&self, work: Box<dyn FnOnce() + Send>) {
+    fn work(&self, thread: &str, work: Box<dyn FnOnce() + Send>) {
         let mut state = self.host.state.lock();
         if self.life.is_over() {
             drop(state);
@@ -323,7 +334,10 @@ impl InPlaceOf for Alive {
         let number = state.next_work;
         state.next_work += 1;
         state.works.insert(number, work);
-        let takes = Duration::from_millis(state.rng.random_range(1..=WORK_MS));
+        let takes = match state.checkpoint_time.filter(|_| thread == CHECKPOINT_THREAD) {
+            Some(time) => state.rng.random_range(time / 2..=time),
+            None => Duration::from_millis(state.rng.random_range(1..=WORK_MS)),
+        };
         drop(state);
         let host = self.host.clone();
         self.life.spawn(Box::pin(async move {
@@ -431,11 +445,14 @@ mod tests {
         let work = |alive: &Arc<dyn InPlaceOf>| {
             let done = done.clone();
             let fs = alive.fs();
-            alive.work(Box::new(move || {
-                let whole =
-                    (0..2 * CRASH_OPERATIONS_MAX).all(|n| fs.create(Path::new(&format!("/{n}"))).is_ok());
-                done.fetch_add(1 + 100 * u32::from(whole), Ordering::Relaxed);
-            }));
+            alive.work(
+                "test",
+                Box::new(move || {
+                    let whole =
+                        (0..2 * CRASH_OPERATIONS_MAX).all(|n| fs.create(Path::new(&format!("/{n}"))).is_ok());
+                    done.fetch_add(1 + 100 * u32::from(whole), Ordering::Relaxed);
+                }),
+            );
         };
         let first = alive(&machine);
         work(&first);
@@ -451,6 +468,20 @@ mod tests {
         let begun = done.load(Ordering::Relaxed);
         assert!(0 < begun, "{begun} of 20 were under way, none came to its end");
         assert!(begun < 20, "{begun} of 20 were under way, none came to its end");
+    }
+
+    #[tokio::test]
+    async fn only_checkpoints_take_the_checkpoint_time() {
+        let machine = machine(1).await;
+        machine.set_checkpoint_time(Some(4_000 * MS));
+        let life = alive(&machine);
+        for (thread, range) in [(CHECKPOINT_THREAD, 2_000..=4_001), ("snapshot", 1..=u128::from(WORK_MS))] {
+            let (done, is_done) = tokio::sync::oneshot::channel();
+            let began = Instant::now();
+            life.work(thread, Box::new(move || done.send(()).unwrap()));
+            is_done.await.unwrap();
+            assert!(range.contains(&began.elapsed().as_millis()), "{thread}: {:?}", began.elapsed());
+        }
     }
 
     #[tokio::test]

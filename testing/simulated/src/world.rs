@@ -13,7 +13,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::Instant;
 
 use crate::call::Outside;
-use crate::links::Traffic;
+use crate::links::{OUTSIDE, REMOTE, Traffic};
 use crate::machine::Machine;
 use crate::net::Net;
 
@@ -105,7 +105,12 @@ impl World {
 
     /// The network as seen by clients.
     pub fn outside(&self) -> Outside {
-        Outside { net: self.shared.net.clone() }
+        Outside { net: self.shared.net.clone(), machine: OUTSIDE }
+    }
+
+    /// The network as seen by clients on the machine [`REMOTE`].
+    pub fn remote(&self) -> Outside {
+        Outside { net: self.shared.net.clone(), machine: REMOTE }
     }
 
     /// The size of all frames that were sent, in bytes.

@@ -98,6 +98,14 @@ pub struct Figures {
     pub long_scans: u64,
     /// Time that all clocks have skipped, in ms.
     pub skipped_ms: u64,
+    /// Number of probes that had to succeed while a node or a link was out of order.
+    pub probes: u64,
+    /// Number of nodes that got another address.
+    pub relocations: u64,
+    /// Number of clusters that an operator has repaired after the loss of nodes.
+    pub repairs: u64,
+    /// Number of groups that were lost for good.
+    pub lost_groups: u64,
     /// Number of loads whose cost was checked.
     pub loads: u64,
     /// Number of rounds of a mirror.
@@ -207,6 +215,10 @@ impl Figures {
         self.scans += other.scans;
         self.long_scans += other.long_scans;
         self.skipped_ms += other.skipped_ms;
+        self.probes += other.probes;
+        self.relocations += other.relocations;
+        self.repairs += other.repairs;
+        self.lost_groups += other.lost_groups;
         self.loads += other.loads;
         self.pairs.add(&other.pairs);
         self.mirror_kills += other.mirror_kills;
@@ -263,6 +275,11 @@ impl fmt::Display for Figures {
             writeln!(f, "{unary_calls} unary calls, {repeated_calls} of them repeated writes")?;
             writeln!(f, "{scans} scans, {long_scans} of them with a long page")?;
             writeln!(f, "{} quiet hours", self.skipped_ms / 3_600_000)?;
+        }
+        let Figures { probes, relocations, repairs, lost_groups, .. } = self;
+        if probes + relocations + repairs > 0 {
+            writeln!(f, "{probes} probes during outages, {relocations} new addresses")?;
+            writeln!(f, "{repairs} clusters repaired, {lost_groups} lost groups removed")?;
         }
         if self.large_transactions > 0 {
             writeln!(f, "{} large transactions", self.large_transactions)?;

@@ -35,7 +35,7 @@ const BLOCKED_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Number of seeds between two lines of progress, where no progress bar can be drawn.
 const SEEDS_PER_LINE: u64 = 100;
 
-/// Simulates whole clusters in virtual time and checks the properties P0 to P23. Exits with 0 if all
+/// Simulates whole clusters in virtual time and checks the properties P0 to P25. Exits with 0 if all
 /// properties hold, 1 after a violation, and 2 for wrong usage.
 #[derive(Parser)]
 #[command(name = "sim", version, group(ArgGroup::new("what").required(true)))]

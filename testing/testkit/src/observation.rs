@@ -120,6 +120,11 @@ pub enum Observation<'a> {
         /// The node.
         node: NodeId,
     },
+    /// A group that owns no shard is gone without having retired. It is lost, or the shardmaster has given it up.
+    Lost {
+        /// The group.
+        group: GroupRef,
+    },
     /// The clock of a node jumped forward.
     Jumped {
         /// The length of the jump.
@@ -225,6 +230,8 @@ pub struct Cost {
 pub enum Watched<'a> {
     /// A node has accepted a new watch.
     Began(&'a Watching),
+    /// The new watch has this cursor.
+    At(&'a Cursor),
     /// The watch has begun while a group was down, and has no position in some shards.
     Incomplete,
     /// The watch returned an event, and then had this cursor.

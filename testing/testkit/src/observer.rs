@@ -18,6 +18,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::checkers::Checkers;
 use crate::figures::Figures;
+use crate::layout::Layout;
 use crate::observation::{At, Observation};
 
 /// The destination of the trace.
@@ -43,6 +44,8 @@ struct State {
     violated_at: Option<Instant>,
     figures: Figures,
     leading: BTreeMap<At, Ballot>,
+    /// The replicas that run, and have a state.
+    with_state: BTreeSet<At>,
     /// For each message, the number of times it was sent minus the number of times it arrived.
     under_way: BTreeMap<u64, i64>,
     /// Hash of all events, in order.
@@ -65,6 +68,7 @@ impl RunObserver {
             violated_at: None,
             figures: Figures::default(),
             leading: BTreeMap::new(),
+            with_state: BTreeSet::new(),
             under_way: BTreeMap::new(),
             hash: Xxh3::new(),
             trace,
@@ -132,6 +136,19 @@ impl RunObserver {
         leading.max_by_key(|(at, ballot)| (at.group, **ballot)).map(|(at, _)| at.node)
     }
 
+    /// The true layout of the cluster.
+    pub fn layout(&self) -> Layout {
+        let state = self.state.lock();
+        let mut layout = state.checkers.layout();
+        for (group, of_group) in &mut layout.groups {
+            of_group.with_state =
+                state.with_state.iter().filter(|at| at.group == *group).map(|at| at.node.0).collect();
+            let leading = state.leading.iter().filter(|(at, _)| at.group == *group);
+            of_group.leader = leading.max_by_key(|(_, ballot)| **ballot).map(|(at, _)| at.node.0);
+        }
+        layout
+    }
+
     /// Describes something that is still in progress according to the logs.
     pub fn pending_work(&self) -> Option<String> {
         self.state.lock().checkers.pending_work()
@@ -191,6 +208,7 @@ impl State {
     fn observe(&mut self, seen: &Observation<'_>) {
         if let Observation::Crashed { node } = seen {
             self.leading.retain(|at, _| at.node != *node);
+            self.with_state.retain(|at| at.node != *node);
         }
         if self.violation.is_none()
             && let Err(violation) = self.checkers.observe(seen)
@@ -221,6 +239,14 @@ impl State {
     fn left(&mut self, at: At, envelopes: &[Envelope<Payload>]) {
         for envelope in envelopes.iter().filter(|envelope| envelope.to != at.node) {
             *self.under_way.entry(name(at, envelope)).or_default() += 1;
+        }
+    }
+
+    fn note_state(&mut self, at: At, replica: &Replica<Payload>) {
+        if replica.state_lost() {
+            self.with_state.remove(&at);
+        } else {
+            self.with_state.insert(at);
         }
     }
 
@@ -256,6 +282,7 @@ impl Observer for RunObserver {
         let at = at(node, life);
         (0, at.node, replica).hash(&mut state.hash);
         state.leading.remove(&at);
+        state.note_state(at, replica);
         state.trace_line(|| {
             let promised = replica.promised();
             let end = replica.applied_end();
@@ -270,6 +297,7 @@ impl Observer for RunObserver {
         let at = at(node, life);
         (5, at.node).hash(&mut state.hash);
         state.leading.remove(&at);
+        state.with_state.remove(&at);
         state.trace_line(|| format!("{at} has left the group"));
         state.observe(&Observation::Left { at, since });
     }
@@ -320,6 +348,7 @@ impl Observer for RunObserver {
         }
         state.left(at, &out.sends);
         state.note_role(at, replica);
+        state.note_state(at, replica);
         state.observe(&Observation::Stepped { at, input, replica, out });
     }
 

@@ -49,15 +49,12 @@ impl PeerAddresses {
             return;
         }
         let mut known = self.known.lock();
-        let Addresses { answered, reported, .. } = known.entry(node).or_default();
+        let reported = &mut known.entry(node).or_default().reported;
         if reported.iter().any(|(said_by, known)| *said_by == source && known == address) {
             return;
         }
         reported.retain(|(said_by, _)| *said_by != source);
         reported.insert(0, (source, address.to_string()));
-        if mutants::is_on(Mutant::OldAddressKept) {
-            *answered = None;
-        }
     }
 
     /// Removes an address that a process reported as `node`, but which turned out not to be that node.
@@ -95,7 +92,14 @@ impl PeerAddresses {
 
     /// The best address of `node`.
     pub(crate) fn first(&self, node: NodeId) -> Option<String> {
-        self.known.lock().get(&node)?.all().next().cloned()
+        let known = self.known.lock();
+        let addresses = known.get(&node)?;
+        if mutants::is_on(Mutant::OldAddressKept)
+            && let Some((_, old)) = addresses.reported.iter().find(|(by, _)| *by == AddressSource::Table)
+        {
+            return Some(old.clone());
+        }
+        addresses.all().next().cloned()
     }
 
     /// All addresses of `node` without duplicates, the best first.

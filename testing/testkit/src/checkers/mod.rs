@@ -69,6 +69,7 @@ pub use p19::P19;
 pub use reference::Reference;
 
 use crate::figures::Figures;
+use crate::layout::{GroupLayout, Layout};
 use crate::observation::Observation;
 use pair::PairCheckers;
 
@@ -107,6 +108,8 @@ pub struct Checkers {
     reference: Reference,
     /// Only in plans with calls.
     pub(crate) log_time: Option<LogTimeRules>,
+    /// The shards that each group has received or given away.
+    moved: BTreeSet<(GroupRef, ShardId)>,
     /// Number of chosen slots.
     pub chosen: u64,
     /// Number of those that only count time.
@@ -139,6 +142,7 @@ impl Checkers {
             others,
             reference: Reference::new(genesis),
             log_time: None,
+            moved: BTreeSet::new(),
             chosen: 0,
             ticks: 0,
             moves: 0,
@@ -168,6 +172,9 @@ impl Checkers {
     pub fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
         self.p4.observe(seen)?;
         self.notify_all(seen)?;
+        if let Observation::Lost { group } = seen {
+            self.reference.lost.insert(*group);
+        }
         for (group, slot, entry) in self.p4.take_chosen() {
             self.chosen += 1;
             let is_empty = |batch: &[u8]| BatchView::new(batch).is_ok_and(|mut view| view.next().is_none());
@@ -184,6 +191,9 @@ impl Checkers {
                 {
                     self.moves += 1;
                 }
+                if let Observation::Turned { shard, before: Some(_), .. } = seen {
+                    self.moved.insert((group, shard));
+                }
                 self.notify_all(&seen)?;
             }
             if let Some(store) = self.reference.store(group).cloned() {
@@ -197,6 +207,23 @@ impl Checkers {
     /// replica that lacks entries.
     pub fn pending_work(&self) -> Option<String> {
         self.reference.pending_work().or_else(|| self.p6.lacks(&self.groups()))
+    }
+
+    /// The members and the copies of the groups, according to the logs.
+    pub(crate) fn layout(&self) -> Layout {
+        let mut layout = Layout { shards: self.reference.shard_count(), ..Layout::default() };
+        for (group, members) in self.p6.memberships() {
+            let Some(copies) = self.reference.phases(group) else { continue };
+            let of_group = GroupLayout {
+                voters: members.voters().iter().map(|node| node.0).collect(),
+                members: members.nodes().map(|node| node.0).collect(),
+                copies,
+                moved: self.moved.iter().filter(|(at, _)| *at == group).map(|(_, shard)| *shard).collect(),
+                ..GroupLayout::default()
+            };
+            layout.groups.insert(group, of_group);
+        }
+        layout
     }
 
     /// Describes state of a group that isn't data, according to the logs.

@@ -3,7 +3,8 @@
 //! The changes of a shard come from its changelog after each chosen entry. They must lead from the pairs
 //! before the entry to those after it. No run is long enough to fill a changelog or to outlast it, so a gap
 //! is a violation, and so is a resync of a watcher that has a position in all its shards. The exception is a trim, which
-//! a node with a full disk logs after large values.
+//! a node with a full disk logs after large values. It excuses only the watchers of its shard that are behind it, and a gap
+//! after a move during which it was chosen.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,6 +38,10 @@ pub struct P11 {
     watchers: BTreeMap<u32, Watcher>,
     /// The version through which each shard's changelog was trimmed.
     trimmed: BTreeMap<ShardId, u64>,
+    /// The shards that the last chosen entry has trimmed.
+    just_trimmed: BTreeSet<ShardId>,
+    /// The shards that were trimmed since their last move began.
+    overtaken: BTreeSet<ShardId>,
     /// The trimmed shards that have a new owner, whose state hasn't been seen yet.
     arrived: BTreeSet<ShardId>,
     /// The pieces of each group's long request so far.
@@ -61,6 +66,8 @@ struct Watcher {
     resync: Option<Pairs>,
     /// The revisions at its start. It may begin earlier, while its call was under way, but not later.
     began: BTreeMap<ShardId, u64>,
+    /// The versions in its first cursor.
+    first_cursor: BTreeMap<ShardId, u64>,
     /// The last version that it has received of each shard.
     seen: BTreeMap<ShardId, u64>,
 }
@@ -77,13 +84,19 @@ impl Checker for P11 {
                 self.note_trims(group, &batch.0);
                 Ok(())
             }
+            Observation::Turned { shard, after: Some((_, CopyPhase::Moving)), .. } => {
+                if !self.just_trimmed.contains(&shard) {
+                    self.overtaken.remove(&shard);
+                }
+                Ok(())
+            }
             // A trim may overtake the copy of a moving shard's changelog. The new owner then begins without one.
             Observation::Turned {
                 shard,
                 before: None | Some((_, CopyPhase::Staging)),
                 after: Some((_, CopyPhase::Serving)),
                 ..
-            } => {
+            } if self.overtaken.contains(&shard) => {
                 if let (Some(trimmed), Some(log)) = (self.trimmed.get_mut(&shard), self.shards.get(&shard)) {
                     *trimmed = log.revision.max(*trimmed);
                     self.arrived.insert(shard);
@@ -114,6 +127,7 @@ impl P11 {
 
     /// A trim may share its batch with a piece of a long request, or be such a request.
     fn note_trims(&mut self, group: GroupRef, batch: &[u8]) {
+        self.just_trimmed.clear();
         let piece = Piece::split(batch);
         let long = piece.and_then(|piece| {
             let arrived = self.pieces.entry(group).or_default();
@@ -129,6 +143,8 @@ impl P11 {
             for (shard, version) in through {
                 let trimmed = self.trimmed.entry(shard).or_default();
                 *trimmed = version.max(*trimmed);
+                self.just_trimmed.insert(shard);
+                self.overtaken.insert(shard);
             }
         }
     }
@@ -199,23 +215,18 @@ impl P11 {
                     is_incomplete: false,
                     resync: watching.from_start.then(Pairs::new),
                     began: self.shards.iter().map(|(shard, log)| (*shard, log.revision)).collect(),
+                    first_cursor: BTreeMap::new(),
                     seen: BTreeMap::new(),
                 };
                 self.watchers.insert(client, watcher);
             }
+            (Watched::At(cursor), Some(watcher)) => watcher.first_cursor.clone_from(&cursor.versions),
             (Watched::Incomplete, Some(watcher)) => watcher.is_incomplete = true,
             (Watched::Resumed, Some(watcher)) => watcher.is_open = true,
             (Watched::Stopped, Some(watcher)) => watcher.is_open = false,
             (Watched::Got(event, cursor), Some(watcher)) => match (event.kind, &mut watcher.resync) {
                 (WatchKind::Resync, Some(pairs)) => pairs.clear(),
-                (WatchKind::Resync, None)
-                    if watcher.is_incomplete
-                        || self.trimmed.iter().any(|(shard, end)| watcher.seen.get(shard) < Some(end)) =>
-                {
-                    watcher.resync = Some(Pairs::new());
-                    watcher.is_incomplete = false;
-                }
-                (WatchKind::Resync, None) => return Err("has to resync, but no change was dropped".into()),
+                (WatchKind::Resync, None) => watcher.begin_resync(&self.trimmed, self.shard_count)?,
                 (WatchKind::Synced, Some(_)) => watcher.on_synced(cursor, &self.shards)?,
                 (_, Some(pairs)) => {
                     if apply(pairs, event).is_some_and(|before| before.version >= event.version) {
@@ -268,6 +279,20 @@ impl Watcher {
         let later = &log.changes[log.changes.partition_point(|change| change.version <= seen)..];
         let next = later.iter().find(|change| self.keys.contains(&change.key))?.clone();
         Some(WatchEvent { previous: next.previous.filter(|_| self.previous), ..next })
+    }
+
+    /// Only a watcher that lacks a position, or is behind a trim of one of its shards, may resync.
+    fn begin_resync(&mut self, trimmed: &BTreeMap<ShardId, u64>, shard_count: u16) -> Result<(), String> {
+        let is_behind = |shard: &ShardId| {
+            let position = self.seen.get(shard).or(self.first_cursor.get(shard)).or(self.began.get(shard));
+            trimmed.get(shard).is_some_and(|end| position.copied().unwrap_or(0) < *end)
+        };
+        if !self.is_incomplete && !self.keys.shards(shard_count).iter().any(is_behind) {
+            return Err("has to resync, but no change was dropped".into());
+        }
+        self.resync = Some(Pairs::new());
+        self.is_incomplete = false;
+        Ok(())
     }
 
     /// After a resync, the watcher must have the pairs that existed at its cursor.
@@ -330,8 +355,10 @@ fn shown(event: &WatchEvent) -> String {
 
 #[cfg(test)]
 mod tests {
+    use shardmaster::ids::Epoch;
+
     use super::*;
-    use crate::checkers::fixture::{ending, property};
+    use crate::checkers::fixture::{at, ending, property};
     use crate::plan::Watching;
 
     fn event(kind: WatchKind, version: u64) -> WatchEvent {
@@ -363,6 +390,52 @@ mod tests {
         for wrong in [&[][..], &[3], &[2], &[1, 3], &[2, 2, 3], &[2, 3, 1], &[2, 3, 4]] {
             assert_eq!(puts(wrong), Some("P11"), "{wrong:?}");
         }
+    }
+
+    /// A checker in which the shard of the key `k` is at revision 5, and a shard is trimmed through a version.
+    fn trimmed(shard: ShardId, version: u64) -> P11 {
+        let log = ShardLog { first: Pairs::new(), changes: Vec::new(), last: Pairs::new(), revision: 5 };
+        let shards = [(shard_of(b"k", 2), log)].into();
+        P11 {
+            shard_count: 2,
+            shards,
+            trimmed: [(shard, version)].into(),
+            overtaken: [shard].into(),
+            ..P11::default()
+        }
+    }
+
+    #[test]
+    fn a_trim_excuses_only_the_watchers_of_its_shard_that_are_behind_it() {
+        let resyncs = |mut p11: P11| {
+            let watching =
+                Watching { keys: WatchedKeys::Key(b"k".to_vec()), from_start: false, previous: false };
+            p11.on_watched(1, Watched::Began(&watching)).unwrap();
+            p11.on_watched(1, Watched::Got(&event(WatchKind::Resync, 0), None))
+        };
+        let own = shard_of(b"k", 2);
+        assert!(resyncs(trimmed(own, 6)).is_ok());
+        assert!(resyncs(trimmed(own, 5)).is_err(), "the watch began after the trim");
+        assert!(resyncs(trimmed(ShardId(1 - own.0), 6)).is_err(), "the trim is in another shard");
+    }
+
+    #[test]
+    fn a_trim_before_a_move_excuses_no_gap_after_it() {
+        let shard = shard_of(b"k", 2);
+        let turn = |before, after| Observation::Turned {
+            group: at(1).group,
+            shard,
+            before: Some((Epoch(1), before)),
+            after: Some((Epoch(1), after)),
+        };
+        let arrival = turn(CopyPhase::Staging, CopyPhase::Serving);
+        let mut during = trimmed(shard, 2);
+        during.observe(&arrival).unwrap();
+        assert_eq!(during.trimmed[&shard], 5);
+        let mut before = trimmed(shard, 2);
+        before.observe(&turn(CopyPhase::Serving, CopyPhase::Moving)).unwrap();
+        before.observe(&arrival).unwrap();
+        assert_eq!(before.trimmed[&shard], 2);
     }
 
     #[test]

@@ -63,6 +63,11 @@ impl P6 {
         })
     }
 
+    /// The present membership of each group.
+    pub(super) fn memberships(&self) -> impl Iterator<Item = (GroupRef, &Membership)> {
+        self.members.iter().filter_map(|(group, all)| Some((*group, all.last()?)))
+    }
+
     fn note_checkpoint(&mut self, at: At, end: Slot) {
         let newest = self.checkpoint_end.entry(at).or_default();
         *newest = end.max(*newest);

@@ -38,6 +38,8 @@ pub struct Reference {
     /// The operations of those that haven't been executed yet.
     pending: BTreeMap<RequestId, Op>,
     pub(super) bundles: BundleFigures,
+    /// The groups that are lost for good. Their work never ends.
+    pub(super) lost: BTreeSet<GroupRef>,
 }
 
 struct Group {
@@ -110,6 +112,7 @@ impl Reference {
             requests: BTreeMap::new(),
             pending: BTreeMap::new(),
             bundles: BundleFigures::default(),
+            lost: BTreeSet::new(),
         }
     }
 
@@ -149,19 +152,44 @@ impl Reference {
         self.groups.get(&group).map(|group| group.state.machine())
     }
 
+    pub(super) fn shard_count(&self) -> u16 {
+        self.genesis.shards()
+    }
+
+    /// The phases of a group's copies, or `None` if it has retired or is lost.
+    pub(super) fn phases(&self, group: GroupRef) -> Option<BTreeMap<ShardId, CopyPhase>> {
+        let copies = match self.groups.get(&group) {
+            _ if self.lost.contains(&group) => return None,
+            Some(Group { state, .. }) if state.machine().is_retired() => return None,
+            Some(Group { copies, .. }) => copies.clone(),
+            None if group.group == SHARDMASTER => Copies::new(),
+            None => self
+                .genesis
+                .machine(group.group, group.generation, &[])
+                .store()
+                .map(copies)
+                .unwrap_or_default(),
+        };
+        Some(copies.into_iter().map(|(shard, (_, phase))| (shard, phase)).collect())
+    }
+
     /// Describes a transaction or a move in progress.
     pub(super) fn pending_work(&self) -> Option<String> {
-        self.groups.iter().find_map(|(group, Group { state, copies })| {
-            if !state.machine().is_idle() {
-                return Some(format!("{group} has a transaction"));
-            }
-            // A group that has retired may be removed while it is closed.
-            if state.machine().is_closed() && !state.machine().is_retired() {
-                return Some(format!("{group} is closed"));
-            }
-            let moves = copies.iter().find(|(_, (_, phase))| *phase != CopyPhase::Serving);
-            moves.map(|(shard, (epoch, phase))| format!("{shard} at {epoch} is {} at {group}", phase.word()))
-        })
+        self.groups.iter().filter(|(group, _)| !self.lost.contains(group)).find_map(
+            |(group, Group { state, copies })| {
+                if !state.machine().is_idle() {
+                    return Some(format!("{group} has a transaction"));
+                }
+                // A group that has retired may be removed while it is closed.
+                if state.machine().is_closed() && !state.machine().is_retired() {
+                    return Some(format!("{group} is closed"));
+                }
+                let moves = copies.iter().find(|(_, (_, phase))| *phase != CopyPhase::Serving);
+                moves.map(|(shard, (epoch, phase))| {
+                    format!("{shard} at {epoch} is {} at {group}", phase.word())
+                })
+            },
+        )
     }
 
     /// The groups that serve shards, and the shardmaster's group.

@@ -4,6 +4,7 @@
 mod combine;
 mod constrain;
 mod extend;
+mod operate;
 
 use std::collections::BTreeMap;
 
@@ -75,6 +76,7 @@ pub fn draw(seed: u64) -> Plan {
     let mut plan = draw_cluster(seed);
     plan.target = plan.is_mirrored.then(|| Box::new(draw_target(seed)));
     extend::extend(&mut plan);
+    operate::operate(&mut plan);
     plan
 }
 
@@ -315,7 +317,7 @@ mod tests {
 
     #[test]
     fn seeds_have_every_kind_and_some_have_none() {
-        let plans: Vec<Plan> = (0..300).map(draw).collect();
+        let plans: Vec<Plan> = (0..500).map(draw).collect();
         let word = |event: &Event| event.action.to_string().split(' ').next().unwrap_or_default().to_string();
         let words: BTreeSet<String> = plans.iter().flat_map(|plan| plan.events.iter().map(word)).collect();
         let all = [
@@ -324,20 +326,27 @@ mod tests {
             "crash-at",
             "cut",
             "drift",
+            "drop",
             "fail-sync",
             "fill",
             "heal",
+            "in-move",
             "join",
             "jump",
             "leave",
+            "lose",
             "members",
             "move",
             "one-way",
             "pause",
+            "relocate",
+            "remove",
             "replace",
             "restore",
+            "rotate",
             "skip",
             "slow",
+            "slow-checkpoints",
             "stall",
         ];
         assert_eq!(words, all.map(str::to_string).into());

@@ -20,6 +20,10 @@ pub use text::PlanError;
 
 /// Time between two skips of [`Action::Skip`], in ms. An idle leader notices a skip and logs it in this time.
 pub const SKIP_INTERVAL_MS: u64 = 150;
+/// Maximum time for which a call may fail while the same faults last, in ms (P24).
+pub const PROBE_BOUND_MS: u64 = 6_000;
+/// Maximum time for which [`Action::Lose`] and [`Action::InMove`] wait for their moment, in ms.
+pub const DEFERRAL_MS_MAX: u64 = 2_000;
 /// Maximum time after a fault until its nodes and groups serve again, in ms.
 const RECOVERY_MS: u64 = 2_000;
 
@@ -61,6 +65,8 @@ pub struct Plan {
     pub load: Option<Load>,
     /// Whether hours pass after all clients have left, until only data remains (P22). A plan with a mirror ignores it.
     pub ends_with_night: bool,
+    /// The time in which probes begin, in ms. They must succeed while faults last (P24).
+    pub probes_ms: Option<Range<u64>>,
     /// The events, by time.
     pub events: Vec<Event>,
     /// The steps of each client, in order.
@@ -123,6 +129,10 @@ pub enum Target {
     Node(u32),
     /// The current leader of this group, or node 1 if there is none.
     Leader(u32),
+    /// The current members of this group, or the nodes on which it will join. Only actions with a list of nodes take it.
+    Group(u32),
+    /// The machine of all clients. Only [`Action::Drop`] takes it.
+    Clients,
 }
 
 /// The action of an event.
@@ -134,6 +144,8 @@ pub enum Action {
     Pause(Target),
     /// The nodes of the two sides can't communicate.
     Cut(Vec<u32>, Vec<u32>),
+    /// Nothing passes between the two sides, but no connection breaks, as behind a packet filter.
+    Drop(Vec<Target>, Vec<Target>),
     /// Messages in one direction are lost.
     OneWay {
         /// The sender.
@@ -192,6 +204,22 @@ pub enum Action {
         /// The node that takes its place.
         new: u32,
     },
+    /// A node is removed for good, and the cluster chooses other nodes for its replicas.
+    Remove(u32),
+    /// Nodes crash as soon as the shardmaster and all shards have a majority without them. They stay down after the calm,
+    /// and an operator repairs the cluster (P25). They return instead if that condition doesn't hold then.
+    Lose(Vec<Target>),
+    /// The action waits until a shard moves.
+    InMove(Box<Action>),
+    /// Nodes crash, and restart at other addresses when the fault ends. The configurations of all nodes are rewritten.
+    Relocate {
+        /// The nodes.
+        nodes: Vec<u32>,
+        /// Whether each node gets the address of the next one, instead of a new one.
+        rotates: bool,
+    },
+    /// Until the calm, each checkpoint takes between half of this time and all of it, in ms.
+    SlowCheckpoints(u64),
     /// All current faults end.
     Heal,
     /// A node's disk is copied now. After the last fault, the node is started from this copy.
@@ -208,13 +236,42 @@ impl Action {
                 | Action::Leave(_)
                 | Action::Members(..)
                 | Action::Replace { .. }
+                | Action::Remove(_)
         )
+    }
+
+    /// The node that the action asks the shardmaster to remove.
+    pub(crate) fn removed_node(&self) -> Option<u32> {
+        match self {
+            Action::Replace { old: node, .. } | Action::Remove(node) => Some(*node),
+            _ => None,
+        }
+    }
+
+    /// Whether the effect of the action on nodes outlasts the calm.
+    fn is_permanent(&self) -> bool {
+        matches!(self.inner(), Action::Lose(_) | Action::Relocate { .. })
+    }
+
+    /// The action without [`Action::InMove`].
+    pub(crate) fn inner(&self) -> &Action {
+        match self {
+            Action::InMove(action) => action,
+            action => action,
+        }
     }
 
     /// Whether the action is a fault that stays in force.
     fn lasts(&self) -> bool {
         !(self.is_order()
-            || matches!(self, Action::Jump(..) | Action::Skip(_) | Action::Restore(_) | Action::Heal))
+            || matches!(
+                self,
+                Action::Jump(..)
+                    | Action::Skip(_)
+                    | Action::Restore(_)
+                    | Action::Heal
+                    | Action::SlowCheckpoints(_)
+            ))
     }
 }
 
@@ -316,10 +373,23 @@ impl Plan {
     /// Whether the members of a group may change.
     pub fn changes_members(&self) -> bool {
         !self.places.is_empty()
-            || self
-                .events
-                .iter()
-                .any(|event| matches!(event.action, Action::Members(..) | Action::Replace { .. }))
+            || self.events.iter().any(|Event { action, .. }| {
+                matches!(action.inner(), Action::Members(..) | Action::Lose(_))
+                    || action.removed_node().is_some()
+            })
+    }
+
+    /// Whether nodes get other addresses.
+    pub fn changes_addresses(&self) -> bool {
+        self.events.iter().any(|event| matches!(event.action, Action::Relocate { .. }))
+    }
+
+    /// Whether the plan has slow checkpoints, new addresses, lost nodes, or probes of lasting faults.
+    pub fn needs_healing(&self) -> bool {
+        let is_such = |Event { action, .. }: &Event| {
+            action.is_permanent() || matches!(action, Action::SlowCheckpoints(_))
+        };
+        self.probes_ms.is_some() || self.events.iter().any(is_such)
     }
 
     /// Whether the plan has none of the features that make a run slow.
@@ -327,7 +397,7 @@ impl Plan {
         let has_tenants = self.keys_max.or(self.rate).is_some();
         let has_bursts = self.has_step(|step| matches!(step, Step::Burst(..) | Step::ReadBurst(..)));
         let is_constrained = self.resources != Resources::default();
-        let is_extended = !self.calls.is_empty();
+        let is_extended = !self.calls.is_empty() || !self.places.is_empty() || self.needs_healing();
         !(self.is_mirrored
             || self.has_large_transactions
             || is_extended
@@ -340,7 +410,7 @@ impl Plan {
     #[must_use]
     pub fn with(mut self, mirror: bool, tenants: bool) -> Plan {
         if mirror {
-            self.remove_calls_and_skips();
+            self.remove_extensions();
             self.is_mirrored = true;
             self.target.get_or_insert_with(|| Box::new(draw_target(self.seed)));
         }
@@ -351,9 +421,13 @@ impl Plan {
         self
     }
 
-    /// Removes the calls, and lets the calm begin in place of the first skip.
-    pub(crate) fn remove_calls_and_skips(&mut self) {
+    /// Removes calls, probes, losses and changes of addresses, and lets the calm begin in place of the first skip.
+    pub(crate) fn remove_extensions(&mut self) {
         self.calls.clear();
+        if let Some(probes_ms) = self.probes_ms.take() {
+            self.calm_ms = self.calm_ms.min(probes_ms.end);
+        }
+        self.events.retain(|event| !event.action.is_permanent());
         if let Some((first_ms, _)) = self.skips().first() {
             self.calm_ms = *first_ms;
             self.events.retain(|event| event.at_ms < *first_ms);
@@ -383,7 +457,7 @@ impl Plan {
     pub(crate) fn is_connected(&self, period: &Range<u64>) -> bool {
         let disturbs = |Event { at_ms, action, lasts_ms }: &Event| match action {
             Action::Restore(_) => self.calm_ms <= period.end,
-            Action::Replace { .. } => *at_ms <= period.end,
+            _ if action.removed_node().is_some() || action.is_permanent() => *at_ms <= period.end,
             _ => {
                 let end_ms = lasts_ms.map_or(self.calm_ms, |ms| at_ms + ms) + RECOVERY_MS;
                 action.lasts() && *at_ms <= period.end && period.start <= end_ms
@@ -399,7 +473,9 @@ impl Plan {
         for Event { at_ms, action, lasts_ms } in self.events.iter().filter(|event| event.at_ms <= period.end)
         {
             match action {
-                _ if action.is_order() || matches!(action, Action::Restore(_)) => return false,
+                _ if action.is_order() || action.is_permanent() || matches!(action, Action::Restore(_)) => {
+                    return false;
+                }
                 _ if lasts_ms.map_or(self.calm_ms, |ms| at_ms + ms) + RECOVERY_MS < period.start => {}
                 Action::Crash(targets) => absent.extend(targets.iter().copied()),
                 Action::Cut(side, _) => absent.extend(side.iter().copied().map(Target::Node)),

@@ -22,6 +22,8 @@
 //!
 //! `place 1 4,5,6` moves group 1 to these nodes before the first event. A group that doesn't exist yet joins on them.
 //!
+//! `probes 900ms..4000ms` begins calls of every kind in this time. They must succeed while faults last (P24).
+//!
 //! Lines that begin with `target` describe the second cluster of a mirror: its six required lines, and its events.
 //! Without them, the seed decides these. The second cluster always has the shards and the resources of the first.
 //!
@@ -37,7 +39,7 @@
 //! # Events
 //!
 //! A node is named by its number, or as `leader-2`, the leader of group 2 at that moment. Group 0 is the
-//! shardmaster. Without `for`, a fault lasts until `calm`.
+//! shardmaster. `crash`, `drop` and `lose` also take `group-2`, all its members. Without `for`, a fault lasts until `calm`.
 //!
 //! - `crash 1,leader-2`: the nodes lose power, and restart afterwards. Unsynced data survives, is lost or is
 //!   torn.
@@ -45,6 +47,7 @@
 //!   with a list of all steps.
 //! - `pause 1`: the node stops while its clock goes on.
 //! - `cut 1 | 2,3`: no messages pass between the two sides, and connections break.
+//! - `drop leader-1 | 2,clients`: nothing passes between the two sides, but no connection breaks.
 //! - `one-way 1 2`, `clog 1 2`: messages from node 1 to node 2 are lost, or held back until the fault ends.
 //! - `slow 1 2 50ms`: messages between the two nodes take longer.
 //! - `stall 1`, `fill 1`: the disk completes no operation, or is full.
@@ -54,7 +57,12 @@
 //!   `get-leased`.
 //! - `skip 60000ms`: a minute passes at once on all nodes. With `for`, that repeats every 150 ms. The clocks of clients
 //!   don't skip, so the plan should have no locks.
-//! - `members 1 2,3,4`, `replace 1 4`: group 1 gets these members, or node 4 replaces node 1.
+//! - `members 1 2,3,4`, `replace 1 4`, `remove 1`: group 1 gets these members, node 4 replaces node 1, or node 1 is removed.
+//! - `lose 4,5`: the nodes crash for good, and an operator repairs the cluster after `calm`. The crash waits for up to
+//!   2 s until the shardmaster and all shards have a majority without them. If they lack one after `calm`, the nodes return.
+//! - `in-move crash 1`: a `crash`, `pause`, `drop`, `fill` or `lose` waits for up to 2 s until a shard moves.
+//! - `relocate 1,2`, `rotate 1,2,3`: the nodes crash, and restart at new addresses, or each at that of the next one.
+//! - `slow-checkpoints 3000ms`: until `calm`, each checkpoint takes between half of this time and all of it.
 //! - `join 3`, `leave 1`, `move 0 2`: a group joins or leaves, or shard 0 moves to group 2.
 //! - `heal`: all current faults end.
 //! - `restore 1`: the node's disk is copied now, and the node starts from that copy after the last fault.
@@ -92,6 +100,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroU64;
+use std::ops::Range;
 use std::str::FromStr;
 
 use kvstore::query::WatchedKeys;
@@ -121,6 +130,8 @@ impl fmt::Display for Target {
         match self {
             Target::Node(node) => write!(f, "{node}"),
             Target::Leader(group) => write!(f, "leader-{group}"),
+            Target::Group(group) => write!(f, "group-{group}"),
+            Target::Clients => f.write_str("clients"),
         }
     }
 }
@@ -131,6 +142,7 @@ impl fmt::Display for Action {
             Action::Crash(nodes) => write!(f, "crash {}", list(nodes)),
             Action::Pause(target) => write!(f, "pause {target}"),
             Action::Cut(a, b) => write!(f, "cut {} | {}", list(a), list(b)),
+            Action::Drop(a, b) => write!(f, "drop {} | {}", list(a), list(b)),
             Action::OneWay { from, to } => write!(f, "one-way {from} {to}"),
             Action::Clog { from, to } => write!(f, "clog {from} {to}"),
             Action::Slow { a, b, delay_ms } => write!(f, "slow {a} {b} {delay_ms}ms"),
@@ -145,6 +157,12 @@ impl fmt::Display for Action {
             Action::Leave(group) => write!(f, "leave {group}"),
             Action::Members(group, nodes) => write!(f, "members {group} {}", list(nodes)),
             Action::Replace { old, new } => write!(f, "replace {old} {new}"),
+            Action::Remove(node) => write!(f, "remove {node}"),
+            Action::InMove(action) => write!(f, "in-move {action}"),
+            Action::Lose(nodes) => write!(f, "lose {}", list(nodes)),
+            Action::Relocate { nodes, rotates: false } => write!(f, "relocate {}", list(nodes)),
+            Action::Relocate { nodes, rotates: true } => write!(f, "rotate {}", list(nodes)),
+            Action::SlowCheckpoints(ms) => write!(f, "slow-checkpoints {ms}ms"),
             Action::Skip(ms) => write!(f, "skip {ms}ms"),
             Action::Heal => f.write_str("heal"),
             Action::Restore(target) => write!(f, "restore {target}"),
@@ -268,6 +286,9 @@ impl fmt::Display for Plan {
             let away = away.map(|node| format!(" away={node}")).unwrap_or_default();
             writeln!(f, "load writers={writers} puts={puts} bytes={bytes}{away}")?;
         }
+        if let Some(Range { start, end }) = self.probes_ms {
+            writeln!(f, "probes {start}ms..{end}ms")?;
+        }
         self.events.iter().try_for_each(|event| writeln!(f, "{event}"))?;
         self.calls.iter().try_for_each(|call| writeln!(f, "{call}"))?;
         for (client, steps) in &self.clients {
@@ -310,6 +331,24 @@ impl<'a> Words<'a> {
         with_unit(self.word()?, unit)
     }
 
+    /// `1,2,3`
+    fn nodes(&mut self) -> Read<Vec<u32>> {
+        self.word()?.split(',').map(number).collect()
+    }
+
+    /// `1,leader-2,group-3`
+    fn targets(&mut self) -> Read<Vec<Target>> {
+        self.word()?.split(',').map(target_or_group).collect()
+    }
+
+    /// `1,group-3,clients`
+    fn side(&mut self) -> Read<Vec<Target>> {
+        self.word()?
+            .split(',')
+            .map(|word| if word == "clients" { Ok(Target::Clients) } else { target_or_group(word) })
+            .collect()
+    }
+
     /// `name=value`
     fn field(&mut self, name: &str) -> Read<&'a str> {
         let word = self.word()?;
@@ -340,11 +379,20 @@ fn with_unit<T: FromStr>(word: &str, unit: &str) -> Read<T> {
     number(word.strip_suffix(unit).ok_or_else(|| format!("`{word}` lacks its unit, {unit}"))?)
 }
 
+fn range(word: &str, unit: &str) -> Read<Range<u64>> {
+    let (start, end) = word.split_once("..").ok_or_else(|| format!("`{word}` isn't a range"))?;
+    Ok(with_unit(start, unit)?..with_unit(end, unit)?)
+}
+
 fn target(word: &str) -> Read<Target> {
     match word.strip_prefix("leader-") {
         Some(group) => Ok(Target::Leader(number(group)?)),
         None => Ok(Target::Node(number(word)?)),
     }
+}
+
+fn target_or_group(word: &str) -> Read<Target> {
+    word.strip_prefix("group-").map_or_else(|| target(word), |group| number(group).map(Target::Group))
 }
 
 fn step_of_txn(word: &str) -> Read<String> {
@@ -357,13 +405,17 @@ fn step_of_txn(word: &str) -> Read<String> {
 
 fn action(words: &mut Words<'_>) -> Read<Action> {
     Ok(match words.word()? {
-        "crash" => Action::Crash(words.word()?.split(',').map(target).collect::<Read<_>>()?),
+        "crash" => Action::Crash(words.targets()?),
         "pause" => Action::Pause(target(words.word()?)?),
         "cut" => {
-            let side = |word: &str| word.split(',').map(number).collect::<Read<Vec<u32>>>();
-            let a = side(words.word()?)?;
+            let a = words.nodes()?;
             words.exactly("|")?;
-            Action::Cut(a, side(words.word()?)?)
+            Action::Cut(a, words.nodes()?)
+        }
+        "drop" => {
+            let a = words.side()?;
+            words.exactly("|")?;
+            Action::Drop(a, words.side()?)
         }
         "one-way" => Action::OneWay { from: words.number()?, to: words.number()? },
         "clog" => Action::Clog { from: words.number()?, to: words.number()? },
@@ -380,10 +432,20 @@ fn action(words: &mut Words<'_>) -> Read<Action> {
         "move" => Action::Move { shard: words.number()?, to: words.number()? },
         "join" => Action::Join(words.number()?),
         "leave" => Action::Leave(words.number()?),
-        "members" => {
-            let group = words.number()?;
-            Action::Members(group, words.word()?.split(',').map(number).collect::<Read<_>>()?)
-        }
+        "members" => Action::Members(words.number()?, words.nodes()?),
+        "remove" => Action::Remove(words.number()?),
+        "in-move" => match action(words)? {
+            fault @ (Action::Crash(_)
+            | Action::Pause(_)
+            | Action::Drop(..)
+            | Action::Fill(_)
+            | Action::Lose(_)) => Action::InMove(Box::new(fault)),
+            other => return Err(format!("`{other}` can't wait for a move")),
+        },
+        "lose" => Action::Lose(words.targets()?),
+        "relocate" => Action::Relocate { nodes: words.nodes()?, rotates: false },
+        "rotate" => Action::Relocate { nodes: words.nodes()?, rotates: true },
+        "slow-checkpoints" => Action::SlowCheckpoints(words.with_unit("ms")?),
         "replace" => Action::Replace { old: words.number()?, new: words.number()? },
         "skip" => Action::Skip(words.with_unit("ms")?),
         "heal" => Action::Heal,
@@ -483,7 +545,7 @@ fn call(mut words: Words<'_>) -> Read<Call> {
 
 fn place(mut words: Words<'_>) -> Read<(u32, Vec<u32>)> {
     let group = words.number()?;
-    let nodes = words.word()?.split(',').map(number).collect::<Read<_>>()?;
+    let nodes = words.nodes()?;
     words.end()?;
     Ok((group, nodes))
 }
@@ -501,9 +563,8 @@ fn shape(mut words: Words<'_>) -> Read<Shape> {
 }
 
 fn network(mut words: Words<'_>) -> Read<Network> {
-    let delay = words.field("delay")?;
-    let (min, max) = delay.split_once("..").ok_or_else(|| format!("`{delay}` isn't a range"))?;
-    let delay_us = (with_unit(min, "us")?, with_unit(max, "us")?);
+    let Range { start, end } = range(words.field("delay")?, "us")?;
+    let delay_us = (start, end);
     let lost = number(words.field("lost")?)?;
     let doubled = number(words.field("doubled")?)?;
     let reordered = number(words.field("reordered")?)?;
@@ -560,6 +621,7 @@ struct Draft {
     rate: Option<u64>,
     resources: Resources,
     load: Option<Load>,
+    probes_ms: Option<Range<u64>>,
     events: Vec<Event>,
     places: BTreeMap<u32, Vec<u32>>,
     calls: Vec<Call>,
@@ -589,6 +651,7 @@ impl Draft {
             "set" => self.resources.settings.extend([setting(words)?]),
             "grace" => self.resources.grace_ms = words.with_unit("ms")?,
             "load" => self.load = Some(load(words)?),
+            "probes" => self.probes_ms = Some(range(words.word()?, "ms")?),
             "place" => self.places.extend([place(words)?]),
             "call" => self.calls.push(call(words)?),
             "at" => self.events.push(event(words)?),
@@ -623,6 +686,7 @@ impl Draft {
             rate: self.rate,
             resources: self.resources,
             load: self.load,
+            probes_ms: self.probes_ms,
             events: self.events,
             places: self.places,
             calls: self.calls,
@@ -672,7 +736,7 @@ mod tests {
 
     #[test]
     fn drawn_plans_are_read_back() {
-        for seed in 0..200 {
+        for seed in 0..500 {
             let plan = super::super::draw(seed);
             assert_eq!(plan.to_string().parse(), Ok(plan));
         }

@@ -12,6 +12,7 @@ use testcluster::{Recorded, Recorder};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::addresses;
 use super::batches;
 use super::bursts;
 use super::callers::Callers;
@@ -19,6 +20,7 @@ use super::cluster::Cluster;
 use super::filling;
 use super::holders::{self, Holders};
 use super::large;
+use super::probes;
 use super::snapshots::{Backup, Snapshots};
 use super::tenants;
 use super::upgrade;
@@ -107,8 +109,16 @@ impl Calls {
         calls[number].is_busy = answer
             .as_ref()
             .is_err_and(|error| (error.kind, error.outcome) == (ErrorKind::Busy, Outcome::NotExecuted));
-        // A rate serves its callers in no order, so one of them may wait for any time.
         let is_late = Duration::from_micros(cluster.now_us() - calls[number].invoked_us) > cluster.bound();
+        // The checker of P10 would report this at the end, after many more timeouts.
+        let CallRecord { what, invoked_us, failed, .. } = &calls[number];
+        if let Some(why) = failed
+            .as_ref()
+            .filter(|_| is_late && cluster.healed_us.lock().is_some_and(|us| us <= *invoked_us))
+        {
+            cluster.violated("P10", format!("{what} failed without a fault: {why}"));
+        }
+        // A rate serves its callers in no order, so one of them may wait for any time.
         if is_throttled
             || (is_late && calls[number].failed.is_none() && throttled_attempts() > throttled_before)
         {
@@ -153,7 +163,9 @@ impl Clients {
             let watchers = watchers.clone();
             let snapshots = snapshots.clone();
             working.spawn(async move {
-                for (place, step) in steps.iter().enumerate() {
+                for (place, step) in
+                    steps.iter().enumerate().take_while(|_| cluster.observer.violation().is_none())
+                {
                     let what = format!("client {number}: {step}");
                     let token = format!("{number}.{place};");
                     match step {
@@ -205,6 +217,9 @@ impl Clients {
         }
         if plan.has_large_transactions {
             working.spawn(large::work(cluster.clone(), plan.clone()));
+        }
+        if plan.probes_ms.is_some() {
+            working.spawn(probes::work(cluster.clone()));
         }
         let mut clients =
             Clients { recorder, calls, keys, snapshots, watchers, scanned: Arc::default(), working };
@@ -258,6 +273,9 @@ pub(super) async fn check_calm_guarantees(plan: &Plan, cluster: &Cluster) {
         for breach in upgrade::breaches(&cluster.access, &cluster.endpoints).await {
             cluster.violated("P21", breach);
         }
+    }
+    if plan.changes_addresses() {
+        addresses::check(cluster).await;
     }
     filling::check_drain(cluster, plan).await;
     if let Some(keys_max) = plan.keys_max {

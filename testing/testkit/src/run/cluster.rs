@@ -16,7 +16,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use wire::v1::Tenant;
 
+use super::addresses::Addresses;
+use super::reach::Damage;
 use super::upgrade;
+use crate::layout::Nodes;
 use crate::observation::Observation;
 use crate::observer::RunObserver;
 use crate::plan::{Action, Plan};
@@ -45,7 +48,12 @@ pub(super) fn configs(plan: &Plan) -> Vec<Config> {
         let spool_bytes = if plan.seed % 4 < 2 { config.bounds.spool_bytes } else { 0 };
         let bounds =
             Bounds { checkpoint_log_bytes, spool_bytes, piece_bytes: PIECE_BYTES, ..config.bounds.clone() };
-        plan.resources.configure(Config { bounds, limits: limits.clone(), ..config })
+        plan.resources.configure(Config {
+            bounds,
+            limits: limits.clone(),
+            holds_upgrade: plan.is_held,
+            ..config
+        })
     };
     let configs = simulated_configs(shape.nodes + shape.spares, shape.groups, shape.shards);
     configs.into_iter().map(|it| joining(it, shape.nodes)).map(config).collect()
@@ -91,10 +99,17 @@ pub(super) struct Cluster {
     pub(super) access: Access,
     /// Client addresses of the nodes, by id.
     pub(super) endpoints: Vec<String>,
+    pub(super) addresses: Arc<Addresses>,
+    /// The effect of the events so far.
+    pub(super) damage: Mutex<Damage>,
+    /// The nodes that are down for good.
+    pub(super) lost: Mutex<Nodes>,
     /// When the cluster was ready. The times of the plan are relative to this.
     pub(super) began: Instant,
     /// When all faults end, in µs.
     pub(super) calm_us: u64,
+    /// When the faults have ended and all repairs are done, in µs.
+    pub(super) healed_us: Mutex<Option<u64>>,
     /// Time for large values, by which deadlines are extended.
     pub(super) grace: Duration,
     seed: u64,
@@ -113,11 +128,16 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn new(plan: &Plan, world: &World, configs: &[Config], observer: Arc<RunObserver>) -> Cluster {
+        let addresses = Arc::new(Addresses::new(world.remote(), configs));
         Cluster {
             plan: plan.clone(),
             observer,
-            access: Access { dialer: Some(Dialer(Arc::new(world.outside()))), ..Access::default() },
-            endpoints: configs.iter().map(|config| config.listen.client.clone()).collect(),
+            access: Access { dialer: Some(Dialer(addresses.clone())), ..Access::default() },
+            endpoints: addresses.endpoints(plan),
+            addresses,
+            damage: Mutex::default(),
+            lost: Mutex::default(),
+            healed_us: Mutex::default(),
             began: Instant::now(),
             calm_us: plan.calm_ms * 1_000,
             grace: Duration::from_millis(plan.resources.grace_ms),
@@ -289,6 +309,7 @@ impl Cluster {
                 }
                 Action::Members(group, nodes) => cluster.set_members(&master, *group, nodes).await,
                 Action::Replace { old, new } => master.replace_node(*old, *new, false).await.map(drop),
+                Action::Remove(node) => master.remove_node(*node, false).await.map(drop),
                 _ => return,
             };
             cluster.observer.trace_line(|| match answer {

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use history::Outcome;
-use tokio::time::sleep;
+use shardmaster::ids::SHARDMASTER;
+use tokio::time::{sleep, timeout};
 
 use super::clients::Clients;
 use super::cluster::Cluster;
-use crate::observation::Ending;
+use crate::observation::{Ending, Observation};
 use crate::observer::RunObserver;
 
 /// Maximum time until the clients have finished.
@@ -29,7 +30,14 @@ pub(super) async fn reach(cluster: &Arc<Cluster>, mut clients: Clients, healed_u
     cluster.ordered().await;
     let idle_us = cluster.now_us();
     let rest = rest(cluster, idle_us).await;
-    let contents = contents(cluster, &clients).await;
+    let contents = match &rest {
+        Ok(_) => contents(cluster, &clients).await,
+        // The reads may reveal a worse violation, but a cluster that is stuck would never answer them.
+        Err(what) => timeout(cluster.bound(), contents(cluster, &clients)).await.unwrap_or_else(|_| {
+            cluster.violated("P10", format!("no rest: {what}"));
+            BTreeMap::new()
+        }),
+    };
     let rest = match rest {
         Ok(rest_us) => caught_up(cluster).await.map(|()| rest_us),
         Err(pending_work) => Err(pending_work),
@@ -57,6 +65,7 @@ pub(super) async fn reach(cluster: &Arc<Cluster>, mut clients: Clients, healed_u
 async fn rest(cluster: &Cluster, idle_us: u64) -> Result<u64, String> {
     let mut quiet_since = (cluster.observer.chosen(), cluster.now_us());
     loop {
+        note_removed_groups(cluster).await;
         let now_us = cluster.now_us();
         let chosen = cluster.observer.chosen();
         if chosen != quiet_since.0 {
@@ -75,6 +84,24 @@ async fn rest(cluster: &Cluster, idle_us: u64) -> Result<u64, String> {
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Tells the checkers of groups that the shardmaster has removed while they were silent. Their logs don't show that.
+async fn note_removed_groups(cluster: &Cluster) -> Option<()> {
+    let mut idle = cluster.observer.layout().groups;
+    idle.retain(|at, group| {
+        at.group != SHARDMASTER && !group.copies.keys().any(|shard| group.serves(*shard))
+    });
+    if idle.is_empty() {
+        return None;
+    }
+    let present = cluster.client().await.ok()?.shardmaster().query(0).await.ok()?.groups;
+    for group in idle.into_keys() {
+        if !present.iter().any(|it| (it.id, it.generation) == (group.group.0, group.generation.0)) {
+            cluster.observer.observe(&Observation::Lost { group });
+        }
+    }
+    Some(())
 }
 
 /// Waits until a replica that was created while the keys were read has caught up, and so have the watchers.

@@ -1,4 +1,4 @@
-//! Carries out the events of a plan. At the end, all faults are healed.
+//! Carries out the events of a plan. At the end, all faults are healed, and an operator removes the lost nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,17 +7,21 @@ use std::time::Duration;
 use paxos::ids::NodeId;
 use paxos::invariants::Violation;
 use runtime::fs::sim::SimFs;
-use simulated::World;
+use simulated::{REMOTE, World};
 use testcluster::{FaultKind, InForce, Supervisor};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use wire::v1::StatusRequest;
 
 use super::cluster::Cluster;
+use super::repair;
+use crate::layout::Nodes;
 use crate::observation::Observation;
-use crate::plan::{Action, Event, Network, Plan, Target};
+use crate::plan::{Action, DEFERRAL_MS_MAX, Event, Network, Plan, Target};
 
 /// Interval between checks for nodes that have ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Interval between checks of events that wait for their moment. A step of a move may take no longer.
+const DEFERRAL_INTERVAL_MS: u64 = 2;
 /// Time for which a node stays down if it ended by itself or couldn't start.
 pub(super) const REVIVES_AFTER: Duration = Duration::from_millis(300);
 /// Maximum time from the last fault until the nodes serve.
@@ -35,6 +39,9 @@ const ASK_PAUSE: Duration = Duration::from_millis(100);
 const DELIVERY_TIME: Duration = Duration::from_secs(1);
 /// Part of the condition of a node that has noticed that its disk is an older copy.
 const IS_OLDER: &str = "older copy";
+/// Time from the calm until it is known whether the cluster survives without its lost nodes. Commands that were under
+/// way have had their effect by then.
+const LOSS_JUDGED_AFTER: Duration = Duration::from_secs(2);
 
 pub(super) struct Faults<'a> {
     plan: &'a Plan,
@@ -45,6 +52,8 @@ pub(super) struct Faults<'a> {
     next_fault: u64,
     /// When the faults end, in ms. Faults that aren't listed last until the calm.
     ends_ms: BTreeMap<u64, u64>,
+    /// The crashes of lost nodes. Nothing heals them.
+    losses: BTreeSet<u64>,
     /// Older copies of disks, by node. After the last fault, the nodes are started from them.
     copies: BTreeMap<u32, SimFs>,
 }
@@ -65,8 +74,8 @@ impl<'a> Faults<'a> {
         ];
         let in_force = (0..).zip(of_network).collect();
         let next_fault = FIRST_EVENT;
-        let (ends_ms, copies) = Default::default();
-        Faults { plan, world, cluster, supervisor, in_force, next_fault, ends_ms, copies }
+        let (ends_ms, losses, copies) = Default::default();
+        Faults { plan, world, cluster, supervisor, in_force, next_fault, ends_ms, losses, copies }
     }
 
     /// Runs until all faults are over, or until a violation. Returns the time of the end, in µs.
@@ -74,10 +83,18 @@ impl<'a> Faults<'a> {
         let mut events = self.plan.events.iter().peekable();
         let mut skips = self.plan.skips().into_iter().peekable();
         let mut next_poll = Instant::now();
+        let mut due = Vec::new();
         let calm_ms = self.plan.calm_ms;
         while self.now_ms() < calm_ms && self.cluster.observer.violation().is_none() {
             while let Some(event) = events.next_if(|event| event.at_ms <= self.now_ms()) {
-                self.begin(event);
+                due.push(event);
+            }
+            for event in std::mem::take(&mut due) {
+                if self.is_deferred(event) {
+                    due.push(event);
+                } else {
+                    self.begin(event);
+                }
             }
             let now_ms = self.now_ms();
             if self.plan.network.lost > 0 || self.in_force.range(FIRST_EVENT..).next().is_some() {
@@ -90,8 +107,11 @@ impl<'a> Faults<'a> {
             self.end(|number, ends_ms| ends_ms.get(&number).is_some_and(|ends_ms| *ends_ms <= now_ms));
             self.restart_ended();
             // The interval would grow with each skip otherwise.
-            if !has_skipped {
+            if !has_skipped && due.is_empty() {
                 next_poll += POLL_INTERVAL;
+            }
+            if !due.is_empty() {
+                next_poll = Instant::now() + Duration::from_millis(DEFERRAL_INTERVAL_MS);
             }
             let next_event = events.peek().map_or(calm_ms, |event| event.at_ms.min(calm_ms));
             let next_event = skips.peek().map_or(next_event, |(at_ms, _)| next_event.min(*at_ms));
@@ -106,18 +126,22 @@ impl<'a> Faults<'a> {
         self.cluster.now_us() / 1_000
     }
 
+    /// Whether an event still waits for its moment.
+    fn is_deferred(&self, Event { at_ms, action, .. }: &Event) -> bool {
+        let layout = || self.cluster.observer.layout();
+        let awaits_move = matches!(action, Action::InMove(_)) && !layout().has_move();
+        let is_fatal = matches!(action.inner(), Action::Lose(whom) if !layout().survives(&self.nodes(whom)));
+        (awaits_move || is_fatal) && self.now_ms() < at_ms + DEFERRAL_MS_MAX
+    }
+
     fn begin(&mut self, event: &Event) {
         let Event { action, lasts_ms, .. } = event;
+        let action = action.inner();
         self.cluster.observer.trace_line(|| format!("---- {event}"));
-        let node = |target: &Target| match target {
-            Target::Node(node) => *node,
-            Target::Leader(group) => self.cluster.observer.leader(*group).map_or(1, |node| node.0),
-        };
+        let node = |target: &Target| self.nodes(&[*target]).first().copied().unwrap_or(1);
         let side = |nodes: &Vec<u32>| nodes.iter().copied().collect();
         let kinds = match action {
-            Action::Crash(whom) => {
-                whom.iter().map(node).collect::<BTreeSet<_>>().into_iter().map(FaultKind::Crash).collect()
-            }
+            Action::Crash(whom) => self.nodes(whom).into_iter().map(FaultKind::Crash).collect(),
             Action::Pause(target) => vec![FaultKind::Pause(node(target))],
             Action::CrashAt(target, step) => vec![FaultKind::CrashAt(node(target), step.clone())],
             Action::FailSync(target) => vec![FaultKind::FailSync(node(target))],
@@ -127,6 +151,25 @@ impl<'a> Faults<'a> {
                 vec![FaultKind::SkewClock(node(target), i32::try_from(*ppm).unwrap_or(0))]
             }
             Action::Cut(a, b) => vec![FaultKind::Sever(side(a), side(b))],
+            Action::Drop(a, b) => {
+                let others = self.nodes(b);
+                let links = self
+                    .nodes(a)
+                    .into_iter()
+                    .flat_map(|a| others.iter().flat_map(move |b| [(a, *b), (*b, a)]));
+                links.filter(|(from, to)| from != to).map(|(from, to)| FaultKind::Clog { from, to }).collect()
+            }
+            Action::Lose(whom) => {
+                let nodes = self.nodes(whom);
+                self.losses.extend((self.next_fault..).take(nodes.len()));
+                self.cluster.lost.lock().extend(&nodes);
+                nodes.iter().copied().map(FaultKind::Crash).collect()
+            }
+            Action::Relocate { nodes, rotates } => {
+                self.relocate(nodes, *rotates);
+                nodes.iter().copied().map(FaultKind::Crash).collect()
+            }
+            Action::SlowCheckpoints(ms) => return self.set_checkpoint_time(Some(Duration::from_millis(*ms))),
             Action::OneWay { from, to } => vec![FaultKind::OneWay { from: *from, to: *to }],
             Action::Clog { from, to } => vec![FaultKind::Clog { from: *from, to: *to }],
             Action::Slow { a, b, delay_ms } => {
@@ -136,7 +179,9 @@ impl<'a> Faults<'a> {
             | Action::Join(_)
             | Action::Leave(_)
             | Action::Members(..)
-            | Action::Replace { .. } => {
+            | Action::Replace { .. }
+            | Action::Remove(_) => {
+                self.cluster.damage.lock().removed.extend(action.removed_node());
                 self.cluster.observer.observe(&Observation::Disturbed);
                 return self.cluster.order(action);
             }
@@ -148,6 +193,7 @@ impl<'a> Faults<'a> {
             }
             // `run` has the times of all skips.
             Action::Skip(_) => return,
+            Action::InMove(_) => unreachable!("an action waits only once"),
             Action::Heal => return self.end(|number, _| number >= FIRST_EVENT),
             Action::Restore(target) => {
                 let node = node(target);
@@ -161,11 +207,49 @@ impl<'a> Faults<'a> {
             self.ends_ms.extend(lasts_ms.map(|lasts| (self.next_fault, self.now_ms() + lasts)));
             self.next_fault += 1;
         }
-        self.supervisor.follow(&self.in_force);
+        self.follow();
         for kind in kinds {
             if let FaultKind::Crash(node) = kind {
                 self.cluster.observer.observe(&Observation::Crashed { node: NodeId(node) });
             }
+        }
+    }
+
+    /// The nodes that these targets mean now.
+    fn nodes(&self, targets: &[Target]) -> Nodes {
+        let observer = &self.cluster.observer;
+        let of_target = |target: &Target| match *target {
+            Target::Node(node) => [node].into(),
+            Target::Leader(group) => [observer.leader(group).map_or(1, |node| node.0)].into(),
+            Target::Group(group) => {
+                match observer.layout().groups.into_iter().rfind(|(at, _)| at.group.0 == group) {
+                    Some((_, present)) => present.members,
+                    None => self.plan.places.get(&group).into_iter().flatten().copied().collect(),
+                }
+            }
+            Target::Clients => [REMOTE].into(),
+        };
+        targets.iter().flat_map(of_target).collect()
+    }
+
+    fn follow(&mut self) {
+        self.supervisor.follow(&self.in_force);
+        self.cluster.damage.lock().set_faults(&self.in_force);
+    }
+
+    /// Rewrites the configurations of all nodes. Each node reads its own when it restarts.
+    fn relocate(&mut self, nodes: &[u32], rotates: bool) {
+        let mut damage = self.cluster.damage.lock();
+        damage.relocations += 1;
+        for config in self.cluster.addresses.change(self.plan, nodes, damage.relocations, rotates) {
+            self.supervisor.configure(config);
+        }
+        self.cluster.observer.count(|figures| figures.relocations += nodes.len() as u64);
+    }
+
+    fn set_checkpoint_time(&self, time: Option<Duration>) {
+        for node in self.cluster.nodes() {
+            self.world.machine(node).set_checkpoint_time(time);
         }
     }
 
@@ -185,15 +269,15 @@ impl<'a> Faults<'a> {
     }
 
     fn end(&mut self, is_over: impl Fn(u64, &BTreeMap<u64, u64>) -> bool) {
-        let Faults { in_force, ends_ms, cluster, .. } = self;
+        let Faults { in_force, ends_ms, losses, cluster, .. } = self;
         in_force.retain(|number, kind| {
-            let stays = !is_over(*number, ends_ms);
+            let stays = losses.contains(number) || !is_over(*number, ends_ms);
             if !stays {
                 cluster.observer.trace_line(|| format!("---- over: {kind}"));
             }
             stays
         });
-        self.supervisor.follow(&self.in_force);
+        self.follow();
     }
 
     /// Restarts nodes that ended. A node that ended without a reason violates P10.
@@ -220,12 +304,36 @@ impl<'a> Faults<'a> {
 
     async fn calm_down(&mut self) {
         self.cluster.observer.trace_line(|| "---- calm".to_string());
+        self.set_checkpoint_time(None);
         self.end(|_, _| true);
         self.until_all_serve().await;
+        if !self.losses.is_empty() && self.cluster.observer.violation().is_none() {
+            self.end_loss().await;
+        }
         for (node, copy) in std::mem::take(&mut self.copies) {
             self.start_from(node, copy).await;
             self.until_all_serve().await;
         }
+    }
+
+    /// Lets the operator repair the cluster if P25 applies. Otherwise the lost nodes return.
+    async fn end_loss(&mut self) {
+        sleep(LOSS_JUDGED_AFTER).await;
+        let observer = &self.cluster.observer;
+        let layout = observer.layout();
+        let lost = self.cluster.lost.lock().clone();
+        if !layout.survives(&lost) {
+            self.cluster.lost.lock().clear();
+            self.losses.clear();
+            self.end(|_, _| true);
+            return self.until_all_serve().await;
+        }
+        observer.trace_line(|| format!("---- the nodes {lost:?} are lost for good"));
+        for group in layout.lost_groups(&lost) {
+            observer.observe(&Observation::Lost { group });
+            observer.count(|figures| figures.lost_groups += 1);
+        }
+        repair::run(self.cluster).await;
     }
 
     async fn until_all_serve(&mut self) {

@@ -1,6 +1,7 @@
 //! Runs a plan with the shipped nodes and clients in a simulated world, and checks all properties. The run
 //! has one thread and a simulated clock, and its seed decides everything that is random.
 
+mod addresses;
 mod attempts;
 mod batches;
 mod bursts;
@@ -16,6 +17,9 @@ mod load;
 mod mirror;
 mod night;
 mod panics;
+mod probes;
+mod reach;
+mod repair;
 pub mod retries;
 mod snapshots;
 mod tenants;
@@ -87,7 +91,7 @@ pub fn run(plan: &Plan, options: &Options) -> Report {
     if backup.is_some() && report.violation.is_none() {
         let mut plan = plan.clone();
         plan.clients.clear();
-        plan.remove_calls_and_skips();
+        plan.remove_extensions();
         plan.has_large_transactions = false;
         plan.is_mirrored = false;
         plan.load = None;
@@ -188,9 +192,14 @@ async fn through(plan: &Plan, observer: &Arc<RunObserver>, restored: Option<Back
         let snapshots = clients.snapshots.clone();
         let watchers = clients.watchers.clone();
         let healed_us = Faults::new(plan, &world, &cluster, &mut supervisor).run().await;
+        *cluster.healed_us.lock() = Some(healed_us);
         if observer.violation().is_none() {
             clients.finish(ending::WORK).await;
+        }
+        if observer.violation().is_none() {
             clients::check_calm_guarantees(plan, &cluster).await;
+        }
+        if observer.violation().is_none() {
             let ending = ending::reach(&cluster, clients, healed_us).await;
             observer.observe(&Observation::Ended(&ending));
             ending::count(&ending, observer);

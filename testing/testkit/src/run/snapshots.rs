@@ -62,7 +62,7 @@ impl Snapshots {
 
     /// Takes a snapshot, and reads it after a delay.
     pub(super) async fn take(&self, cluster: &Cluster, delay: Duration, is_backup: bool) {
-        retry(cluster, "snapshot", |client| async move {
+        retry(cluster, "P14", "snapshot", |client| async move {
             let invoked = self.recorder.now();
             let snapshot = client.snapshot(SnapshotOptions::default()).await?;
             let returned = self.recorder.now();
@@ -140,7 +140,7 @@ impl Backup {
     /// Restores the backup, slowly enough to meet most faults, and compares it with a backup of the new cluster.
     pub(super) async fn restore(&self, cluster: &Cluster) {
         let pause = Duration::from_micros(cluster.calm_us / self.parts.len() as u64);
-        retry(cluster, "restore", |client| async move {
+        retry(cluster, "P14", "restore", |client| async move {
             let mut restore = client.restore(&self.header, self.restored_s).await?;
             for part in &self.parts {
                 if restore.load(part.clone()).await? && cluster.now_us() < cluster.calm_us {
@@ -150,7 +150,7 @@ impl Backup {
             Ok(())
         })
         .await;
-        retry(cluster, "backup after the restore", |client| async move {
+        retry(cluster, "P14", "backup after the restore", |client| async move {
             let snapshot = client.snapshot(SnapshotOptions::default()).await?;
             let restored = Backup::read(&snapshot).await;
             snapshot.release().await;
@@ -201,9 +201,21 @@ impl Backup {
     }
 }
 
+/// Checks that a repaired cluster can be backed up (P25).
+pub(super) async fn check_backup(cluster: &Cluster) {
+    retry(cluster, "P25", "the backup after a repair", |client| async move {
+        let snapshot = client.snapshot(SnapshotOptions::default()).await?;
+        let backup = Backup::read(&snapshot).await;
+        snapshot.release().await;
+        backup.map(drop)
+    })
+    .await;
+}
+
 /// Repeats an attempt, each time with a new client, until it succeeds.
 async fn retry<F: Future<Output = Result<(), Error>>>(
     cluster: &Cluster,
+    property: &'static str,
     what: &str,
     attempt: impl Fn(Client) -> F,
 ) {
@@ -216,7 +228,7 @@ async fn retry<F: Future<Output = Result<(), Error>>>(
         let Err(error) = tried else { return cluster.observer.trace_line(|| format!("{what}: done")) };
         cluster.observer.trace_line(|| format!("{what}: {error}"));
         if cluster.now_us() > end_us {
-            return violated(cluster, format!("{what} fails without a fault: {error}"));
+            return cluster.violated(property, format!("{what} fails without a fault: {error}"));
         }
         sleep(PAUSE).await;
     }

@@ -75,6 +75,9 @@ impl Watchers {
         if !resumes {
             report(Watched::Began(watching));
             let cursor = watch.cursor().and_then(|cursor| Cursor::decode(&cursor.to_bytes()));
+            if let Some(cursor) = &cursor {
+                report(Watched::At(cursor));
+            }
             let shards = watching.keys.shards(client.routing().await.shards);
             if cursor.is_some_and(|cursor| cursor.versions.len() < shards.len()) {
                 report(Watched::Incomplete);

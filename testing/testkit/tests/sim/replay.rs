@@ -99,6 +99,23 @@ fn scans_read_short_and_long_pages() {
 }
 
 #[test]
+fn an_operator_removes_a_lost_group() {
+    let path = "tests/golden/sim/24_a_group_is_lost_while_it_leaves.sim";
+    let figures = assert_right(path, &plans("golden/sim")[path]).figures;
+    assert_eq!(figures.lost_groups, 1);
+    assert_eq!(figures.repairs, 1);
+}
+
+#[test]
+fn probes_are_checked_during_a_lasting_fault_and_repeat_exactly() {
+    let path = "tests/golden/sim/26_the_link_between_two_leaders_is_silent.sim";
+    let plan = &plans("golden/sim")[path];
+    let report = assert_right(path, plan);
+    assert!(report.figures.probes > 20, "{}", report.figures.probes);
+    assert_eq!(run_with_timeout(plan).hash, report.hash);
+}
+
+#[test]
 fn the_stored_plans_can_be_read() {
     assert!(!plans("golden/sim").is_empty());
     assert!(!plans("fixtures/plans").is_empty());

@@ -91,7 +91,7 @@ impl Platform for Machine {
         self.state.tasks.lock().push(task);
     }
 
-    fn work(&self, work: Work) {
+    fn work(&self, _: &str, work: Work) {
         self.state.works.lock().push(work);
     }
 

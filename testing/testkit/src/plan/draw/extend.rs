@@ -16,7 +16,7 @@ const STREAM: u64 = 0x6578_7465_6e64_6564;
 const NIGHT_STREAM: u64 = 0x6e_6967_6874;
 /// The table of seeded bugs is recorded with the light plans below this seed, so they are never extended.
 const RECORDED_SEEDS_END: u64 = 200;
-const NODES_MAX: u64 = 12;
+pub(super) const NODES_MAX: u32 = 12;
 const MINUTE_MS: u64 = 60_000;
 /// Number of the Rust client that works in each busy period.
 const RETURNING_CLIENT: u32 = 6;
@@ -24,13 +24,12 @@ const RETURNING_CLIENT: u32 = 6;
 /// Extends some plans.
 pub(super) fn extend(plan: &mut Plan) {
     let rng = &mut Prng::new(plan.seed ^ STREAM);
-    // The checks of mirrors, of waste and of full stores assume the first layout, and know only their own clients.
-    let is_possible = !plan.is_mirrored && plan.resources == Resources::default();
-    let is_recorded = plan.is_light() && plan.seed < RECORDED_SEEDS_END;
     // Under a hold, only requests remove sessions.
-    plan.ends_with_night =
-        !plan.is_mirrored && !plan.is_held && !is_recorded && Prng::new(plan.seed ^ NIGHT_STREAM).chance(200);
-    if !is_possible || is_recorded || !rng.chance(if plan.is_light() { 500 } else { 900 }) {
+    plan.ends_with_night = !plan.is_mirrored
+        && !plan.is_held
+        && !is_recorded(plan)
+        && Prng::new(plan.seed ^ NIGHT_STREAM).chance(200);
+    if !may_grow(plan) || !rng.chance(if plan.is_light() { 500 } else { 900 }) {
         return;
     }
     if rng.chance(750) {
@@ -69,18 +68,28 @@ pub(super) fn extend(plan: &mut Plan) {
     plan.calls.sort_by_key(|call| call.at_ms);
 }
 
+fn is_recorded(plan: &Plan) -> bool {
+    plan.is_light() && plan.seed < RECORDED_SEEDS_END
+}
+
+/// Whether a plan may get further dimensions. The checks of mirrors, of waste and of full stores assume the first layout,
+/// and know only their own clients.
+pub(super) fn may_grow(plan: &Plan) -> bool {
+    !plan.is_mirrored && plan.resources == Resources::default() && !is_recorded(plan)
+}
+
 /// A shape in which faults may hit every node.
-fn all_nodes(plan: &Plan) -> Shape {
+pub(super) fn all_nodes(plan: &Plan) -> Shape {
     Shape { nodes: plan.shape.nodes + plan.shape.spares, spares: 0, ..plan.shape }
 }
 
-fn within(period: &Range<u64>, rng: &mut Prng) -> u64 {
+pub(super) fn within(period: &Range<u64>, rng: &mut Prng) -> u64 {
     rng.between(period.start, period.end - 1)
 }
 
 /// Adds nodes, and gives three to each group, including the one that may join. Groups overlap when the nodes run out.
 fn place_groups(plan: &mut Plan, rng: &mut Prng) {
-    let count = rng.between(u64::from(all_nodes(plan).nodes).max(6), NODES_MAX) as u32;
+    let count = rng.between(u64::from(all_nodes(plan).nodes).max(6), NODES_MAX.into()) as u32;
     plan.shape.spares = count - plan.shape.nodes;
     let mut nodes = Drawing { rng, shape: all_nodes(plan) }.shuffled();
     if rng.chance(666) {
@@ -94,7 +103,7 @@ fn place_groups(plan: &mut Plan, rng: &mut Prng) {
 }
 
 /// Gives an end to the faults that last until the calm, so that the calm can move.
-fn end_faults(plan: &mut Plan) {
+pub(super) fn end_faults(plan: &mut Plan) {
     for event in plan.events.iter_mut().filter(|event| event.action.lasts()) {
         event.lasts_ms.get_or_insert(plan.calm_ms - event.at_ms);
     }
@@ -146,7 +155,7 @@ fn add_outage(plan: &mut Plan, period: &Range<u64>, end_ms_max: u64, rng: &mut P
 }
 
 /// Adds calls through any node. Half of them come close to the beginning or the end of an event.
-fn add_calls(plan: &mut Plan, count: u64, period: &Range<u64>, next: &Range<u64>, rng: &mut Prng) {
+pub(super) fn add_calls(plan: &mut Plan, count: u64, period: &Range<u64>, next: &Range<u64>, rng: &mut Prng) {
     let edges = plan.events.iter().flat_map(|event| [event.at_ms, event.at_ms + event.lasts_ms.unwrap_or(0)]);
     let edges: Vec<u64> = edges.filter(|ms| period.contains(ms)).chain([period.end]).collect();
     let has_mistakes = rng.chance(250);
