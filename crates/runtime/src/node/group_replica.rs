@@ -542,6 +542,7 @@ mod tests {
     #[test]
     fn both_times_keep_pace_however_long_batches_take() {
         let mut hosted = leader::<Times>();
+        hosted.clock = Clock::new(LogTime(0), MonotonicTime(0));
         let lost = Arc::new(Lost::default());
         let at = |ms: u64| MonotonicTime(ms * 1000);
         for round in 0..=20 {
