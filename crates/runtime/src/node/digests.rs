@@ -189,7 +189,7 @@ impl Digests {
         self.peers.retain(|node, _| members.contains(*node) || leader == Some(*node));
         for peer in self.peers.values_mut() {
             peer.hashes.retain(|slot, _| *slot > applied_end || own.contains_key(slot));
-            peer.compare(&own, now);
+            peer.compare(&own, members.since, now);
         }
         // The last majority decides: later writes may have replaced the data that differed.
         let mut outvoted = None;
@@ -329,6 +329,8 @@ impl Digests {
         let can_confirm = members.voters().is_quorum(&reporting.collect());
         match self.relation(standby) {
             Relation::Unknown | Relation::Stateless | Relation::Stopped | Relation::Different { .. } => true,
+            // The node may have left and returned with another copy since then.
+            Relation::Equal { since } if since <= members.since => true,
             Relation::Equal { since } => can_confirm && self.confirmed < Some(since),
         }
     }
@@ -354,12 +356,12 @@ impl PeerDigests {
         self.relation = relation;
     }
 
-    /// Compares the hashes at the last slot that both replicas have recorded.
-    fn compare(&mut self, own: &BTreeMap<Slot, u128>, now: MonotonicTime) {
+    /// Compares the hashes at the last slot that both replicas have recorded. The present members date from `members_since`.
+    fn compare(&mut self, own: &BTreeMap<Slot, u128>, members_since: Slot, now: MonotonicTime) {
         let last = own.iter().rev().find_map(|(slot, hash)| Some((*slot, self.hashes.get(slot)? == hash)));
         let Some((slot, is_equal)) = last else { return };
         let has_changed = match self.relation {
-            Relation::Equal { since } => !is_equal && slot >= since,
+            Relation::Equal { since } => since <= members_since || !is_equal && slot >= since,
             Relation::Different { since, .. } => is_equal && slot >= since,
             Relation::Unknown | Relation::Stateless | Relation::Stopped => true,
         };
@@ -450,6 +452,22 @@ mod tests {
         reach(&mut digests, 7, RIGHT);
         receive(&mut digests, &[2, 3], 7, WRONG);
         assert!(digests.compare(ME, None, &Membership { since: Slot(7), ..members() }, NOW).is_none());
+    }
+
+    #[test]
+    fn a_standby_is_compared_again_after_a_change_of_members() {
+        let mut digests = Digests::default();
+        let standby = NodeId(3);
+        let later = Membership { since: Slot(9), ..members() };
+        reach(&mut digests, 7, RIGHT);
+        receive(&mut digests, &[2, 3], 7, RIGHT);
+        assert!(digests.compare(ME, None, &members(), NOW).is_none());
+        assert!(digests.doubts(standby, ME, &later, NOW));
+
+        reach(&mut digests, 10, RIGHT);
+        receive(&mut digests, &[2, 3], 10, RIGHT);
+        assert!(digests.compare(ME, None, &later, NOW).is_none());
+        assert!(!digests.doubts(standby, ME, &later, NOW));
     }
 
     #[test]
