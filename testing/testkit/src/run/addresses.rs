@@ -1,24 +1,14 @@
-//! Gives nodes other addresses, as the manual describes it. Afterwards, each node must register its address, and serve
-//! all keys (P10).
+//! Gives nodes other addresses, as the manual describes it.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use anyhow::{Result, ensure};
 use kvserver::config::Config;
 use parking_lot::Mutex;
 use simulated::Outside;
-use tokio::time::{Instant, sleep, timeout};
 use tonic::codegen::{BoxFuture, StdError};
 use wire::channel::{Channel, Dial, Timeouts};
-use wire::v1::ScanRequest;
-use wire::v1::kv_client::KvClient;
 
-use super::cluster::Cluster;
 use crate::plan::{Action, Plan};
-
-const TIMEOUT: Duration = Duration::from_secs(2);
-const PAUSE: Duration = Duration::from_millis(200);
 
 /// The configurations of the nodes, and a name service for clients. `n3` is the host name of node 3.
 pub(super) struct Addresses {
@@ -56,7 +46,7 @@ impl Addresses {
         self.configs.lock().values().map(endpoint).collect()
     }
 
-    fn client_address(&self, node: u32) -> String {
+    pub(super) fn client_address(&self, node: u32) -> String {
         self.configs.lock().get(&node).map(|config| config.listen.client.clone()).unwrap_or_default()
     }
 
@@ -103,30 +93,4 @@ fn lists_all_nodes(plan: &Plan) -> bool {
         action => action.removed_node().is_some(),
     });
     moves_shardmaster || plan.places.get(&0).is_some_and(has_joiner) || plan.seed % 3 == 0
-}
-
-/// Checks the nodes after the last fault.
-pub(super) async fn check(cluster: &Cluster) {
-    let deadline = Instant::now() + cluster.bound();
-    while let Err(error) = try_all_nodes(cluster).await {
-        if Instant::now() > deadline {
-            return cluster.violated("P10", format!("after a change of addresses, {error:#}"));
-        }
-        sleep(PAUSE).await;
-    }
-}
-
-async fn try_all_nodes(cluster: &Cluster) -> Result<()> {
-    let removed = cluster.damage.lock().removed.clone();
-    let registered = cluster.client_within(TIMEOUT).await?.shardmaster().nodes().await?.nodes;
-    for entry in registered.iter().filter(|entry| !removed.contains(&entry.node)) {
-        let node = entry.node;
-        let address = cluster.addresses.client_address(node);
-        ensure!(entry.client_address == address, "n{node} hasn't registered {address}");
-        let mut kv = KvClient::new(cluster.access.channel(&address, TIMEOUT).await?);
-        // No tenant has this prefix.
-        let scan = timeout(TIMEOUT, kv.scan(ScanRequest { prefix: "z".into(), ..Default::default() })).await;
-        ensure!(matches!(scan, Ok(Ok(_))), "a scan through n{node} fails: {scan:?}");
-    }
-    Ok(())
 }

@@ -12,7 +12,6 @@ use testcluster::{Recorded, Recorder};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::addresses;
 use super::batches;
 use super::bursts;
 use super::callers::Callers;
@@ -21,6 +20,7 @@ use super::filling;
 use super::holders::{self, Holders};
 use super::large;
 use super::probes;
+use super::registration;
 use super::snapshots::{Backup, Snapshots};
 use super::tenants;
 use super::upgrade;
@@ -275,7 +275,7 @@ pub(super) async fn check_calm_guarantees(plan: &Plan, cluster: &Cluster) {
         }
     }
     if plan.changes_addresses() {
-        addresses::check(cluster).await;
+        registration::check(cluster).await;
     }
     filling::check_drain(cluster, plan).await;
     if let Some(keys_max) = plan.keys_max {

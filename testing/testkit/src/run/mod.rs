@@ -19,6 +19,7 @@ mod night;
 mod panics;
 mod probes;
 mod reach;
+mod registration;
 mod repair;
 pub mod retries;
 mod snapshots;
