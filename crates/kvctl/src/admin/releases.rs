@@ -69,6 +69,8 @@ impl Releases {
             format!("the cluster can go back to {previous}, which reads the same formats")
         } else if *held {
             format!("the cluster can go back to {previous} until `kvctl upgrade finish`")
+        } else if self.nodes.len() == 1 {
+            format!("the way back to {previous} ends with the next write, unless a node that is down runs it")
         } else {
             format!(
                 "the cluster can go back to {previous} until all nodes are upgraded, unless you run `kvctl upgrade hold`"

@@ -93,9 +93,11 @@ impl ClusterStatus {
             .expected_members()
             .into_iter()
             .filter(|(group, members)| self.is_lost(*group, members) && can_leave(*group));
+        let is_held = self.releases().upgrade.is_some_and(|upgrade| upgrade.held);
+        let finish = if is_held { ", and `kvctl upgrade finish`, since a hold keeps it" } else { "" };
         let describe = |(group, _)| {
             format!(
-                "group {group} has no leader and no shards; if its nodes are lost, run `kvctl group leave {group}`"
+                "group {group} has no leader and no shards; if its nodes are lost, run `kvctl group leave {group}`{finish}"
             )
         };
         lost.map(describe).collect()
@@ -437,6 +439,11 @@ mod tests {
         picture.migrations.as_mut().unwrap().migrations.push(copying);
         assert_eq!(picture.outages(), ["group 2 has no leader (0 of 1 replicas reachable)"]);
         assert!(advises_leave(&picture), "older formats have no suspension that would cancel the move");
+
+        let upgrade = Some(wire::v2::Upgrade { held: true, ..Default::default() });
+        picture.details[0] = Some(wire::v2::StatusResponse { upgrade, ..Default::default() });
+        assert!(picture.warnings().iter().any(|it| it.contains("leave 2`, and `kvctl upgrade finish`")));
+        picture.details[0] = None;
 
         let frozen =
             Migration { to: 2, state: "abandoning".into(), reason: "frozen".into(), ..Default::default() };
