@@ -92,5 +92,5 @@ fn lists_all_nodes(plan: &Plan) -> bool {
         Action::Members(0, nodes) => has_joiner(nodes),
         action => action.removed_node().is_some(),
     });
-    moves_shardmaster || plan.places.get(&0).is_some_and(has_joiner) || plan.seed % 3 == 0
+    moves_shardmaster || plan.places.get(&0).is_some_and(has_joiner) || plan.seed.is_multiple_of(3)
 }

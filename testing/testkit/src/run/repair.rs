@@ -47,7 +47,7 @@ async fn take_next_step(cluster: &Cluster) -> Result<()> {
         status.remove_group(&master, group.group).await?;
     }
     if !status.down.is_empty() {
-        status.remove_nodes(&master, cluster.plan.seed % 2 == 0).await?;
+        status.remove_nodes(&master, cluster.plan.seed.is_multiple_of(2)).await?;
         bail!("the nodes {:?} are being removed", status.down);
     }
     status.check_health(&master).await
