@@ -107,11 +107,19 @@ impl Demo<'_> {
         self.print_nodes(&started.iter().collect::<Vec<_>>(), "is ready")
     }
 
-    /// Returns only if the shardmaster doesn't list the node. A removed node never becomes ready.
+    /// Returns only if the node was removed, and so never becomes ready. The shardmaster lists a first member only after it
+    /// has registered, so the groups count, too.
     async fn notice_removal(&self, id: u32) -> Failure {
         tokio::time::sleep(USUALLY_READY_WITHIN).await;
-        let listed = async { self.context.client().await.ok()?.shardmaster().nodes().await.ok() };
-        if listed.await.is_none_or(|listed| listed.nodes.iter().any(|node| node.node == id)) {
+        let is_known = async {
+            let client = self.context.client().await.ok()?;
+            let is_listed = client.shardmaster().nodes().await.ok()?.nodes.iter().any(|node| node.node == id);
+            let groups = client.routing().await.groups;
+            Some(
+                is_listed || groups.iter().flat_map(|group| &group.members).any(|member| member.node.0 == id),
+            )
+        };
+        if is_known.await != Some(false) {
             return std::future::pending().await;
         }
         let message =
