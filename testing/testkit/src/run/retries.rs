@@ -390,6 +390,8 @@ impl Cluster {
 
     /// Makes the counter's shard drop its expired sessions.
     async fn sweep(&self, node: u32) -> Result<()> {
+        // A group sweeps only every 100 ms, and a small shard arrives sooner than that.
+        sleep(TURN).await;
         for _ in 0..4 {
             self.incr(node, NEIGHBOUR, None).await?;
         }
