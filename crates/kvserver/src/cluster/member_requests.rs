@@ -41,7 +41,7 @@ impl MemberRequest {
         }
     }
 
-    /// `holders` are the groups that own a shard, or are the destination of an open move.
+    /// `holders` are the groups that own a shard, or are the destination of an open move. Only `Remove` needs them.
     pub(super) fn prepare(
         self,
         layout: &Layout,

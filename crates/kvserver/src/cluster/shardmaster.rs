@@ -123,7 +123,10 @@ impl ShardmasterService {
         let context = &self.groups.context;
         let mut layout = self.layout().await?;
         let cluster = survey(context, &self.balancer, &layout).await;
-        let prepared = request.prepare(&layout, &cluster, &self.holders().await?)?;
+        // A shardmaster whose replicas differ doesn't list its moves, and a change of its members is the repair.
+        let is_removal = matches!(request, MemberRequest::Remove { .. });
+        let holders = if is_removal { self.holders().await? } else { BTreeSet::new() };
+        let prepared = request.prepare(&layout, &cluster, &holders)?;
         prepared.check_size(&layout)?;
         if let Answer::DryRun(Reply::Refused(refusal)) =
             self.query(Query::DryRun(prepared.command.clone())).await?
