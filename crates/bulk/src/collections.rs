@@ -132,8 +132,9 @@ impl Collections {
 
     /// Adds the hint for an export that has missed pages because a collection was changing.
     pub fn advise_snapshot(failure: Failure) -> Failure {
-        failure
-            .hint("`kvctl export --snapshot` reads all keys at one moment; keep all its lines in their order")
+        failure.hint(
+            "`kvctl export` without --paged reads all keys at one moment; keep all its lines in their order",
+        )
     }
 
     async fn add_page(&mut self, page: PageKey<'_>, value: &[u8]) -> Result<(), Failure> {

@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvstore::command::{Op, Reply, ShardId};
-use kvstore::query::{Answer, Query, ShardPage, Ttl};
+use kvstore::query::{Answer, Query, Ttl};
 use kvstore::txn::Txn;
 use parking_lot::Mutex;
 use paxos::codec;
 use paxos::ids::GroupId;
-use shardmaster::ids::Owner;
 use tokio::time::Instant;
 
 use crate::access::probe::Observer;
+use crate::any_node::AnyNode;
 use crate::engine::{Engine, Event, Key, Kind, LockCall, RequestStamp, Response, Signal, Target};
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::link_channels::LinkChannels;
@@ -37,11 +37,18 @@ pub(crate) struct Shared {
     engine: Mutex<Engine>,
     observer: Option<Box<dyn Observer>>,
     pub(crate) link_channels: LinkChannels,
+    /// The node that makes and reads the snapshots of scans.
+    pub(crate) scan_node: AnyNode,
 }
 
 impl Shared {
     pub(crate) fn new(engine: Engine, observer: Option<Box<dyn Observer>>) -> Shared {
-        Shared { engine: Mutex::new(engine), observer, link_channels: LinkChannels::default() }
+        Shared {
+            engine: Mutex::new(engine),
+            observer,
+            link_channels: LinkChannels::default(),
+            scan_node: AnyNode::default(),
+        }
     }
 
     /// The observer of the calls, in a test cluster.
@@ -293,33 +300,6 @@ pub(crate) async fn ttl(
         ask(shared, Target::Shard(shard), &Query::Ttl { shard, key: key.to_vec() }, consistency, None)?;
     match asked.await? {
         Response::Found(Answer::Ttl(found)) => Ok(found),
-        other => Err(misfit(&other)),
-    }
-}
-
-/// The answer of a group to a request for a page.
-#[derive(Debug)]
-pub(crate) enum Paged {
-    /// Pages of all requested shards, and the time in ms until keys expire, if that was asked.
-    Pages(Vec<ShardPage>, Vec<(Vec<u8>, u64)>),
-    /// The group doesn't serve this shard. Contains the new owner if the group knows it.
-    Moved(ShardId, Option<Owner>),
-    /// The group doesn't serve some of the shards, or no longer exists.
-    Elsewhere,
-}
-
-/// Requests a page of a scan.
-pub(crate) async fn page(
-    shared: &Shared,
-    group: GroupId,
-    query: &Query,
-    consistency: Consistency,
-) -> Result<Paged, Error> {
-    match ask(shared, Target::Group(group), query, consistency, None)?.await? {
-        Response::Found(Answer::Page(pages)) => Ok(Paged::Pages(pages, Vec::new())),
-        Response::Found(Answer::PageWithTtls { pages, ttls }) => Ok(Paged::Pages(pages, ttls)),
-        Response::Found(Answer::WrongGroup { shard, owner }) => Ok(Paged::Moved(shard, owner)),
-        Response::Elsewhere => Ok(Paged::Elsewhere),
         other => Err(misfit(&other)),
     }
 }

@@ -4,6 +4,8 @@
 mod claim;
 mod guard;
 mod lock_key;
+mod prefix;
+mod run;
 mod start;
 mod waiter;
 
@@ -15,6 +17,8 @@ use kvstore::command::{Op, Reply, ShardId};
 use kvstore::key::shard_of;
 use kvstore::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvstore::query::{Query, Values, WatchedKeys};
+use kvstore::range::KeyRange;
+use kvstore::reader;
 use kvstore::txn::{Compare, TxnReply, TxnResult};
 use paxos::ids::{ClientId, Sequence};
 use rand::rngs::StdRng;
@@ -31,8 +35,9 @@ use crate::contention::Contention;
 use crate::engine::Engine;
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::expiry::{KeyExpiry, Ttl, millis};
+use crate::groups::CallGroups;
 use crate::options::{ClientOptions, Consistency, ScanOptions};
-use crate::read_keys::{self, KeyState, KeysRead, KeysReader};
+use crate::read_keys::{KeysRead, KeysReader};
 use crate::results::{Number, Versioned, Written};
 use crate::routing::Routing;
 use crate::scan::Scan;
@@ -42,6 +47,7 @@ use crate::transaction::{self, NumberCompare, Transaction, Txn};
 use crate::watch::{Watch, WatchOptions};
 pub use claim::{Claim, ClaimOptions};
 use guard::Limits;
+pub use run::{Tx, TxScan};
 
 /// A connection to a cluster. Cheap to clone; all clones share the streams, the session and the routing
 /// table.
@@ -328,7 +334,7 @@ impl Client {
     }
 
     /// Runs a task that goes on if its caller no longer waits.
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.connection.spawn(task);
     }
 
@@ -337,7 +343,8 @@ impl Client {
         self.shared().with(|engine| engine.pause(backoff))
     }
 
-    /// Scans the keys that begin with `prefix` over all shards, in key order. See [`Scan`].
+    /// Scans the keys that begin with `prefix` over all shards, in key order, as they are at one moment. A [`Scan`] can
+    /// also have bounds, run backwards, or count.
     ///
     /// ```no_run
     /// # async fn example(client: client::Client) -> Result<(), client::Error> {
@@ -349,7 +356,45 @@ impl Client {
     /// # }
     /// ```
     pub fn scan(&self, prefix: &[u8], options: ScanOptions) -> Scan {
-        Scan::new(self.connection.clone(), prefix, options)
+        Scan::new(self.clone(), KeyRange::of_prefix(prefix), options)
+    }
+
+    /// Deletes all keys that begin with `prefix`, and returns their number. This isn't atomic: it deletes them in
+    /// transactions of up to 1,000 keys, and may miss those that are added meanwhile. An empty prefix is refused.
+    ///
+    /// # Errors
+    /// See [`Error`]. Some keys may be deleted then, so the outcome is [`Outcome::Unknown`]. Call it again for the others.
+    pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<u64, Error> {
+        prefix::delete(self, prefix.as_ref()).await
+    }
+
+    /// Runs a function as one transaction, with strict serializability. The function reads and writes through its [`Tx`].
+    /// If another client changes what it has read, it runs again, so it should have no other effects. Its writes take effect
+    /// exactly once, when it returns `Ok`. If it returns an error, nothing is written.
+    ///
+    /// ```no_run
+    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
+    /// let is_booked = client
+    ///     .run(async |tx| {
+    ///         let has_room = tx.scan("seats/").all().await?.len() < 100;
+    ///         if has_room {
+    ///             tx.put("seats/ann", "window");
+    ///         }
+    ///         Ok::<_, client::Error>(has_room)
+    ///     })
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Those of the function and of [`Client::transact`]. [`ErrorKind::Conflict`] if every run until
+    /// [`ClientOptions::timeout`] was outdated. Only an error with [`Outcome::Unknown`] may have written.
+    pub async fn run<T, E: From<Error>>(
+        &self,
+        function: impl AsyncFnMut(&mut Tx) -> Result<T, E>,
+    ) -> Result<T, E> {
+        run::run(self, None, function).await
     }
 
     /// Watches a key, or all keys with a prefix. When this returns, the watch has begun: it reports every later
@@ -417,6 +462,8 @@ impl Client {
     /// Runs a transaction atomically on any keys, with strict serializability. `txn` is a [`Transaction`] or
     /// a [`Txn`]. The reply says whether the conditions held, and has the result of each operation in the
     /// branch that ran.
+    ///
+    /// A transaction that only reads writes nothing to the log, unless its keys keep changing.
     ///
     /// An attempt that conflicts with an older transaction is retried until
     /// [`ClientOptions::timeout`]. The transaction keeps its age over all attempts, so it eventually
@@ -522,12 +569,33 @@ impl Client {
         guard::run(self, txn, Limits::Large).await
     }
 
+    /// Runs a transaction. One that only reads needs no log entry, unless the program numbers its requests itself: whether a
+    /// request takes a number mustn't depend on other clients.
+    async fn read_or_run(&self, op: &Op<&[u8]>) -> Result<TxnReply, Error> {
+        let Op::Txn(txn) = op else { return Err(call::unexpected()) };
+        if !txn.is_read_only() || (!txn.has_ranges() && self.shared().with(|engine| engine.session.is_manual))
+        {
+            return self.run_op(op).await;
+        }
+        Box::pin(self.read_only(op, txn)).await
+    }
+
+    async fn read_only(&self, op: &Op<&[u8]>, txn: &kvstore::txn::Txn) -> Result<TxnReply, Error> {
+        transaction::check(txn, self.shards())?;
+        let observed = self.shared().observer().and_then(|observer| Some((observer, observer.on_write(op)?)));
+        let reply = reader::transact(&CallGroups::new(self, Consistency::Linearizable), txn).await;
+        if let Some((observer, number)) = observed {
+            observer.on_write_end(number, &reply.clone().map(|reply| Reply::Txn(Box::new(reply))));
+        }
+        reply
+    }
+
     /// The home shard of a transaction is the shard of the first key that it names, and is chosen once. All
     /// attempts therefore have the same bytes and use the same session entry, however many conflicts there
     /// are.
-    async fn run_op(&self, op: &Op<&[u8]>) -> Result<TxnReply, Error> {
+    pub(crate) async fn run_op(&self, op: &Op<&[u8]>) -> Result<TxnReply, Error> {
         let Op::Txn(txn) = op else { return Err(call::unexpected()) };
-        transaction::check(txn)?;
+        transaction::check(txn, self.shards())?;
         let home = self.shard(txn.first_key().unwrap_or_default(), &[])?;
         let reply = call::write(self.shared(), home, op).await;
         // A client that is never idle would leave one such reply in every shard.
@@ -592,8 +660,8 @@ impl Client {
         reader.read_all().await
     }
 
-    /// Reads several keys atomically. Returns the values in the order of `keys`, with `None` for absent keys. Keys of one
-    /// group usually need only a query, and others a transaction.
+    /// Reads several keys atomically. Returns the values in the order of `keys`, with `None` for absent keys. It writes nothing
+    /// to the log, unless the keys keep changing.
     ///
     /// # Errors
     /// See [`Error`]. [`ErrorKind::TooLarge`] if there are more than 4,096 keys or the values exceed 8 MiB in
@@ -602,26 +670,6 @@ impl Client {
         if keys.is_empty() {
             return Ok(Vec::new());
         }
-        let reader = KeysReader::new(self.shared(), keys, Consistency::Linearizable)?;
-        if !reader.has_one_group() {
-            return self.get_in_transaction(keys).await;
-        }
-        let deadline = reader.deadline;
-        match reader.try_atomic().await {
-            Ok(Some(states)) => {
-                let versioned = |KeyState { value, version, .. }| Versioned { value, version };
-                Ok(states.into_iter().map(|state| state.map(versioned)).collect())
-            }
-            // For too large values, programs get the error of the transaction, wherever their keys are.
-            Err(error) if error.kind != ErrorKind::TooLarge => Err(error),
-            Ok(None) | Err(_) => {
-                let found = tokio::time::timeout_at(deadline, self.get_in_transaction(keys)).await;
-                found.map_err(|_| read_keys::timed_out())?
-            }
-        }
-    }
-
-    async fn get_in_transaction<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<Versioned>>, Error> {
         let reply = self.transact(keys.iter().fold(Transaction::new(), Transaction::get)).await?;
         let found = reply.results.into_iter().map(|result| match result {
             TxnResult::Value(found) => Ok(found.map(|(value, version)| Versioned { value, version })),
@@ -769,14 +817,18 @@ impl Client {
         self.connection.close();
     }
 
-    fn shared(&self) -> &Shared {
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.connection.shared
     }
 
     fn shard(&self, key: &[u8], value: &[u8]) -> Result<ShardId, Error> {
         Error::check_size(key, KEY_BYTES_MAX, "the key")?;
         Error::check_size(value, VALUE_BYTES_MAX, "the value")?;
-        Ok(shard_of(key, self.shared().with(|engine| engine.cluster.router.shards())))
+        Ok(shard_of(key, self.shards()))
+    }
+
+    fn shards(&self) -> u16 {
+        self.shared().with(|engine| engine.cluster.router.shards())
     }
 }
 

@@ -114,6 +114,7 @@
 
 mod access;
 mod admin;
+mod any_node;
 mod attempt;
 mod background;
 mod backoff;
@@ -126,6 +127,7 @@ mod engine;
 mod error;
 mod expiry;
 mod extra_time;
+mod groups;
 mod link_channels;
 mod metadata;
 mod monitor;
@@ -153,7 +155,7 @@ pub use attempt::Attempt;
 #[doc(hidden)]
 pub use boot_time::BootTime;
 pub use borrowed::BorrowedSession;
-pub use client::{Claim, ClaimOptions, Client};
+pub use client::{Claim, ClaimOptions, Client, Tx, TxScan};
 pub use contention::Contention;
 pub use error::{Cause, Error, ErrorKind, Outcome, StorageLimit};
 pub use expiry::{Deadline, KeyExpiry, Ttl};

@@ -93,9 +93,9 @@ pub struct ScanOptions {
     pub limit: Option<u64>,
     /// Return keys without values.
     pub keys_only: bool,
-    /// Consistency of each page.
+    /// Consistency of the reads. A stale scan is [paged](crate::Scan::paged).
     pub consistency: Consistency,
-    /// Number of pairs per request, from 1 to 1,000.
+    /// Maximum number of pairs in a page, from 1 to 1,000.
     pub page: u32,
     /// Position at which an earlier scan of the same prefix stopped, from [`crate::Scan::cursors`].
     pub cursors: Option<Cursors>,

@@ -54,7 +54,7 @@ pub(crate) struct KeysReader<'a> {
     keys: Vec<(ShardId, &'a [u8])>,
     consistency: Consistency,
     pub(crate) query: fn(QueriedKeys) -> Query,
-    pub(crate) deadline: Instant,
+    deadline: Instant,
     /// The observer that gets the values, and the start of the read.
     pub(crate) observed: Option<(&'a dyn Observer, u64)>,
     /// Indexes of the keys that still need a query.
@@ -120,26 +120,6 @@ impl<'a> KeysReader<'a> {
                 return Err(timed_out());
             }
         }
-    }
-
-    /// Whether one group serves all keys, as far as the client knows.
-    pub(crate) fn has_one_group(&self) -> bool {
-        self.shared.with(|engine| {
-            let mut owners = self.keys.iter().map(|(shard, _)| engine.cluster.router.owner(*shard));
-            let first = owners.next().flatten();
-            owners.all(|owner| owner == first)
-        })
-    }
-
-    /// Tries once to read all keys at one moment.
-    pub(crate) async fn try_atomic(mut self) -> Result<Option<Vec<Option<KeyState>>>, Error> {
-        let parts = self.take_parts();
-        self.ask(parts).await?;
-        if !(self.unread.is_empty() && self.read.is_atomic) {
-            return Ok(None);
-        }
-        self.report();
-        Ok(Some(self.read.states))
     }
 
     /// Passes the values of a finished read to the observer.

@@ -178,7 +178,7 @@ pub fn is_guarded<C: AsClause>(txn: &kvstore::txn::Txn<C>) -> bool {
 }
 
 /// Checks the limits before anything is sent.
-pub(crate) fn check(txn: &kvstore::txn::Txn) -> Result<(), Error> {
+pub(crate) fn check(txn: &kvstore::txn::Txn, shards: u16) -> Result<(), Error> {
     for (key, _) in txn.uses() {
         Error::check_size(key, KEY_BYTES_MAX, "a key")?;
     }
@@ -187,7 +187,7 @@ pub(crate) fn check(txn: &kvstore::txn::Txn) -> Result<(), Error> {
             Error::check_size(value, VALUE_BYTES_MAX, "a value")?;
         }
     }
-    match txn.check(TXN_KEYS_MAX, TXN_BYTES_MAX) {
+    match txn.check(TXN_KEYS_MAX, TXN_BYTES_MAX).and_then(|()| txn.check_ranges(shards)) {
         Ok(()) => Ok(()),
         Err(unfit @ InvalidTxn::NoKey) => Err(Error::not_executed(ErrorKind::Invalid, unfit.to_string())),
         Err(unfit) => Err(Error::not_executed(ErrorKind::TooLarge, unfit.to_string())),
@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn invalid_transactions_are_rejected_locally() {
-        let kind = |txn: Transaction| check(&Txn::from(txn).into()).unwrap_err().kind;
+        let kind = |txn: Transaction| check(&Txn::from(txn).into(), 1).unwrap_err().kind;
         assert_eq!(kind(Transaction::new()), ErrorKind::Invalid);
         let many = (0..4097).fold(Transaction::new(), |txn, n: u32| txn.get(n.to_string()));
         assert_eq!(kind(many), ErrorKind::TooLarge);

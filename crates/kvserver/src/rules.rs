@@ -11,7 +11,7 @@ pub(crate) fn of_call(path: &str) -> Rule {
         ("synod.v1.Client", "Connect")
         | ("synod.v1.Kv", "Get" | "GetChunks" | "Ttl" | "ReadKeys" | "Scan" | "Watch" | "Txn" | "Batch")
         | ("synod.v1.Kv", "Put" | "Append" | "Delete" | "Cas" | "Incr" | "Expire")
-        | ("synod.v1.Kv", "BorrowSession" | "ReturnSession")
+        | ("synod.v1.Kv", "BorrowSession" | "ReturnSession" | "ReleaseScan")
         | ("synod.v2.Locks", "Wait") => Audience::Users,
         ("synod.v1.Admin", "GetRouting" | "WhoAmI")
         | ("grpc.reflection.v1.ServerReflection", "ServerReflectionInfo")

@@ -24,11 +24,11 @@ use crate::handoff::NotServing;
 use crate::legacy::Rules;
 use crate::limits::CHANGELOG_BYTES_MAX;
 use crate::prefetch::{prefetch_queries, prefetch_requests};
-use crate::query::{Answer, LARGE_BYTES, Query, ShardChanges};
+use crate::query::{Answer, LARGE_BYTES, Query, ShardChanges, Source, Subject};
 use crate::session::Head;
 use crate::store::Store;
 use crate::txn::{Parked, Step, TxnCommand, TxnDuty};
-use crate::{backlog, growth, handoff, read_keys, scan, snapshot, txn, work};
+use crate::{backlog, growth, handoff, read_keys, read_range, scan, snapshot, txn, work};
 
 /// Interval between checks for expired sessions, and for requests that have waited too long for a lock, in ms of log time.
 const EXPIRE_EVERY_MS: u64 = 100;
@@ -56,6 +56,12 @@ impl Store {
             Query::Scan { shards, .. } | Query::ScanTtls { shards, .. } => {
                 shards.first().map(|cursor| cursor.shard)
             }
+            // The state of a cluster snapshot has no pins, and a pin in the present one may be newer.
+            Query::Range(query) if matches!(query.source, Source::Pin { .. }) && self.is_closed() => {
+                return Answer::Awaiting { shard: ShardId(0) };
+            }
+            Query::Range(query) => query.source.shards().first().copied(),
+            Query::Changed(query) => query.revisions.first().map(|(shard, _)| *shard),
             _ => None,
         };
         let Some(shard) = first_shard else { return self.query(query) };
@@ -90,6 +96,11 @@ impl Store {
             if !self.is_idle() {
                 expire_waiters(self, &mut step);
             }
+        }
+        if before != self.log_time {
+            txn::lapse_locks(self, &mut step);
+            let overdue = self.pins.take_overdue(self.log_time);
+            self.discarded.put(Some(overdue).filter(|overdue| !overdue.is_empty()));
         }
         // Apply the requests in the order of the batch. Each sees the effects of those before it.
         let mut next = view;
@@ -173,6 +184,11 @@ fn apply_group_request(store: &mut Store, bytes: &[u8], formats: Formats, step: 
         }
         GroupCommand::ClusterSnapshot(command) => {
             Reply::ClusterSnapshot(extensions::apply_cluster_snapshot(store, command))
+        }
+        GroupCommand::Pin(command) => {
+            let released = store.pins.apply(command, store.log_time);
+            store.discarded.put(released);
+            Reply::Acked
         }
         GroupCommand::Quota(command) => {
             extensions::apply_quota(store, command);
@@ -375,7 +391,8 @@ impl StateMachine for Store {
     fn is_long(query: &Query) -> bool {
         match query {
             Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } | Query::State { .. } => true,
-            Query::InClusterSnapshot(..) | Query::Usage(_) => true,
+            Query::InClusterSnapshot(..) | Query::Usage(_) | Query::Range(_) => true,
+            Query::Changed(query) => matches!(query.subject, Subject::Count(..)),
             Query::QuotaCounters | Query::QuotaCountersAndRounds | Query::Accounts => false,
             Query::Mirror(query) => **query != MirrorQuery::Newest,
             Query::Changes { .. } | Query::ClusterSnapshotCount => false,
@@ -390,7 +407,10 @@ impl StateMachine for Store {
     }
 
     fn query_if_short(&self, query: &Query) -> Option<Answer> {
-        scan::scan_if_short(self, query)
+        match query {
+            Query::Range(range) if query.may_be_short_scan() => read_range::read_if_short(self, range),
+            _ => scan::scan_if_short(self, query),
+        }
     }
 
     fn query(&self, query: &Query) -> Answer {
@@ -399,6 +419,8 @@ impl StateMachine for Store {
             Query::Ttl { shard, key } => scan::ttl(self, *shard, key),
             Query::Keys(_) | Query::KeysAndRevisions(..) => read_keys::read(self, query),
             Query::Scan { .. } | Query::ScanTtls { .. } => scan::scan(self, query),
+            Query::Range(query) => read_range::read(self, query),
+            Query::Changed(query) => read_range::check(self, query),
             Query::Pull { shard, epoch, at } => {
                 let state = self.shard_state(*shard);
                 state.map_or(Answer::Invalid, |state| {
@@ -499,7 +521,8 @@ impl StateMachine for Store {
 
     fn take_clones(&mut self) -> Option<Box<dyn Send>> {
         let states = self.cluster_snapshots.take_states();
-        if states.is_empty() { None } else { Some(Box::new(states)) }
+        let pins = std::mem::take(&mut self.pins);
+        if states.is_empty() && pins.len() == 0 { None } else { Some(Box::new((states, pins))) }
     }
 
     fn in_progress_bytes(&self) -> u64 {
@@ -519,7 +542,10 @@ impl StateMachine for Store {
     }
 
     fn wakes_in_ms(&self) -> Option<u64> {
-        extensions::wakes_in_ms(self).into_iter().chain(txn::wakes_in_ms(self)).min()
+        [extensions::wakes_in_ms(self), txn::wakes_in_ms(self), txn::next_lapse_in_ms(self)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn counts_time(&self) -> bool {
@@ -566,8 +592,11 @@ impl StateMachine for Store {
         if self.is_idle() {
             return false;
         }
-        let may_give_up =
-            matches!(query, Query::Keys(_) | Query::KeysAndRevisions(..)) && !self.last_batch.granted_none();
+        let reads_all_at_once = match query {
+            Query::Range(query) => query.page.is_none(),
+            _ => matches!(query, Query::Keys(_) | Query::KeysAndRevisions(..)),
+        };
+        let may_give_up = reads_all_at_once && !self.last_batch.granted_none();
         if waits_already && self.last_batch.unlocked_none() && !may_give_up {
             return true;
         }
@@ -583,7 +612,9 @@ impl StateMachine for Store {
             Query::Scan { shards, prefix, .. } | Query::ScanTtls { shards, prefix, .. } => {
                 scan::is_blocked(self, shards, prefix, counts)
             }
+            Query::Range(query) => read_range::is_blocked(self, query, waits_already),
             Query::Pull { .. }
+            | Query::Changed(_)
             | Query::Duties
             | Query::Copies
             | Query::TxnDuties

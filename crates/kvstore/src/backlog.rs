@@ -36,6 +36,12 @@ pub(crate) fn may_starve(store: &Store, shard: &Shard, key: &[u8]) -> bool {
         || shard.data().deadline(key).is_some_and(|at_ms| has_waited(at_ms, shard_ms))
 }
 
+/// Whether a write or an expiry of any key in the shard has waited for long.
+pub(crate) fn may_starve_any(store: &Store, shard: &Shard) -> bool {
+    has_overdue_write(store, shard)
+        || shard.expires_at().is_some_and(|at_ms| has_waited(at_ms, store.led_time.ms))
+}
+
 fn has_overdue_write(store: &Store, shard: &Shard) -> bool {
     shard.txns().first_parked().is_some_and(|parked| has_waited(parked.since.0, store.log_time.0))
 }

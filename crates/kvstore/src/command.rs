@@ -79,7 +79,14 @@ impl<'a> Request<&'a [u8]> {
             let fits = txn.check(limits.txn_keys_max(), limits.txn_bytes).is_ok() && ttls_fit;
             let small = || txn.uses().all(|(key, _)| key.len() as u64 <= limits.key_bytes_max);
             let home = || txn.first_key().map(|key| shard_of(key, shards));
-            return fits && small() && home() == Some(self.shard) && self.ack_through < self.sequence;
+            // The locks of a transaction that only reads would stop all writes to its ranges while its coordinator is down.
+            let has_valid_ranges =
+                txn.check_ranges(shards).is_ok() && !(txn.has_ranges() && txn.is_read_only());
+            return fits
+                && has_valid_ranges
+                && small()
+                && home() == Some(self.shard)
+                && self.ack_through < self.sequence;
         }
         if self.op.ttl_ms().is_some_and(|ttl_ms| !(1..=TTL_MS_MAX).contains(&ttl_ms)) {
             return false;
@@ -421,7 +428,7 @@ pub enum BusyReason {
 }
 
 /// Parses a value as a decimal number. A sign and leading zeros are allowed, spaces aren't.
-pub(crate) fn number(bytes: &[u8]) -> Option<i64> {
+pub fn number(bytes: &[u8]) -> Option<i64> {
     if bytes.len() > NUMBER_BYTES_MAX {
         return None;
     }

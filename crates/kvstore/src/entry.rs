@@ -14,6 +14,7 @@ use shardmaster::ids::ShardId;
 use crate::command::MARK;
 use crate::extensions::types::{ClusterSnapshotCommand, MirrorCommand, QuotaCommand, RestoreCommand};
 use crate::handoff::HandoffCommand;
+use crate::pins::PinCommand;
 use crate::txn::TxnCommand;
 
 /// Minimum size of a request whose retries are worth extra work to recognize, in bytes.
@@ -61,6 +62,8 @@ pub enum GroupCommand {
     StartBundles,
     /// Commands about transactions, joined into one entry. Votes, refusals and acknowledgements count at its end.
     Txns(Vec<TxnCommand>),
+    /// From a node whose client reads a pin.
+    Pin(PinCommand),
 }
 
 impl From<HandoffCommand> for GroupCommand {
@@ -126,6 +129,7 @@ impl GroupRequest {
             GroupCommand::Quota(QuotaCommand::GrantInRound(..)) => Formats::ROUND_GRANTS,
             GroupCommand::Quota(_) => Formats::TENANTS,
             GroupCommand::StartBundles => Formats::BUNDLES,
+            GroupCommand::Pin(_) => Formats::RANGES,
             GroupCommand::Txns(commands) => {
                 commands.iter().map(TxnCommand::formats).fold(Formats::BUNDLES, Formats::max)
             }

@@ -15,6 +15,7 @@ use crate::command::{NOBODY, Op, Request, is_group_request};
 use crate::entry::{GroupCommand, GroupRequest};
 use crate::extensions::types::{ClusterSnapshotCommand, MirrorCommand, QuotaCommand, RestoreCommand};
 use crate::handoff::{HandoffCommand, Item};
+use crate::pins::PinCommand;
 use crate::txn::{Txn, TxnCommand, TxnOp};
 
 /// Maximum number of bytes shown of a key or value.
@@ -338,6 +339,8 @@ fn group_line(request: &[u8]) -> String {
         },
         GroupCommand::StartBundles => "start bundles".to_owned(),
         GroupCommand::Watch { shards, .. } => format!("watch {} shards", shards.len()),
+        GroupCommand::Pin(PinCommand::Keep(_)) => "keep the pin of a scan".to_string(),
+        GroupCommand::Pin(PinCommand::Release(_)) => "release the pin of a scan".to_string(),
         GroupCommand::TrimChangelogs(shards) => format!("trim the histories of {} shards", shards.len()),
         GroupCommand::ClusterSnapshot(
             ClusterSnapshotCommand::Close { id, .. } | ClusterSnapshotCommand::CloseForMirror { id, .. },
@@ -432,6 +435,12 @@ fn operation(op: &Op<&[u8]>) -> String {
 }
 
 fn transaction(txn: &Txn) -> String {
+    if txn.is_pin() {
+        return format!(
+            "pin the keys with the prefix {} for a scan",
+            quoted(txn.first_key().unwrap_or_default())
+        );
+    }
     let keys = txn.accesses().len();
     let compares = txn.compares.len();
     let then = txn.then.len();

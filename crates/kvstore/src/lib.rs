@@ -4,7 +4,8 @@
 //! The modules form layers. From the bottom up:
 //!
 //! - `limits`: the replicated limits and the maximum sizes.
-//! - `key`, `usage`, `btree`: keys, their shards and sizes, and the ordered map of a shard.
+//! - `key`, `range`, `usage`, `btree`: keys, their shards, ranges and sizes, and the ordered map of a shard.
+//! - `removals`, `pins`: the last removed keys, and the clones of ranges. Reads need them, and they aren't replicated.
 //! - `digest`: the incremental state hash.
 //! - `pacer`: congestion control for imports, bulk deletes and shard moves. It isn't replicated.
 //! - `txn::language`, `txn::messages`: the transactions that clients send, and the messages of two-phase
@@ -22,7 +23,8 @@
 //! - `work`: finds the stored values that a request uses, which bound the size of a batch.
 //! - `backlog`: finishes overdue work, such as dropping expired sessions.
 //! - `txn::admit`, `txn::bundle`, `txn::commit`, `handoff::apply`: apply transactions and moves to a store.
-//! - `scan`, `read_keys`, `snapshot`: answer reads of keys, and convert a store to pages and back.
+//! - `scan`, `read_keys`, `read_range`, `snapshot`: answer reads of keys, and convert a store to pages and back.
+//! - `reader`: combines the answers of several groups into a read of one moment. Clients and nodes run it.
 //! - `prefetch`: loads what the next requests need into the processor's cache.
 //! - `apply`: applies the log entries of a shard group.
 //! - `explain`: describes log entries as text.
@@ -49,9 +51,14 @@ mod legacy;
 pub mod limits;
 pub mod machine;
 pub mod pacer;
+pub mod pins;
 mod prefetch;
 pub mod query;
+pub mod range;
 mod read_keys;
+mod read_range;
+pub mod reader;
+mod removals;
 pub mod routing;
 pub mod salvage;
 mod scan;

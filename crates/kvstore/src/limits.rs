@@ -77,6 +77,23 @@ pub const CLUSTER_SNAPSHOT_KEEP_MS: u64 = 60_000;
 /// Maximum number of cluster snapshots that a group keeps. Each may come to take as much memory as the state.
 /// `apply` uses it, so it is the same in all releases.
 pub const CLUSTER_SNAPSHOTS_MAX: usize = 2;
+/// Maximum number of ranges in a transaction. `apply` uses it, so it is the same in all releases.
+pub const TXN_RANGES_MAX: u64 = 64;
+/// The size that a range counts for in each of its shards beside its bounds, in bytes. A transaction's ranges may have
+/// [`TXN_BYTES_MAX`] in total, which bounds its locks to about 20,000. `apply` uses it, so it is the same in all releases.
+pub const RANGE_SHARD_BYTES: u64 = 384;
+/// Maximum time for which the transaction of a pin may lock its range, in ms of log time. `apply` uses it, so it is the same
+/// in all releases.
+pub const PIN_LAPSE_MS_MAX: u64 = 2_400;
+/// Time for which a group keeps a new pin, in ms of log time. The first page is read at once.
+pub const PIN_FIRST_KEEP_MS: u64 = 5_000;
+/// Time for which a group keeps a pin after each request for that, in ms of log time. Pages renew it after ten seconds,
+/// so a reader has a minute for each.
+pub const PIN_KEEP_MS: u64 = 70_000;
+/// Maximum number of pins in a group. Each may come to take as much memory as its range.
+pub const PINS_MAX: usize = 1024;
+/// Maximum number of pins of one user with limited rights, so that others still get some.
+pub const PINS_PER_USER_MAX: usize = 256;
 /// Memory for one recorded outcome, in bytes.
 pub(crate) const OUTCOME_BYTES: usize = 56;
 

@@ -321,6 +321,9 @@ impl StateMachine for Machine {
         let (Machine::Store(store), Query::Store(query) | Query::SizeLimited(query)) = (self, query) else {
             return None;
         };
+        if store.is_closed() && matches!(query, query::Query::Range(_)) {
+            return None;
+        }
         let answer = store.visible()?.query_if_short(query)?;
         debug_assert_eq!(answer, store.query_visible(query), "P7: both ways to scan give the same answer");
         Some(Answer::Store(answer))

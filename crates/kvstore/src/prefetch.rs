@@ -33,6 +33,7 @@ pub(crate) fn prefetch_queries<'a>(store: &Store, queries: impl Iterator<Item = 
             keys.first().map(|(shard, key)| (*shard, &key[..]))
         }
         Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } => None,
+        Query::Range(_) | Query::Changed(_) => None,
         Query::Changes { .. }
         | Query::State { .. }
         | Query::ClusterSnapshotCount

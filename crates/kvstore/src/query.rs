@@ -1,5 +1,7 @@
 //! Reads of the state, and their answers. Reads never go through the log and have no session.
 
+mod ranges;
+
 use bincode::{Decode, Encode};
 use paxos::codec;
 use shardmaster::ids::{Epoch, GroupRef, Owner, ShardId};
@@ -12,6 +14,10 @@ pub use crate::extensions::types::{Change, ChangeKind, KeyFilter};
 use crate::handoff::{HandoffCommand, Position, Pulled};
 use crate::key::{has_prefix, shard_of, shard_of_prefix};
 use crate::txn::{TxnDuty, TxnStatus};
+
+pub use self::ranges::{
+    ChangeQuery, Entry, PageEnd, PageOptions, PinAnswer, RangeAnswer, RangeQuery, Source, Subject,
+};
 
 /// Maximum number of pairs in one page of a scan.
 pub const SCAN_PAIRS_MAX: u32 = 1000;
@@ -131,21 +137,35 @@ pub enum Query {
     Keys(Vec<(ShardId, Vec<u8>)>),
     /// Like `Keys`, and also reads the revisions of their shards.
     KeysAndRevisions(Vec<(ShardId, Vec<u8>)>, Values),
+    /// Reads or counts the keys of a range.
+    Range(Box<RangeQuery>),
+    /// Asks whether something has changed since it was read.
+    Changed(Box<ChangeQuery>),
 }
 
 /// Whether an answer contains the values of its keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Values {
     /// It contains them.
     Included,
     /// All values are empty.
     Omitted,
+    /// It contains those of this many keys at the beginning of the query.
+    First(u32),
 }
 
 impl Query {
     /// Whether this is a scan whose page may well be short. A scan that continues with a high limit has filled a page
     /// before. The result affects only the cost of a scan, and never its answer.
     pub fn may_be_short_scan(&self) -> bool {
+        if let Query::Range(query) = self {
+            let RangeQuery { source, range, page } = &**query;
+            let continues = range.start.last() == Some(&0);
+            return source.shards().len() <= SHORT_SCAN_SHARDS_MAX
+                && range.start.len().max(range.end.as_ref().map_or(0, Vec::len))
+                    <= SHORT_SCAN_BOUND_BYTES_MAX
+                && page.is_some_and(|page| page.limit <= u64::from(SHORT_SCAN_PAIRS_MAX) || !continues);
+        }
         let (Query::Scan { shards, prefix, limit, .. } | Query::ScanTtls { shards, prefix, limit }) = self
         else {
             return false;
@@ -165,10 +185,11 @@ impl Query {
         SCANS.contains(&variant).then_some(cursors)
     }
 
-    /// The number of keys in an encoded [`Query::Keys`], without decoding them. `None` for any other query.
+    /// The number of keys in an encoded [`Query::Keys`], or of the keys or shards in a [`Query::Changed`], without decoding
+    /// them. `None` for any other query.
     pub fn peek_key_count(encoded: &[u8]) -> Option<u64> {
-        /// The positions of `Keys` and `KeysAndRevisions` in the enum.
-        const KEYS: [u32; 2] = [19, 20];
+        /// The positions of `Keys`, `KeysAndRevisions` and `Changed` in the enum.
+        const KEYS: [u32; 3] = [19, 20, 22];
         let (variant, keys): (u32, u64) = codec::decode_prefix(encoded).ok()?;
         KEYS.contains(&variant).then_some(keys)
     }
@@ -305,6 +326,12 @@ pub enum Answer {
     QuotaCountersAndRounds(Box<Counters>, Rounds),
     /// To `Keys` and `KeysAndRevisions`.
     Keys(KeysAnswer),
+    /// To `Range` for the present state.
+    Range(RangeAnswer),
+    /// To `Range` for a pin.
+    Pin(PinAnswer),
+    /// To `Changed`: whether it may have changed.
+    Changed(bool),
 }
 
 /// The result of reading several keys.
@@ -349,7 +376,7 @@ impl KeysAnswer {
 }
 
 /// The state of a key that exists.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct KeyState {
     /// The value.
     pub value: Vec<u8>,
@@ -398,6 +425,17 @@ pub enum ShardChanges {
 }
 
 impl Answer {
+    /// Size of the keys and values in the page of a scan, in bytes. 0 for any other answer.
+    pub fn page_bytes(&self) -> usize {
+        match self {
+            Answer::Page(pages) | Answer::PageWithTtls { pages, .. } => {
+                pages.iter().flat_map(|page| &page.pairs).map(|pair| pair.key.len() + pair.value.len()).sum()
+            }
+            Answer::Range(answer) | Answer::Pin(PinAnswer::Found { answer, .. }) => answer.bytes(),
+            _ => 0,
+        }
+    }
+
     /// Subtracts the time since the last batch from the times to live of single keys. A quiet group writes only one batch
     /// per second, so they would stand still in between.
     pub(crate) fn age(&mut self, idle_ms: u64) {

@@ -12,16 +12,14 @@ use crate::store::Store;
 
 /// The answer to `Keys` or `KeysAndRevisions`, or the size of the values if that is above `bytes_max`.
 pub(crate) fn read_up_to(bytes_max: usize, store: &Store, query: &Query) -> Result<Answer, usize> {
-    let (keys, answer) = match query {
-        Query::Keys(keys) => return read_states(bytes_max, store, keys, |value| value),
-        Query::KeysAndRevisions(keys, Values::Included) => {
-            (keys, read_states(bytes_max, store, keys, |value| value)?)
-        }
-        Query::KeysAndRevisions(keys, Values::Omitted) => {
-            (keys, read_states(bytes_max, store, keys, |_| &[])?)
-        }
+    let (keys, values) = match query {
+        Query::Keys(keys) => return read_states(bytes_max, store, keys, keys.len()),
+        Query::KeysAndRevisions(keys, Values::Included) => (keys, keys.len()),
+        Query::KeysAndRevisions(keys, Values::Omitted) => (keys, 0),
+        Query::KeysAndRevisions(keys, Values::First(count)) => (keys, *count as usize),
         _ => return Ok(Answer::Invalid),
     };
+    let answer = read_states(bytes_max, store, keys, values)?;
     let Answer::Keys(KeysAnswer::Found { states, is_atomic }) = answer else { return Ok(answer) };
     let shards = keys.iter().flat_map(|(id, _)| store.shard(*id));
     let revisions = shards.map(|shard| shard.data().revision).collect();
@@ -33,12 +31,12 @@ pub(crate) fn read(store: &Store, query: &Query) -> Answer {
     read_up_to(usize::MAX, store, query).unwrap_or(Answer::Invalid)
 }
 
-/// `returned` selects the part of a value that the answer contains.
+/// The answer contains the values of the first `values` keys.
 fn read_states(
     bytes_max: usize,
     store: &Store,
     keys: &[(ShardId, Vec<u8>)],
-    returned: impl Fn(&[u8]) -> &[u8],
+    values: usize,
 ) -> Result<Answer, usize> {
     let mut found = Vec::with_capacity(keys.len());
     for (id, key) in keys {
@@ -47,20 +45,21 @@ fn read_states(
             Err(not_serving) => return Ok(not_serving.answer(*id)),
         }
     }
-    let writers = Writers::of(store, keys);
+    let writers = Writers::of(store, locks_of(store, keys));
     if writers.has_earlier && writers.has_new {
         return Ok(Answer::Keys(KeysAnswer::Contended));
     }
-    let bytes: u64 = found.iter().flatten().map(|(_, value)| returned(value.as_bytes()).len() as u64).sum();
+    let bytes: u64 =
+        found.iter().take(values).flatten().map(|(_, value)| value.as_bytes().len() as u64).sum();
     if bytes > store.limits.txn_bytes {
         return Ok(Answer::Keys(KeysAnswer::TooLarge));
     }
     if bytes > bytes_max as u64 {
         return Err(bytes as usize);
     }
-    let states = found.into_iter().map(|found| {
+    let states = found.into_iter().enumerate().map(|(at, found)| {
         found.map(|(shard, value)| KeyState {
-            value: returned(value.as_bytes()).to_vec(),
+            value: if at < values { value.as_bytes().to_vec() } else { Vec::new() },
             version: value.version(),
             deadline: value.deadline(),
             ttl_ms: ttl_ms(store, shard, value),
@@ -72,13 +71,17 @@ fn read_states(
 
 /// Whether the read has to wait. `waits_already` says that it began before the last batch.
 pub(crate) fn is_blocked(store: &Store, keys: &[(ShardId, Vec<u8>)], waits_already: bool) -> bool {
-    let Writers { has_earlier, has_new } = Writers::of(store, keys);
-    if waits_already { has_earlier && !has_new } else { has_earlier || has_new }
+    Writers::of(store, locks_of(store, keys)).blocks(waits_already)
+}
+
+/// The shard and the number of each lock under which one of the keys is about to change.
+fn locks_of(store: &Store, keys: &[(ShardId, Vec<u8>)]) -> impl Iterator<Item = (ShardId, u64)> {
+    keys.iter().filter_map(|(id, key)| Some((*id, store.shard(*id).ok()?.txns().locks().writer(key)?)))
 }
 
 /// The locks of the transactions that are about to change some keys.
 #[derive(Default)]
-struct Writers {
+pub(crate) struct Writers {
     /// Whether one was granted before the last batch. Its transaction may be decided.
     has_earlier: bool,
     /// Whether the last batch granted one.
@@ -86,15 +89,20 @@ struct Writers {
 }
 
 impl Writers {
-    fn of(store: &Store, keys: &[(ShardId, Vec<u8>)]) -> Writers {
+    pub(crate) fn of(store: &Store, locks: impl Iterator<Item = (ShardId, u64)>) -> Writers {
         let mut writers = Writers::default();
-        for (id, key) in keys {
-            match store.shard(*id).ok().and_then(|shard| shard.txns().locks().writer(key)) {
-                Some(lock) if store.last_batch.has_granted(*id, lock) => writers.has_new = true,
-                Some(_) => writers.has_earlier = true,
-                None => {}
+        for (shard, lock) in locks {
+            if store.last_batch.has_granted(shard, lock) {
+                writers.has_new = true;
+            } else {
+                writers.has_earlier = true;
             }
         }
         writers
+    }
+
+    /// Whether a read has to wait. `waits_already` says that it began before the last batch.
+    pub(crate) fn blocks(&self, waits_already: bool) -> bool {
+        if waits_already { self.has_earlier && !self.has_new } else { self.has_earlier || self.has_new }
     }
 }

@@ -9,6 +9,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
+use std::convert::identity;
 
 use shardmaster::ids::ShardId;
 
@@ -95,8 +96,7 @@ pub(crate) fn scan(store: &Store, query: &Query) -> Answer {
 /// The same answer as that of [`scan`], if the query is a scan with a short page.
 pub(crate) fn scan_if_short(store: &Store, query: &Query) -> Option<Answer> {
     let scan = Scan::of(query).filter(|_| query.may_be_short_scan())?;
-    let shards = scan.cursors.iter().filter_map(|cursor| store.shard(cursor.shard).ok());
-    if shards.map(|shard| shard.txns().locks().key_count()).sum::<usize>() > SHORT_SCAN_LOCKED_KEYS_MAX {
+    if !have_few_locks(store, scan.cursors.iter().map(|cursor| cursor.shard)) {
         return None;
     }
     // A short page doesn't reach this limit, so it equals the page of any higher one.
@@ -108,6 +108,13 @@ pub(crate) fn scan_if_short(store: &Store, query: &Query) -> Option<Answer> {
     let bytes: usize = selection.pairs.iter().map(|(_, pair)| pair.bytes(scan.keys_only)).sum();
     let is_short = selection.pairs.len() <= SHORT_SCAN_PAIRS_MAX as usize && bytes <= SHORT_SCAN_BYTES_MAX;
     is_short.then(|| scan.copy(store, &selection))
+}
+
+/// Whether a short scan can afford to visit all locked keys of these shards.
+pub(crate) fn have_few_locks(store: &Store, shards: impl Iterator<Item = ShardId>) -> bool {
+    let served = shards.filter_map(|id| store.shard(id).ok());
+    store.is_idle()
+        || served.map(|shard| shard.txns().locks().key_count()).sum::<usize>() <= SHORT_SCAN_LOCKED_KEYS_MAX
 }
 
 impl<'a> Scan<'a> {
@@ -154,36 +161,14 @@ impl<'a> Scan<'a> {
         let first_locked = |(at, shard): (usize, &&'a Shard)| written(shard, self.prefix, after(at)).next();
         let locked = with_locks(&shards).filter_map(first_locked).map(|(key, _)| key).min();
 
-        // The next key of each shard, lowest first. Most shards of a short listing have none, so a shard gets its
-        // iterator only when its first key is taken.
         let starts = shards.iter().enumerate();
         let starts: Vec<_> =
             starts.map(|(at, s)| (&s.data().pairs, first_after(self.prefix, after(at)))).collect();
-        let mut next = BinaryHeap::new();
-        for (at, key) in first_keys(&starts).into_iter().enumerate() {
-            if let Some(key) = key.filter(|key| has_prefix(key, self.prefix)) {
-                next.push(Reverse((key, at, None)));
-            }
-        }
-        let mut iterators = Vec::new();
-        let mut pairs = Vec::new();
-        let mut room = Room::new(self.limit);
-        while let Some(&Reverse((key, at, iterator))) = next.peek()
-            && (pairs.is_empty() || locked.is_none_or(|locked| key < locked))
-        {
-            let iterator = iterator.unwrap_or_else(|| {
-                iterators.push(pairs_after(shards[at], self.prefix, after(at)).peekable());
-                iterators.len() - 1
-            });
-            let rest = &mut iterators[iterator];
-            let Some(pair) = rest.next_if(|pair| room.take(pair, self.keys_only)) else { break };
-            debug_assert_eq!(pair.key, key, "both searches find the same key");
-            pairs.push((at, pair));
-            next.pop();
-            next.extend(rest.peek().map(|pair| Reverse((pair.key, at, Some(iterator)))));
-        }
-
-        let mut unfinished: Vec<usize> = next.into_iter().map(|Reverse((_, at, _))| at).collect();
+        let firsts =
+            first_keys(&starts).into_iter().map(|key| key.filter(|key| has_prefix(key, self.prefix)));
+        let rest = |at: usize| pairs_after(shards[at], self.prefix, after(at));
+        let Merged { pairs, mut unfinished, .. } =
+            merge(firsts, rest, identity, locked, Room::new(self.limit, self.keys_only));
         // A locked key above the last pair may exist by the time the next page is read.
         if let Some((_, last)) = pairs.last() {
             let may_come = |shard| written(shard, self.prefix, Some(last.key)).next().is_some();
@@ -212,6 +197,50 @@ impl<'a> Scan<'a> {
     }
 }
 
+/// The first pairs of several shards. Shards are named by their position.
+pub(crate) struct Merged<'a> {
+    /// The pairs in order, each with its shard.
+    pub(crate) pairs: Vec<(usize, Found<'a>)>,
+    /// The shards that have further pairs.
+    unfinished: Vec<usize>,
+    /// Whether the next pair didn't fit.
+    pub(crate) is_full: bool,
+}
+
+/// Merges the pairs of shards in the order of `rank`, until the page is full or reaches a locked key. `firsts` has the first
+/// key of each shard. Most shards of a short listing have none, so `rest` makes an iterator only when that key is taken.
+pub(crate) fn merge<'a, R: Ord + Copy, I: Iterator<Item = Found<'a>>>(
+    firsts: impl Iterator<Item = Option<&'a [u8]>>,
+    rest: impl Fn(usize) -> I,
+    rank: impl Fn(&'a [u8]) -> R,
+    locked: Option<&'a [u8]>,
+    mut room: Room,
+) -> Merged<'a> {
+    let firsts = firsts.enumerate().filter_map(|(at, key)| Some(Reverse((rank(key?), at, None))));
+    let mut next: BinaryHeap<_> = firsts.collect();
+    let mut iterators = Vec::new();
+    let mut pairs = Vec::new();
+    let mut is_full = false;
+    while let Some(&Reverse((place, at, iterator))) = next.peek()
+        && (pairs.is_empty() || locked.is_none_or(|locked| place < rank(locked)))
+    {
+        let iterator = iterator.unwrap_or_else(|| {
+            iterators.push(rest(at).peekable());
+            iterators.len() - 1
+        });
+        let rest = &mut iterators[iterator];
+        let Some(pair) = rest.next_if(|pair| room.take(pair)) else {
+            is_full = true;
+            break;
+        };
+        debug_assert!(rank(pair.key) == place, "both searches find the same key");
+        pairs.push((at, pair));
+        next.pop();
+        next.extend(rest.peek().map(|pair| Reverse((rank(pair.key), at, Some(iterator)))));
+    }
+    Merged { pairs, unfinished: next.into_iter().map(|Reverse((_, at, _))| at).collect(), is_full }
+}
+
 /// The shards that have locks, with their positions.
 fn with_locks<'a, 'b>(shards: &'b [&'a Shard]) -> impl Iterator<Item = (usize, &'b &'a Shard)> {
     shards.iter().enumerate().filter(|(_, shard)| !shard.txns().locks().is_empty())
@@ -224,10 +253,10 @@ pub(crate) fn state(store: &Store, id: ShardId, keys: &WatchedKeys, after: Optio
         Err(not_serving) => return not_serving.answer(id),
     };
     let mut pairs = Vec::new();
-    let mut room = Room::new(SCAN_PAIRS_MAX);
+    let mut room = Room::new(SCAN_PAIRS_MAX, false);
     let mut end = true;
     for found in pairs_after(shard, keys.bytes(), after).take_while(|found| keys.contains(found.key)) {
-        end = room.take(&found, false);
+        end = room.take(&found);
         if !end {
             break;
         }
@@ -270,20 +299,21 @@ pub(crate) fn is_blocked(
 }
 
 /// The space left in a page.
-struct Room {
+pub(crate) struct Room {
     pairs: u32,
     bytes: usize,
     empty: bool,
+    keys_only: bool,
 }
 
 impl Room {
-    fn new(limit: u32) -> Room {
-        Room { pairs: limit.min(SCAN_PAIRS_MAX), bytes: SCAN_BYTES_MAX, empty: true }
+    pub(crate) fn new(limit: u32, keys_only: bool) -> Room {
+        Room { pairs: limit.min(SCAN_PAIRS_MAX), bytes: SCAN_BYTES_MAX, empty: true, keys_only }
     }
 
     /// Takes the space for a pair, if there is enough. The first pair always fits.
-    fn take(&mut self, pair: &Found<'_>, keys_only: bool) -> bool {
-        let bytes = pair.bytes(keys_only);
+    fn take(&mut self, pair: &Found<'_>) -> bool {
+        let bytes = pair.bytes(self.keys_only);
         let fits = self.pairs > 0 && (self.empty || bytes <= self.bytes);
         if fits {
             self.pairs -= 1;
@@ -295,14 +325,14 @@ impl Room {
 }
 
 /// A pair found in a shard.
-struct Found<'a> {
-    key: &'a [u8],
-    value: Value<'a>,
+pub(crate) struct Found<'a> {
+    pub(crate) key: &'a [u8],
+    pub(crate) value: Value<'a>,
 }
 
 impl Found<'_> {
     /// The size that the pair takes in a page.
-    fn bytes(&self, keys_only: bool) -> usize {
+    pub(crate) fn bytes(&self, keys_only: bool) -> usize {
         self.key.len() + if keys_only { 0 } else { self.value.as_bytes().len() }
     }
 

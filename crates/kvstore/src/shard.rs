@@ -15,6 +15,7 @@ use crate::command::{Op, Reply, Request, number};
 use crate::digest::{StateDigest, Table, halves, hash_numbers, hash_pair, pair_bytes};
 use crate::extensions::types::{Change, ChangeKind, Changelog, Previous, Recorded};
 use crate::handoff::Item;
+use crate::removals::Removals;
 use crate::session::{Context, Head, Row, SWEEP_STEPS, Sessions, Sweep};
 use crate::txn::{Expiry, Txns};
 
@@ -43,6 +44,7 @@ pub(crate) struct Data {
     /// The recent changes, while somebody watches the shard. They aren't part of what a move compares, because
     /// each group drops the oldest ones when it needs the memory.
     pub(crate) changelog: Option<Box<Changelog>>,
+    pub(crate) removals: Removals,
 }
 
 /// The items that a request changed.
@@ -292,6 +294,7 @@ impl Shard {
         let Shard { id, data, sessions, txns, digest, .. } = self;
         digest.remove(scalars_hash(*id, data, sessions, txns.tickets()), 0);
         data.revision = revision;
+        data.removals = Removals::unknown_through(revision);
         sessions.sweep = sweep;
         txns.set_tickets(tickets);
         digest.add(scalars_hash(*id, data, sessions, txns.tickets()), 0);
@@ -492,6 +495,7 @@ impl Data {
         let existed = self.remove(id, key, digest);
         if existed {
             self.revision += 1;
+            self.removals.push(key, self.revision);
             self.record(key, previous, |_| kind);
         }
         Reply::Deleted { existed }

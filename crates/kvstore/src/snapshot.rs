@@ -28,7 +28,8 @@
 //!
 //! A state is written with the lowest version that can hold it, at least 3. Restoring accepts pages only in
 //! this order. It checks that each key belongs to its shard, and that no version exceeds the shard's
-//! revision. Another format version and other limits each have an error of their own.
+//! revision. Another format version and other limits each have an error of their own. A transaction or a lock with a
+//! range needs no version of its own: only batches of formats 13 make one, which earlier releases refuse.
 
 use std::collections::BTreeMap;
 use std::iter::{self, Peekable};
@@ -53,6 +54,7 @@ use crate::extensions::types::{
 use crate::handoff::{Dirty, DirtyItem, DirtyRecord, Item, ShardCopy, ShardState, StateRecord, is_valid};
 use crate::key::shard_of;
 use crate::limits::{KEY_BYTES_MAX, Limits, VALUE_BYTES_MAX};
+use crate::removals::Removals;
 use crate::session::{Row, SessionRow, Sessions, Sweep};
 use crate::shard::{COUNT_MAX, Data, Shard};
 use crate::store::Store;
@@ -498,7 +500,12 @@ impl StateBuilder {
             id,
             state,
             offset_ms,
-            data: Data { pairs: Pairs::default(), revision, changelog: None },
+            data: Data {
+                pairs: Pairs::default(),
+                revision,
+                changelog: None,
+                removals: Removals::unknown_through(revision),
+            },
             sessions: Sessions { rows: OrdMap::new(), sweep },
             dirty: Dirty::with_changes(changes.unwrap_or(0)),
             txns: Txns::with_tickets(tickets),

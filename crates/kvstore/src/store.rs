@@ -25,12 +25,13 @@ use crate::extensions::types::{
 use crate::handoff::{Discarded, NotServing, Open, ShardCopy, ShardState};
 use crate::legacy::Rules;
 use crate::limits::Limits;
+use crate::pins::Pins;
 use crate::query::{CopyStatus, Duty, Pair, TXNS_MAX};
 use crate::session::{Context, Head, SessionRow};
 use crate::shard::Shard;
 use crate::txn::{
-    Access, Attempt, Bundled, Due, Hashed, LastBatch, Lock, PreparedVote, Queue, Record, RecordState,
-    TxnCommand, TxnDuty, TxnState, TxnStatus,
+    Access, Attempt, Bundled, Due, Hashed, LastBatch, Lock, LockedRange, PreparedVote, Queue, Record,
+    RecordState, TxnCommand, TxnDuty, TxnState, TxnStatus,
 };
 
 /// Maximum size of a state for which nothing is prefetched, in bytes. It is mostly in the processor's cache
@@ -87,6 +88,8 @@ pub struct Store {
     watched: Arc<BTreeSet<ShardId>>,
     /// Sum of the digests of all shard states.
     digest: StateDigest,
+    /// The clones of ranges that scans read. Not part of the state.
+    pub(crate) pins: Pins,
     /// Dropped values that may take long to free. Not part of the state.
     pub(crate) discarded: Discarded,
     /// Messages about transactions that have become due. Not part of the state.
@@ -125,6 +128,7 @@ impl Store {
             busy: Arc::default(),
             watched: Arc::default(),
             digest: StateDigest::default(),
+            pins: Pins::default(),
             discarded: Discarded::default(),
             due: Due::default(),
             last_batch: LastBatch::default(),
@@ -389,9 +393,10 @@ impl Store {
         self.cluster_snapshots.state(id)
     }
 
-    /// A clone for a cluster snapshot. It doesn't keep the memory of earlier ones.
+    /// A clone for a cluster snapshot. It doesn't keep the memory of earlier ones, or of pins.
     pub(crate) fn clone_for_snapshot(&self) -> Store {
-        Store { cluster_snapshots: ClusterSnapshots::new(ClusterSnapshotTable::default()), ..self.clone() }
+        let cluster_snapshots = ClusterSnapshots::new(ClusterSnapshotTable::default());
+        Store { cluster_snapshots, pins: Pins::default(), ..self.clone() }
     }
 
     /// Keeps the present state as the only cluster snapshot of the mirror, unless there already is one with this id.
@@ -406,6 +411,11 @@ impl Store {
     /// closed. `None` if this replica doesn't have it.
     pub fn visible(&self) -> Option<&Store> {
         self.cluster_snapshots.table.closed.map_or(Some(self), |id| self.cluster_snapshot_state(id))
+    }
+
+    /// Number of pins that this replica keeps.
+    pub fn pins(&self) -> usize {
+        self.pins.len()
     }
 
     /// Whether the group accepts no shards any more.
@@ -550,7 +560,7 @@ impl Store {
                 state: if lock.granted { TxnState::Prepared } else { TxnState::Waiting },
                 since_ms: age(lock.since),
                 waits_for: Vec::new(),
-                keys: lock.keys.iter().map(|(key, _)| key.clone()).collect(),
+                keys: lock.names().collect(),
             }));
         }
         all.truncate(TXNS_MAX);
@@ -561,6 +571,9 @@ impl Store {
     pub(crate) fn grant(&self, shard: ShardId, number: u64) -> Option<PreparedVote> {
         let tables = self.shard(shard).ok()?;
         let value = |key: &[u8], access: Access| {
+            if access.is_range {
+                return Some((Vec::new(), tables.data().pairs.count(&LockedRange::decode(key)?.range)));
+            }
             tables
                 .data()
                 .pairs

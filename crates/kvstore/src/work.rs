@@ -32,7 +32,7 @@ pub(crate) fn value_uses(store: &Store, bytes: &[u8]) -> Vec<ValueUse> {
 /// The keys of a Prepare. They stand for the work of its vote and of its decision.
 fn locked_keys(command: &TxnCommand) -> impl Iterator<Item = &[u8]> {
     let keys = if let TxnCommand::Prepare { keys, .. } = command { &keys[..] } else { &[] };
-    keys.iter().map(|(key, _)| &key[..])
+    keys.iter().filter(|(_, access)| !access.is_range).map(|(key, _)| &key[..])
 }
 
 fn effect_of(op: &Op<&[u8]>) -> Effect {

@@ -16,6 +16,7 @@ use client::probe::{self, Observer, Probe};
 use client::{Carry, Channel, Client, ClientOptions, Status};
 use http_body::Frame;
 use kvstore::command::{Op, Reply};
+use kvstore::range::KeyRange;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -237,6 +238,14 @@ impl Observer for LinkedClient {
 
     fn on_read_end(&self, began: u64, found: &[(&[u8], Option<&[u8]>)]) {
         self.calls.on_read_end(began, found);
+    }
+
+    fn on_version(&self, key: &[u8], version: u64, value: &[u8]) {
+        self.calls.on_version(key, version, value);
+    }
+
+    fn on_scan_end(&self, began: u64, range: &KeyRange, found: &[(&[u8], Option<&[u8]>)]) {
+        self.calls.on_scan_end(began, range, found);
     }
 
     fn on_session_chosen(&self) {

@@ -445,11 +445,14 @@ impl World {
         let shard = match &query {
             Query::Get { shard, .. } | Query::Ttl { shard, .. } => *shard,
             Query::Keys(keys) | Query::KeysAndRevisions(keys, _) => {
-                keys.iter().find(|(shard, _)| self.owner_of(*shard) != group).unwrap_or(&keys[0]).0
+                self.first_foreign(group, keys.iter().map(|(shard, _)| *shard))
             }
             Query::Scan { shards, .. } | Query::ScanTtls { shards, .. } => {
-                let mut ids = shards.iter().map(|cursor| cursor.shard);
-                ids.find(|shard| self.owner_of(*shard) != group).unwrap_or(shards[0].shard)
+                self.first_foreign(group, shards.iter().map(|cursor| cursor.shard))
+            }
+            Query::Range(range) => self.first_foreign(group, range.source.shards().iter().copied()),
+            Query::Changed(changed) => {
+                self.first_foreign(group, changed.revisions.iter().map(|(shard, _)| *shard))
             }
             Query::Pull { .. }
             | Query::Duties
@@ -485,6 +488,11 @@ impl World {
             Some(Away::Refused(code)) => return self.refuse(node, self.owner_of(shard), id, code, false),
         };
         v1::Answer { id, result: Some(v1::answer::Result::Found(codec::encode(&answer).into())) }
+    }
+
+    /// The first shard that a group doesn't own, or else the first of all.
+    fn first_foreign(&self, group: u32, shards: impl Iterator<Item = ShardId>) -> ShardId {
+        shards.min_by_key(|shard| self.owner_of(*shard) == group).expect("a query names a shard")
     }
 
     fn owner_of(&self, shard: ShardId) -> u32 {

@@ -66,7 +66,8 @@ pub(crate) async fn watch(logins: Arc<Logins>) {
 async fn read_all_groups(user: &User) -> Result<(), Error> {
     let options =
         ScanOptions { keys_only: true, consistency: user.consistency, page: 1, ..ScanOptions::default() };
-    let result = user.client.scan(format!("{}/health", user.root).as_bytes(), options).next_page().await;
+    let result =
+        user.client.scan(format!("{}/health", user.root).as_bytes(), options).paged().next_page().await;
     result.map(drop).inspect_err(|error| _ = user.on_error(error.clone()))
 }
 

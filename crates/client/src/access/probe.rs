@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvstore::command::{Op, Reply};
+use kvstore::range::KeyRange;
 use tonic::codegen::{BoxFuture, StdError};
 use wire::channel::{Channel, Dial, Timeouts};
 
@@ -46,6 +47,12 @@ pub trait Observer: Send + Sync {
 
     /// A read has found these values at one moment since `began`.
     fn on_read_end(&self, began: u64, found: &[(&[u8], Option<&[u8]>)]);
+
+    /// A scan has found exactly these keys in a range, at one moment since `began`. Each has its value, if that was read.
+    fn on_scan_end(&self, began: u64, range: &KeyRange, found: &[(&[u8], Option<&[u8]>)]);
+
+    /// A function has read this value, and will compare its version.
+    fn on_version(&self, key: &[u8], version: u64, value: &[u8]);
 
     /// The program has chosen the session, so a write may get the reply of an earlier one.
     fn on_session_chosen(&self);

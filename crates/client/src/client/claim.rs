@@ -18,6 +18,7 @@ use wire::ordered_watch;
 
 use super::Client;
 use super::lock_key::LockKey;
+use super::run::Tx;
 use super::waiter::{NotJoined, OnWait, Waiter};
 use crate::backoff;
 use crate::boot_time::BootTime;
@@ -169,6 +170,17 @@ impl Claim {
     #[must_use]
     pub fn guard(&self, transaction: Transaction) -> Transaction {
         transaction.guarded_by(self.name(), self.token())
+    }
+
+    /// Like [`Client::run`], but the function reads and commits only while this program is the holder.
+    ///
+    /// # Errors
+    /// [`ErrorKind::LockLost`] after the loss; nothing was written then. Otherwise those of [`Client::run`].
+    pub async fn run<T, E: From<Error>>(
+        &self,
+        function: impl AsyncFnMut(&mut Tx) -> Result<T, E>,
+    ) -> Result<T, E> {
+        super::run::run(&self.held.key.client, Some((self.name(), self.token())), function).await
     }
 
     /// Releases the lock, or resigns. Returns `false` if the claim was lost before.

@@ -45,10 +45,11 @@ pub(super) async fn run(client: &Client, txn: Txn, limits: Limits) -> Result<Txn
     Box::pin(Guarded::new(client, txn, limits).run()).await
 }
 
-async fn send(client: &Client, txn: Txn, limits: Limits) -> Result<TxnReply, Error> {
+/// Runs a transaction without guards.
+pub(super) async fn send(client: &Client, txn: Txn, limits: Limits) -> Result<TxnReply, Error> {
     let mut op = Op::Txn(Box::new(txn));
     // All releases can run the usual form, and it has no effect if it is too large.
-    match client.run_op(&op).await {
+    match client.read_or_run(&op).await {
         Err(error) if limits == Limits::Large && transaction::exceeds_usual_limits(&error) => {
             transaction::make_large(&mut op);
         }
@@ -93,7 +94,7 @@ impl<'a> Guarded<'a> {
                     second.add_expiry(compare.key, ExpiryChange { branch: Branch::Then, ..change });
                     continue;
                 }
-                Clause::Expiry(_) | Clause::LargeMarker => {}
+                Clause::Expiry(_) | Clause::LargeMarker | Clause::Range { .. } => {}
             }
             first.compares.push(compare);
         }
@@ -150,7 +151,7 @@ impl<'a> Guarded<'a> {
     async fn find_failure(&self) -> Result<Option<Compare>, Error> {
         let predicates = self.comparisons.iter().filter_map(|compare| match compare.condition.as_clause() {
             Clause::Compare(predicate) => Some((&compare.key[..], predicate)),
-            Clause::Expiry(_) | Clause::LargeMarker => None,
+            Clause::Expiry(_) | Clause::LargeMarker | Clause::Range { .. } => None,
         });
         // Only the values that the transaction itself reads are known to fit into a response.
         let (of_values, others): (Vec<_>, Vec<_>) = predicates.partition(|(_, it)| needs_value(*it));
@@ -225,6 +226,6 @@ fn failure_of(predicate: Predicate<'_>, state: Option<&KeyState>) -> Option<Cond
     })
 }
 
-fn lock_lost(name: &[u8]) -> Error {
+pub(super) fn lock_lost(name: &[u8]) -> Error {
     Error::not_executed(ErrorKind::LockLost, format!("the lock \"{}\" was lost", name.escape_ascii()))
 }

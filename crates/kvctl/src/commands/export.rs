@@ -1,4 +1,4 @@
-//! `export`: writes all records in key order, page by page, in a format that `import` reads.
+//! `export`: writes the records of one moment in key order, in a format that `import` reads.
 
 use std::io::IsTerminal as _;
 use std::time::Instant;
@@ -13,7 +13,7 @@ use cmdline::durable;
 use connections::context::Context;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::commands::listing::{Listing, Selection, SnapshotFlags, list};
+use crate::commands::listing::{Bounds, Listing, Selection, SnapshotFlags, list};
 use crate::commands::values::Key;
 use crate::failure::Failure;
 use crate::output::{self, message, plural};
@@ -35,7 +35,9 @@ pub(crate) struct ExportArgs {
 }
 
 pub(crate) async fn run(args: &ExportArgs, context: &Context) -> Result<(), Failure> {
-    let selection = Selection { prefix: &args.prefix.0, limit: None, keys_only: false, ttls: !args.no_ttls };
+    let bounds = &Bounds::default();
+    let selection =
+        Selection { prefix: &args.prefix.0, bounds, limit: None, keys_only: false, ttls: !args.no_ttls };
     list(selection, &args.source, context, async |scan| print(scan, args, context).await).await
 }
 
@@ -88,7 +90,9 @@ async fn print(mut scan: Listing<'_>, args: &ExportArgs, context: &Context) -> R
     message(format!("exported {records} in {seconds:.3} s, {rate:.0} records/s"));
     match collections.check_complete("`import` refuses such a collection") {
         // The cluster has the damage, and no other export would be better.
-        Err(failure) if args.source.snapshot => message(format!("warning: {}", failure.message())),
+        Err(failure) if !args.source.paged && context.consistency() != Consistency::Stale => {
+            message(format!("warning: {}", failure.message()))
+        }
         checked => checked.map_err(Collections::advise_snapshot)?,
     }
     Ok(())

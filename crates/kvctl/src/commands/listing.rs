@@ -1,21 +1,25 @@
-//! The source of `scan` and `export`: the keys as they are while the command runs, or a snapshot.
+//! The source of `scan` and `export`: a scan of a range, or a snapshot of the whole cluster.
 
 use std::path::PathBuf;
 
 use bulk::throttled::patiently;
-use client::{Scan, ScanOptions, SnapshotEntry, SnapshotOptions, SnapshotScan};
+use client::{ErrorKind, Scan, ScanOptions, SnapshotEntry, SnapshotOptions, SnapshotScan};
 use connections::context::Context;
 use connections::shutdown::{self, ShutdownSignals};
 use connections::tally::{Tally, Work};
 
+use crate::commands::values::Key;
 use crate::commands::{watch, wildcard};
 use crate::failure::Failure;
 use crate::{files, output};
 
-/// Flags for reading a snapshot.
+/// Flags that choose the moment of the keys.
 #[derive(clap::Args, Debug, Default)]
 pub(crate) struct SnapshotFlags {
-    /// Read all keys from one consistent snapshot, without blocking writes
+    /// Read each page at its own time; this never delays a write, but may show half of a transaction
+    #[arg(long, conflicts_with = "snapshot")]
+    pub(crate) paged: bool,
+    /// Read from a snapshot of the whole cluster, as a backup does; this needs the role of an administrator
     #[arg(long)]
     pub(crate) snapshot: bool,
     /// Write the position of the snapshot to FILE; `watch --from @FILE` then reports all later changes
@@ -30,9 +34,30 @@ impl SnapshotFlags {
     }
 }
 
+/// Flags that narrow a prefix to a range.
+#[derive(clap::Args, Debug, Default)]
+pub(crate) struct Bounds {
+    /// Leave out the keys below KEY
+    #[arg(long, value_name = "KEY", conflicts_with = "snapshot")]
+    start: Option<Key>,
+    /// Leave out KEY and the keys above it
+    #[arg(long, value_name = "KEY", conflicts_with = "snapshot")]
+    end: Option<Key>,
+    /// Begin with the highest key
+    #[arg(long, conflicts_with = "snapshot")]
+    reverse: bool,
+}
+
+impl Bounds {
+    pub(crate) fn is_any_set(&self) -> bool {
+        self.start.is_some() || self.end.is_some() || self.reverse
+    }
+}
+
 /// The keys to read.
 pub(crate) struct Selection<'a> {
     pub(crate) prefix: &'a [u8],
+    pub(crate) bounds: &'a Bounds,
     pub(crate) limit: Option<u64>,
     pub(crate) keys_only: bool,
     /// Whether the times until keys expire are needed.
@@ -49,8 +74,45 @@ pub(crate) struct Listing<'a> {
 }
 
 enum Pages<'a> {
-    Live(Scan),
+    Live(&'a mut Scan),
     Snapshot { scan: SnapshotScan<'a>, left: u64 },
+}
+
+impl Selection<'_> {
+    /// The scan of these keys.
+    pub(crate) async fn scan(&self, flags: &SnapshotFlags, context: &Context) -> Result<Scan, Failure> {
+        let Selection { prefix, bounds, limit, keys_only, ttls } = *self;
+        let options =
+            ScanOptions { limit, keys_only, consistency: context.consistency(), ..ScanOptions::default() };
+        let mut scan = context.client().await?.scan(prefix, options);
+        if let Some(Key(start)) = &bounds.start {
+            scan = scan.from(start);
+        }
+        if let Some(Key(end)) = &bounds.end {
+            scan = scan.before(end);
+        }
+        if bounds.reverse {
+            scan = scan.reverse();
+        }
+        if flags.paged {
+            scan = scan.paged();
+        }
+        Ok(if ttls { scan.with_ttls() } else { scan })
+    }
+}
+
+/// The failure of a scan, with the way out if only its moment is the problem.
+pub(crate) fn failure_of(error: client::Error) -> Failure {
+    let hint = if error.is_snapshot_gone() {
+        "the output is incomplete; run the command again, or add --paged, which reads each page at its own time"
+    } else if error.is_old_release() {
+        "until the upgrade is finished, --snapshot reads one moment, and --paged reads each page at its own time"
+    } else if error.kind == ErrorKind::DiskFull {
+        "--paged needs no space, and reads each page at its own time"
+    } else {
+        return error.into();
+    };
+    Failure::from(error).hint(hint)
 }
 
 /// Passes a listing to `print`. A snapshot is released afterwards, also after a signal or an error.
@@ -60,15 +122,14 @@ pub(crate) async fn list(
     context: &Context,
     print: impl AsyncFnOnce(Listing<'_>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let Selection { prefix, limit, keys_only, ttls } = selection;
+    let Selection { prefix, limit, keys_only, .. } = selection;
     let written = &context.tally;
     if !flags.snapshot {
-        let options =
-            ScanOptions { limit, keys_only, consistency: context.consistency(), ..ScanOptions::default() };
-        let scan = context.client().await?.scan(prefix, options);
-        let pages = Pages::Live(if ttls { scan.with_ttls() } else { scan });
+        let mut scan = selection.scan(flags, context).await?;
         written.begin(Work::Printing);
-        return print(Listing { pages, prefix, read: 0, written }).await;
+        let printed = print(Listing { pages: Pages::Live(&mut scan), prefix, read: 0, written }).await;
+        scan.close().await;
+        return printed;
     }
     let mut stops = ShutdownSignals::new().map_err(|e| Failure::local("cannot listen for signals", &e))?;
     let mut taken = None;
@@ -126,7 +187,7 @@ impl Pages<'_> {
     async fn next(&mut self) -> Result<Option<Vec<SnapshotEntry>>, Failure> {
         match self {
             Pages::Live(scan) => {
-                let Some(pairs) = scan.next_page().await? else { return Ok(None) };
+                let Some(pairs) = scan.next_page().await.map_err(failure_of)? else { return Ok(None) };
                 let entries = pairs.into_iter().map(|client::Pair { key, value, version }| {
                     // A key that is about to expire still does after an import.
                     let ttl = scan.take_ttl(&key);

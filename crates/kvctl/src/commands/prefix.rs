@@ -67,7 +67,7 @@ impl Progress {
 
 async fn remove_pages(client: &Client, prefix: &[u8], progress: &Progress) -> Result<(), Failure> {
     let options = ScanOptions { keys_only: true, page: SCAN_PAIRS_MAX, ..ScanOptions::default() };
-    let mut pages = pin!(stream::unfold(client.scan(prefix, options), |mut scan| async move {
+    let mut pages = pin!(stream::unfold(client.scan(prefix, options).paged(), |mut scan| async move {
         let page = patiently(async || Ok(scan.next_page().await?)).await;
         Some((page.transpose()?, scan))
     }));

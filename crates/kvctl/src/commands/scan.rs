@@ -1,12 +1,14 @@
 //! `scan`: prints pairs in key order, one page at a time.
 
 use bulk::records::{LineFormat, Record, escape};
+use bulk::throttled::patiently;
 use client::{Pair, SnapshotEntry};
 use connections::context::Context;
 use serde_json::json;
 
-use crate::commands::listing::{Listing, Selection, SnapshotFlags, list};
+use crate::commands::listing::{Bounds, Listing, Selection, SnapshotFlags, failure_of, list};
 use crate::commands::values::Key;
+use crate::commands::wildcard;
 use crate::failure::Failure;
 use crate::output::{self, Format, json_bytes};
 
@@ -26,6 +28,8 @@ pub(crate) struct ScanArgs {
 /// Flags of `scan` and `get --prefix`.
 #[derive(clap::Args, Debug)]
 pub(crate) struct ScanFlags {
+    #[command(flatten)]
+    bounds: Bounds,
     /// Maximum number of keys
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
@@ -41,7 +45,8 @@ pub(crate) struct ScanFlags {
 
 impl ScanFlags {
     pub(crate) fn is_any_set(&self) -> bool {
-        self.limit.is_some() || self.keys_only || self.count || self.source.snapshot
+        let has_source = self.source.snapshot || self.source.paged;
+        self.bounds.is_any_set() || self.limit.is_some() || self.keys_only || self.count || has_source
     }
 }
 
@@ -52,7 +57,16 @@ pub(crate) async fn run(args: &ScanArgs, context: &Context) -> Result<(), Failur
 /// Prints the keys that begin with `prefix`.
 pub(crate) async fn with_prefix(prefix: &[u8], flags: &ScanFlags, context: &Context) -> Result<(), Failure> {
     let keys_only = flags.keys_only || flags.count;
-    let selection = Selection { prefix, limit: flags.limit, keys_only, ttls: false };
+    let selection = Selection { prefix, bounds: &flags.bounds, limit: flags.limit, keys_only, ttls: false };
+    if flags.count && !flags.source.snapshot {
+        let counted =
+            async || selection.scan(&flags.source, context).await?.count().await.map_err(failure_of);
+        let count = patiently(counted).await?;
+        if count == 0 {
+            wildcard::warn(prefix);
+        }
+        return print_count(count, prefix, context);
+    }
     if flags.count {
         return list(selection, &flags.source, context, async |scan| count(scan, prefix, context).await)
             .await;
@@ -63,8 +77,12 @@ pub(crate) async fn with_prefix(prefix: &[u8], flags: &ScanFlags, context: &Cont
 async fn count(mut scan: Listing<'_>, prefix: &[u8], context: &Context) -> Result<(), Failure> {
     let mut count = 0;
     while let Some(page) = scan.next_page().await? {
-        count += page.len();
+        count += page.len() as u64;
     }
+    print_count(count, prefix, context)
+}
+
+fn print_count(count: u64, prefix: &[u8], context: &Context) -> Result<(), Failure> {
     // In Redis, `--count 10` is the size of a page.
     if count == 0 && !prefix.is_empty() && prefix.iter().all(u8::is_ascii_digit) {
         output::message("note: the number is taken as a prefix; --limit N lists at most N keys");

@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use daemon::refusal::Rejected;
 use kvstore::command::{Op, Request, ShardId, is_group_request};
-use kvstore::key::shard_of;
 use kvstore::limits::{
     KEY_BYTES_MAX, LARGE_TXN_BYTES_FACTOR, TTL_MS_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX, VALUE_BYTES_MAX,
 };
 use kvstore::machine::{self, Machine};
-use kvstore::query::Query;
+use kvstore::query::{Query, Subject};
+use kvstore::range::KeyRange;
 use kvstore::txn::{InvalidTxn, Txn, TxnOp};
 use paxos::codec;
 use paxos::ids::Sequence;
@@ -123,7 +123,9 @@ pub(crate) fn admit_write(shards: u16, request: Bytes) -> Result<Admitted, Rejec
     }
     let shard = checked_shard(shards, view.shard)?;
     let (others, writes) = match &view.op {
-        Op::Txn(txn) | Op::TxnSince(_, txn) => (other_shards(shards, shard, txn)?, !txn.is_read_only()),
+        Op::Txn(txn) | Op::TxnSince(_, txn) => {
+            (other_shards(shards, shard, txn)?, !txn.is_read_only() && !txn.is_pin())
+        }
         _ => (Vec::new(), true),
     };
     let id = view.id();
@@ -208,7 +210,8 @@ fn growth_max(op: &Op<&[u8]>, request_bytes: usize) -> u64 {
 
 /// Returns the shards of a transaction other than its home shard. Fails if no key is in the home shard.
 fn other_shards(shards: u16, home: ShardId, txn: &Txn) -> Result<Vec<ShardId>, Rejected> {
-    let mut of: Vec<ShardId> = txn.uses().map(|(key, _)| shard_of(key, shards)).collect();
+    check_ranges(shards, txn)?;
+    let mut of: Vec<ShardId> = txn.shards(shards).collect();
     of.sort_unstable();
     of.dedup();
     let at = of
@@ -226,7 +229,20 @@ fn check_ttl(ttl_ms: u64) -> Result<(), Rejected> {
 /// Checks the limits of a transaction.
 pub(crate) fn check_txn(txn: &Txn) -> Result<(), Rejected> {
     txn.ttls().try_for_each(check_ttl)?;
-    txn.check(TXN_KEYS_MAX, TXN_BYTES_MAX).map_err(|unfit| match unfit {
+    txn.check(TXN_KEYS_MAX, TXN_BYTES_MAX).map_err(|unfit| rejection_of(txn, unfit))
+}
+
+/// Checks the limits of a transaction's ranges.
+pub(crate) fn check_ranges(shards: u16, txn: &Txn) -> Result<(), Rejected> {
+    txn.check_ranges(shards).map_err(|unfit| rejection_of(txn, unfit))
+}
+
+fn rejection_of(txn: &Txn, unfit: InvalidTxn) -> Rejected {
+    match unfit {
+        InvalidTxn::MalformedRange => Rejected::Invalid("a range of the transaction is malformed"),
+        InvalidTxn::Ranges => Rejected::TooLarge(
+            "the transaction has more than 64 ranges, or their bounds have more than 8 MiB over all shards",
+        ),
         InvalidTxn::NoKey => Rejected::Invalid("the transaction names no key"),
         InvalidTxn::Operations(..) | InvalidTxn::Keys(_) | InvalidTxn::Bytes(_) if txn.is_large() => {
             Rejected::TooLarge("a large transaction has at most 131,072 keys, and carries at most 16 MiB")
@@ -237,7 +253,7 @@ pub(crate) fn check_txn(txn: &Txn) -> Result<(), Rejected> {
         InvalidTxn::Key => Rejected::TooLarge("the key is larger than 16 KiB"),
         InvalidTxn::Keys(_) => Rejected::TooLarge("the transaction names more than 4,096 keys"),
         InvalidTxn::Bytes(_) => Rejected::TooLarge("the transaction carries more than 8 MiB"),
-    })
+    }
 }
 
 fn check_sizes(op: &Op<&[u8]>) -> Result<(), Rejected> {
@@ -255,7 +271,7 @@ fn check_sizes(op: &Op<&[u8]>) -> Result<(), Rejected> {
     check_key(op.key().unwrap_or_default())
 }
 
-fn check_key(key: &[u8]) -> Result<(), Rejected> {
+pub(crate) fn check_key(key: &[u8]) -> Result<(), Rejected> {
     if key.len() > KEY_BYTES_MAX {
         return Err(Rejected::TooLarge("the key is larger than 16 KiB"));
     }
@@ -272,6 +288,21 @@ pub(crate) fn check_keys(keys: &[(ShardId, Vec<u8>)]) -> Result<(), Rejected> {
         return Err(TOO_MANY_KEYS);
     }
     keys.iter().try_for_each(|(_, key)| check_key(key))
+}
+
+/// Checks a range, and the shards in which it is read.
+fn check_range(
+    shards: u16,
+    range: &KeyRange,
+    mut read: impl ExactSizeIterator<Item = ShardId>,
+) -> Result<(), Rejected> {
+    if !range.has_valid_bounds() {
+        return Err(Rejected::TooLarge("the key is larger than 16 KiB"));
+    }
+    if read.len() > usize::from(shards) {
+        return Err(TOO_MANY_CURSORS);
+    }
+    read.try_for_each(|shard| checked_shard(shards, shard).map(drop))
 }
 
 fn checked_shard(shards: u16, shard: ShardId) -> Result<ShardId, Rejected> {
@@ -329,6 +360,21 @@ pub(crate) fn admit_query(
             }
             None
         }
+        Query::Range(query) => {
+            check_range(shards, &query.range, query.source.shards().iter().copied())?;
+            None
+        }
+        Query::Changed(query) => {
+            let mut read = query.revisions.iter().map(|(shard, _)| *shard);
+            match &query.subject {
+                Subject::Keys(keys) if keys.len().max(read.len()) as u64 > TXN_KEYS_MAX => {
+                    return Err(TOO_MANY_KEYS);
+                }
+                Subject::Keys(_) => read.try_for_each(|shard| checked_shard(shards, shard).map(drop))?,
+                Subject::Pairs(range) | Subject::Count(range, _) => check_range(shards, range, read)?,
+            }
+            None
+        }
         // Other queries are only sent between groups, through the peer port.
         _ => return Err(Rejected::Invalid("clients may not send this query")),
     };
@@ -337,6 +383,7 @@ pub(crate) fn admit_query(
         Query::Get { .. } | Query::Keys(_) | Query::KeysAndRevisions(..) => {
             (Operation::Get, machine::Query::SizeLimited(query))
         }
+        Query::Changed(_) => (Operation::Get, machine::Query::Store(query)),
         Query::Ttl { .. } => (Operation::Ttl, machine::Query::Store(query)),
         _ => (Operation::Scan, machine::Query::Store(query)),
     };
@@ -346,6 +393,7 @@ pub(crate) fn admit_query(
 
 #[cfg(test)]
 mod tests {
+    use kvstore::key::shard_of;
     use kvstore::query::ShardCursor;
     use paxos::ids::{ClientId, LogTime};
     use paxos::rsm::state_machine::RequestId;

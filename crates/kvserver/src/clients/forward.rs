@@ -284,6 +284,10 @@ impl Forwarder {
         }
     }
 
+    pub(crate) fn groups(&self) -> &Arc<GroupClient> {
+        &self.groups
+    }
+
     /// Returns the answer of the group's leader.
     ///
     /// # Errors

@@ -13,7 +13,6 @@ mod forward_tests;
 pub(crate) mod large;
 pub(crate) mod metering;
 pub(crate) mod other_tables;
-mod page;
 mod rate_limit;
 pub(crate) mod relay;
 pub(crate) mod reply_status;

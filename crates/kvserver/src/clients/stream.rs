@@ -17,7 +17,7 @@ use daemon::refusal::{Rejected, refusal_of, status_of};
 use kvstore::command::{Refusal, Reply};
 use kvstore::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvstore::machine::{self, Machine};
-use kvstore::query::{Answer, LARGE_BYTES, Query};
+use kvstore::query::{Answer, LARGE_BYTES, PinAnswer, Query};
 use parking_lot::Mutex;
 use paxos::codec;
 use paxos::ids::GroupId;
@@ -531,9 +531,14 @@ fn size_of_answer(answer: &Answer) -> usize {
             let pairs = shards.iter().flat_map(|shard| &shard.pairs);
             pairs.map(|pair| pair.key.len() + pair.value.len() + 8).sum()
         }
+        Answer::Range(answer) | Answer::Pin(PinAnswer::Found { answer, .. }) => {
+            answer.bytes() + 8 * (answer.entries.len() + answer.revisions.len())
+        }
         Answer::WrongGroup { .. }
         | Answer::Awaiting { .. }
         | Answer::Invalid
+        | Answer::Pin(_)
+        | Answer::Changed(_)
         | Answer::Pulled(_)
         | Answer::Duties(_)
         | Answer::Copies(_)

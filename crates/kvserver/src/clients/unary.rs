@@ -3,9 +3,11 @@
 //! metadata tells whether the call had an effect.
 
 mod batch;
+mod groups;
+mod pins;
 mod read_keys;
+mod scan;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,17 +17,17 @@ use daemon::ports::access::{caller_of, restricted_caller};
 use daemon::ports::backlog::{BacklogPermit, Unfinished};
 use daemon::ports::connections::Connection;
 use daemon::refusal::{
-    Rejected, refusal_of, retry_after, status, status_denied, status_invalid, status_of, status_of_timeout,
+    Rejected, refusal_of, status, status_denied, status_invalid, status_of, status_of_timeout,
 };
-use futures_util::future::join_all;
 use kvstore::command::{BusyReason, Op, Refusal, Reply, Request as Write, ShardId};
-use kvstore::key::{shard_of, shard_of_prefix};
+use kvstore::key::shard_of;
 use kvstore::machine;
-use kvstore::query::{Answer, LARGE_BYTES, Pair, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, ShardCursor, Ttl};
+use kvstore::query::{Answer, LARGE_BYTES, Query, Ttl};
+use kvstore::reader;
 use kvstore::routing::SHARDS_MAX;
 use kvstore::txn::{Conflict, Txn, TxnReply};
 use paxos::codec;
-use paxos::ids::{ClientId, GroupId, LogTime, Sequence};
+use paxos::ids::{ClientId, LogTime, Sequence};
 use paxos::mutants::{self, Mutant};
 use rand::RngExt;
 use runtime::api::{CallResult, ReadConsistency};
@@ -39,12 +41,12 @@ use wire::client_faults::ClientFaults;
 use wire::v1;
 use wire::v1::kv_server::Kv;
 
-use crate::clients::admission::{admit_query, admit_write, check_txn, consistency};
+use self::groups::CallGroups;
+use crate::clients::admission::{admit_query, admit_write, check_ranges, check_txn, consistency};
 use crate::clients::cluster_time;
 use crate::clients::faults;
 use crate::clients::forward::{CallBudget, Destination, Forwarder, GroupAnswer};
-use crate::clients::large::{LargeAnswers, bytes_of, connection_of, with_room};
-use crate::clients::page::{Merge, fit_page, scan_response};
+use crate::clients::large::{LargeAnswers, bytes_of, with_room};
 use crate::clients::rate_limit::Large;
 use crate::clients::reply_status::{status_no_sent_at, status_of_reply, status_of_session, with_log_time};
 use crate::clients::results::Results;
@@ -69,8 +71,6 @@ const ACK_TIMEOUT: Duration = Duration::from_millis(100);
 const GRANT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of unary calls in progress. Further calls are refused as busy.
 const CALLS_MAX: usize = 4096;
-/// Maximum number of groups that a scan reads at the same time. Each may send a whole page.
-const SCANNED_GROUPS_MAX: usize = 8;
 
 /// The unary service.
 #[derive(Clone)]
@@ -226,10 +226,21 @@ impl Unary {
         let has_session = session.is_some();
         let refuse = |status| if has_session { status } else { head.end_without_session(status) };
         // The call keeps its place among those in progress until this function returns.
-        let (_place, mut budget) = self.enter(head).map_err(refuse)?;
-        if let Some(caller) = restricted_caller(&head.extensions) {
-            check_write(caller, &op).map_err(|denied| budget.end(status_denied(denied)))?;
-        }
+        let (_place, budget) = self.enter(head).map_err(refuse)?;
+        check_rights(head, &op, &budget)?;
+        self.write_admitted(head, op, session, budget).await
+    }
+
+    /// Executes a write whose call has a place and the rights.
+    async fn write_admitted(
+        &self,
+        head: &Head,
+        op: Op,
+        session: Option<v1::Session>,
+        mut budget: CallBudget,
+    ) -> Result<Reply, Status> {
+        let has_session = session.is_some();
+        let refuse = |status| if has_session { status } else { head.end_without_session(status) };
         let shard = match &op {
             Op::Txn(txn) => {
                 // The later check couldn't decode a far too long list, and would call it invalid.
@@ -374,10 +385,23 @@ impl Unary {
     }
 
     async fn run(&self, head: &Head, txn: Txn, session: Option<v1::Session>) -> Result<TxnReply, Status> {
+        // A session may only be there to acknowledge earlier replies, which needs the log.
+        if txn.is_read_only() && (session.is_none() || txn.has_ranges()) {
+            return Box::pin(self.run_read_only(head, txn)).await;
+        }
         match self.write(head, Op::Txn(Box::new(txn)), session).await? {
             Reply::Txn(reply) => Ok(*reply),
             _ => Err(mismatched()),
         }
+    }
+
+    async fn run_read_only(&self, head: &Head, txn: Txn) -> Result<TxnReply, Status> {
+        let (_place, budget) = self.enter(head)?;
+        check_txn(&txn).map_err(|rejected| self.rejected(&rejected))?;
+        check_rights(head, &Op::Txn(Box::new(txn.clone())), &budget)?;
+        let groups = CallGroups::new(self, head, budget, v1::Consistency::Linearizable.into())?;
+        check_ranges(self.context.directory.shards(), &txn).map_err(|rejected| self.rejected(&rejected))?;
+        reader::transact(&groups, &txn).await
     }
 
     async fn written(
@@ -401,92 +425,11 @@ impl Unary {
         }
     }
 
-    /// Returns the next pairs after a key, in key order over all groups, and whether they are the last. Each
-    /// group is read separately. If a shard moves meanwhile, all groups are read again.
-    async fn page(
-        &self,
-        scan: &v1::ScanRequest,
-        after: Option<&[u8]>,
-        limit: u32,
-        budget: &CallBudget,
-    ) -> Result<(Vec<Pair>, bool), Status> {
-        loop {
-            let owners = self.context.directory.owners();
-            let moved = match self.merged(scan, &owners, after, limit, budget).await? {
-                Ok(merge) => return Ok(merge.page(limit)),
-                Err(moved) => moved,
-            };
-            if budget.is_over_after(PAUSE_MAX) {
-                return Err(status_of_session(&moved, true));
-            }
-            self.pause_unless_moved(&owners).await;
-        }
-    }
-
     /// Pauses before a retry, unless a shard has a newer owner than in `owners`. Each refusal names only one.
     async fn pause_unless_moved(&self, owners: &[Owner]) {
         if !self.context.directory.owners().iter().zip(owners).any(|(now, before)| now.epoch > before.epoch) {
             sleep(PAUSE_MAX / 4).await;
         }
-    }
-
-    /// Reads the pairs after a key from all groups that may have some. Returns the refusal if one of them refuses.
-    async fn merged(
-        &self,
-        scan: &v1::ScanRequest,
-        owners: &[Owner],
-        after: Option<&[u8]>,
-        limit: u32,
-        budget: &CallBudget,
-    ) -> Result<Result<Merge, Refusal>, Status> {
-        if owners.is_empty() {
-            return Err(self.rejected(&Rejected::UnknownGroup));
-        }
-        let tagged = shard_of_prefix(&scan.prefix, self.context.directory.shards());
-        let matching = || {
-            let shards = (0..).map(ShardId).zip(owners).map(|(shard, owner)| (shard, owner.group.group));
-            shards.filter(|(shard, _)| tagged.is_none_or(|tagged| tagged == *shard))
-        };
-        let shards_of = |group| matching().filter(move |(_, it)| *it == group).map(|(shard, _)| shard);
-        let groups = Vec::from_iter(matching().map(|(_, group)| group).collect::<BTreeSet<GroupId>>());
-        let read = |group| {
-            let cursor = |shard| ShardCursor { shard, after: after.map(<[u8]>::to_vec) };
-            let shards = shards_of(group).map(cursor).collect();
-            let query =
-                Query::Scan { shards, prefix: scan.prefix.to_vec(), limit, keys_only: scan.keys_only };
-            let mut budget = budget.clone();
-            async move { self.read(Destination::Group(group), query, scan.consistency, None, &mut budget).await }
-        };
-        let mut merge = Merge::default();
-        let mut has_paid = false;
-        for groups in groups.chunks(SCANNED_GROUPS_MAX) {
-            let results = join_all(groups.iter().copied().map(read)).await;
-            let first_answered_at = Instant::now();
-            has_paid |= results.iter().any(Result::is_ok);
-            for (group, mut result) in groups.iter().zip(results) {
-                let mut answered_at = first_answered_at;
-                while let Err(status) = result {
-                    // The group has left, or its silence has led to another owner.
-                    if shards_of(*group).any(|shard| self.context.directory.group_of(shard) != Some(*group)) {
-                        return Ok(Err(Refusal::WrongGroup { owner: None }));
-                    }
-                    // If the caller repeated the scan, its tenant would pay for the other groups again.
-                    match retry_after(&status).map(|pause| pause.saturating_sub(answered_at.elapsed())) {
-                        Some(pause) if has_paid && !budget.is_over_after(pause) => sleep(pause).await,
-                        _ => return Err(status),
-                    }
-                    result = Box::pin(read(*group)).await;
-                    answered_at = Instant::now();
-                }
-                match result?.0 {
-                    Answer::Page(shards) => merge.add(shards),
-                    Answer::WrongGroup { .. } => return Ok(Err(Refusal::WrongGroup { owner: None })),
-                    Answer::Awaiting { .. } => return Ok(Err(Refusal::Awaiting)),
-                    _ => return Err(mismatched()),
-                }
-            }
-        }
-        Ok(Ok(merge))
     }
 }
 
@@ -679,6 +622,11 @@ fn chunks(response: v1::GetResponse) -> Chunks {
     tokio_stream::iter(starts.map(chunk).collect::<Vec<_>>())
 }
 
+fn check_rights(head: &Head, op: &Op, budget: &CallBudget) -> Result<(), Status> {
+    let Some(caller) = restricted_caller(&head.extensions) else { return Ok(()) };
+    check_write(caller, op).map_err(|denied| budget.end(status_denied(denied)))
+}
+
 /// Whether the same request may succeed a little later.
 fn gives_way(refusal: &Refusal) -> bool {
     match refusal {
@@ -804,23 +752,17 @@ impl Kv for Unary {
         Ok(response)
     }
 
-    /// Returns a page in key order over all groups. Only the last page may end with the empty key, which
-    /// `after` can't express.
     async fn scan(&self, request: Request<v1::ScanRequest>) -> Result<Response<v1::ScanResponse>, Status> {
-        require(request.extensions(), Right::Read(&request.get_ref().prefix), "scan")?;
-        let held = self.large.room(SCAN_BYTES_MAX, connection_of(&request)).await?;
-        let (head, scan) = Head::split(request);
-        let (_place, budget) = self.enter(&head)?;
-        let limit = if scan.limit == 0 { SCAN_PAIRS_MAX } else { scan.limit.min(SCAN_PAIRS_MAX) };
-        let after = (!scan.after.is_empty()).then_some(scan.after.as_ref());
-        let (mut pairs, mut done) = self.page(&scan, after, limit, &budget).await?;
-        done &= fit_page(&mut pairs, scan.max_response_bytes);
-        if !done && pairs.last().is_some_and(|last| last.key.is_empty()) {
-            let (next, is_last) = self.page(&scan, Some(b""), 1, &budget).await?;
-            pairs.extend(next);
-            done = is_last;
-        }
-        Ok(with_room(scan_response(pairs, done, scan.max_response_bytes), Some(held)))
+        let (head, request) = Head::split(request);
+        scan::answer(self, &head, &request).await
+    }
+
+    async fn release_scan(
+        &self,
+        request: Request<v1::ReleaseScanRequest>,
+    ) -> Result<Response<v1::ReleaseScanResponse>, Status> {
+        let (head, request) = Head::split(request);
+        scan::release(self, &head, &request).map(|()| Response::new(v1::ReleaseScanResponse {}))
     }
 
     type WatchStream = Responses;

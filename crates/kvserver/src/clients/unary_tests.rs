@@ -2,7 +2,7 @@
 
 use daemon::config::Config;
 use kvstore::machine::Machine;
-use kvstore::query::{KeysAnswer, ShardPage};
+use kvstore::query::{KeysAnswer, Pair, ShardPage};
 use parking_lot::Mutex;
 use paxos::ids::{GroupId, NodeId};
 use runtime::api::{Call, Refused, RefusedReason};
@@ -216,6 +216,10 @@ async fn a_timestamp_that_is_refused_after_a_lost_reply_gives_a_timeout() {
     }
 }
 
+fn paged() -> v1::ScanRequest {
+    v1::ScanRequest { isolation: v1::Isolation::EachGroup.into(), ..v1::ScanRequest::default() }
+}
+
 #[tokio::test]
 async fn a_page_never_ends_at_the_empty_key_unless_it_is_the_last() {
     let kv = service(|(group, call, _)| {
@@ -232,8 +236,7 @@ async fn a_page_never_ends_at_the_empty_key_unless_it_is_the_last() {
         let end = pairs.is_empty();
         found(Answer::Page(vec![ShardPage { shard: shards[0].shard, pairs, end }]))
     });
-    let scan =
-        |after: &'static str| v1::ScanRequest { after: after.into(), limit: 1, ..v1::ScanRequest::default() };
+    let scan = |after: &'static str| v1::ScanRequest { after: after.into(), limit: 1, ..paged() };
     let first = kv.scan(Request::new(scan(""))).await.unwrap().into_inner();
     let keys: Vec<_> = first.pairs.iter().map(|pair| pair.key.as_ref()).collect();
     assert_eq!(keys, [b"".as_slice(), b"a"]);
@@ -310,7 +313,7 @@ fn a_scan_merges_the_groups() {
         let pairs = vec![Pair { key, value: b"v".to_vec(), version: 1 }];
         found(Answer::Page(vec![ShardPage { shard: shards[0].shard, pairs, end: true }]))
     });
-    let scan = v1::ScanRequest { after: "a".into(), ..v1::ScanRequest::default() };
+    let scan = v1::ScanRequest { after: "a".into(), ..paged() };
     let page = run(kv.scan(Request::new(scan))).unwrap().into_inner();
     let keys: Vec<_> = page.pairs.iter().map(|pair| pair.key.as_ref()).collect();
     assert_eq!(keys, [b"b", b"c"]);
@@ -333,7 +336,7 @@ async fn scan_throttled(throttled: &'static [u32]) -> (Vec<u32>, Result<(), Code
         }
         found(Answer::Page(Vec::new()))
     });
-    let result = kv.scan(Request::new(v1::ScanRequest::default())).await;
+    let result = kv.scan(Request::new(paged())).await;
     (reads.lock().clone(), result.map(drop).map_err(|status| status.code()))
 }
 

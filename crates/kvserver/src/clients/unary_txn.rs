@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use daemon::refusal::status_invalid;
+use kvstore::range::KeyRange;
 use kvstore::txn::{
     Branch, Compare, Condition, Expiry, ExpiryChange, Relation, Txn, TxnOp, TxnReply, TxnResult,
 };
@@ -44,7 +45,7 @@ pub(crate) fn txn_of(request: v1::TxnRequest) -> Result<Txn, Status> {
 }
 
 fn add_compare(txn: &mut Txn, compare: v1::TxnCompare) -> Result<(), Status> {
-    let key = compare.key.into();
+    let key: Vec<u8> = compare.key.into();
     let condition = match compare.condition {
         Some(WireCondition::Present(present)) => Condition::Present(present),
         Some(WireCondition::Value(of)) => Condition::Value(relation_of(of.relation)?, of.value.into()),
@@ -54,6 +55,11 @@ fn add_compare(txn: &mut Txn, compare: v1::TxnCompare) -> Result<(), Status> {
         // The gRPC message has this among its compares, but it is an expiry.
         Some(WireCondition::KeepDeadline(of)) => {
             txn.add_expiry(key, ExpiryChange { branch: branch_of(of.otherwise), expiry: Expiry::Unchanged });
+            return Ok(());
+        }
+        Some(WireCondition::Count(v1::CountCondition { start, end, count })) => {
+            let range = KeyRange::of_prefix(&key).from(&start);
+            txn.add_count(if let Some(end) = end { range.before(&end) } else { range }, count);
             return Ok(());
         }
         None => return Err(status_invalid("a compare without a condition")),

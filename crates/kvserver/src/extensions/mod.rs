@@ -28,7 +28,6 @@ pub(crate) use locks::{LockQueues, WAITERS_MAX};
 
 // Cluster snapshots and backups have a gRPC service of their own.
 pub(crate) use cluster_snapshots::service::SnapshotService;
-pub(crate) use kvstore::cluster_snapshot::{ClusterSnapshotAnswer, ClusterSnapshotId, ClusterSnapshotQuery};
 
 // The secondary of a mirror sends its clients to the primary.
 pub(crate) use kvstore::mirror::{MirrorAnswer, MirrorQuery, MirrorState, Role};

@@ -24,7 +24,6 @@ use daemon::refusal::{leader_in, may_be_executed};
 use kvstore::command::{Op, Reply, Request, ShardId};
 use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::handoff::{HandoffCommand, HandoffReply};
-use kvstore::key::shard_of;
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
 use kvstore::txn::TxnAnswer;
@@ -43,7 +42,7 @@ use wire::v1::group_answer::Result as Answered;
 use wire::v1::group_call::Kind;
 use wire::v1::groups_client::GroupsClient;
 
-use crate::extensions::{ClusterSnapshotAnswer, ClusterSnapshotId, ClusterSnapshotQuery, Limiter};
+use crate::extensions::Limiter;
 use crate::groups::answer::{Responder, flags_of};
 use crate::groups::bundles::{entry_of, join};
 use crate::groups::failpoints::{Crash, Point};
@@ -260,20 +259,19 @@ impl GroupClient {
         }
     }
 
-    /// Reads a snapshot from any replica that has it, if possible from the one on this node. The answer is
-    /// [`ClusterSnapshotAnswer::Gone`] if the group was removed, or if a majority answers and no replica has the
-    /// snapshot.
+    /// Reads a cluster snapshot or a pin from any replica that has it, if possible from the one on this node. `lacks` says
+    /// which answers come from a replica that hasn't. Returns `None` if the group was removed, or if a majority answers and no
+    /// replica has it.
     ///
     /// # Errors
     /// [`GroupClientError::NotExecuted`].
-    pub(crate) async fn read_snapshot(
+    pub(crate) async fn read_any_replica(
         &self,
         to: GroupRef,
-        id: ClusterSnapshotId,
-        query: ClusterSnapshotQuery,
-    ) -> Result<Answer, GroupClientError> {
-        const GONE: Answer = Answer::InClusterSnapshot(ClusterSnapshotAnswer::Gone);
-        let query = machine::Query::Store(Query::InClusterSnapshot(id, Box::new(query)));
+        query: Query,
+        lacks: impl Fn(&Answer) -> bool,
+    ) -> Result<Option<Answer>, GroupClientError> {
+        let query = machine::Query::Store(query);
         let call = GroupCall::One(Kind::Read(query.encode().into()));
         let mut members = self.members(to);
         let leader = self.last_leader(to.group);
@@ -282,23 +280,21 @@ impl GroupClient {
         let mut why = format!("{to} isn't known here");
         for node in &members {
             match self.call_node(*node, to, &call).await.map(|answers| found_in(to.group, answers)) {
-                Ok(Some(machine::Answer::Store(Answer::InClusterSnapshot(ClusterSnapshotAnswer::Gone)))) => {
-                    without += 1
-                }
-                Ok(Some(machine::Answer::Store(answer))) => return Ok(answer),
+                Ok(Some(machine::Answer::Store(answer))) if lacks(&answer) => without += 1,
+                Ok(Some(machine::Answer::Store(answer))) => return Ok(Some(answer)),
                 Ok(_) => why = unreadable(),
                 Err(failure) => why = format!("{node}: {}", failure.why),
             }
         }
         if 2 * without > members.len() {
-            return Ok(GONE);
+            return Ok(None);
         }
         // This node's routing table may be too old to tell.
         match self.query(shardmaster::query::Query::Routing { newer_than: 0 }, Duration::ZERO).await {
             Ok(shardmaster::query::Answer::Routing(table))
                 if table.groups.iter().all(|group| group.group_ref != to) =>
             {
-                Ok(GONE)
+                Ok(None)
             }
             Ok(_) | Err(_) => Err(GroupClientError::NotExecuted(why)),
         }
@@ -753,7 +749,7 @@ impl GroupClient {
         let (Op::Txn(txn) | Op::TxnSince(_, txn)) = Request::read(request).ok()?.op else { return None };
         let directory = &self.context.directory;
         let shards = directory.shards();
-        let owners = txn.accesses().into_keys().filter_map(|key| directory.owner(shard_of(key, shards)));
+        let owners = txn.shards(shards).filter_map(|shard| directory.owner(shard));
         let down = owners.map(|owner| owner.group).find(|group| self.is_down(*group, now))?;
         count(&self.stats.outcomes.unreachable, 1);
         Some(down.group)

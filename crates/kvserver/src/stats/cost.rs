@@ -3,7 +3,7 @@
 use kvstore::command::{Op, Reply, Request, ShardId};
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
-use kvstore::txn::{Txn, TxnOp, TxnResult};
+use kvstore::txn::{Clause, Txn, TxnOp, TxnResult};
 use runtime::api::{Call, CallResult};
 
 use crate::stats::lock_call::LockCall;
@@ -28,7 +28,8 @@ impl Cost {
     pub(crate) fn of_write(request: &Request<&[u8]>) -> Cost {
         let mut units = 0;
         visit_op(&request.op, |_, more| units += more);
-        let writes = !matches!(&request.op, Op::Txn(txn) | Op::TxnSince(_, txn) if txn.is_read_only());
+        let writes =
+            !matches!(&request.op, Op::Txn(txn) | Op::TxnSince(_, txn) if txn.is_read_only() || txn.is_pin());
         Cost { writes, shard: Some(request.shard), units, lock: None }
     }
 
@@ -57,6 +58,9 @@ pub(crate) fn visit_keys(call: &Call<Machine>, mut visit: impl FnMut(&[u8], u32)
             match query {
                 Query::Get { key, .. } | Query::Ttl { key, .. } => visit(key, 1),
                 Query::Scan { prefix, .. } | Query::ScanTtls { prefix, .. } => visit(prefix, 1),
+                Query::Range(query) => visit(query.range.prefix(), 1),
+                // The first round has paid for each key.
+                Query::Changed(query) => query.subject.names().take(1).for_each(|name| visit(name, 1)),
                 Query::Keys(keys) | Query::KeysAndRevisions(keys, _) => {
                     for (_, key) in keys {
                         visit(key, 1);
@@ -87,8 +91,8 @@ fn visit_op(op: &Op<&[u8]>, mut visit: impl FnMut(&[u8], u32)) {
     }
 }
 
-/// A transaction pays for the operations of both branches. Its clauses pay only for large values, unless they are all that
-/// it does, or it is large.
+/// A transaction pays for the operations of both branches. Its clauses pay only for large values, unless they are ranges, or
+/// all that it does, or it is large.
 fn visit_txn(txn: &Txn, mut visit: impl FnMut(&[u8], u32)) {
     for op in txn.then.iter().chain(&txn.otherwise) {
         let bytes = match op {
@@ -101,7 +105,8 @@ fn visit_txn(txn: &Txn, mut visit: impl FnMut(&[u8], u32)) {
     let only_compares = txn.then.is_empty() && txn.otherwise.is_empty() && txn.is_read_only();
     let free_units = u32::from(!only_compares && !txn.is_large());
     for (key, clause) in txn.clauses() {
-        visit(key, units(clause.value_bytes()) - free_units);
+        let is_range = matches!(clause, Clause::Range { .. });
+        visit(key, units(clause.value_bytes()) - if is_range { 0 } else { free_units });
     }
 }
 
@@ -113,9 +118,7 @@ pub(crate) fn further_units(result: &CallResult<Machine>) -> u32 {
         CallResult::Found(machine::Answer::Large { bytes, .. }) => *bytes,
         CallResult::Found(machine::Answer::Store(Answer::Value(Some((value, _))))) => value.len(),
         CallResult::Found(machine::Answer::Store(Answer::Keys(answer))) => answer.value_bytes(),
-        CallResult::Found(machine::Answer::Store(
-            Answer::Page(pages) | Answer::PageWithTtls { pages, .. },
-        )) => pages.iter().flat_map(|page| &page.pairs).map(|pair| pair.key.len() + pair.value.len()).sum(),
+        CallResult::Found(machine::Answer::Store(answer)) => answer.page_bytes(),
         CallResult::Reply(machine::Reply::Store(Reply::Txn(reply))) => {
             reply.results.iter().map(value_bytes).sum()
         }

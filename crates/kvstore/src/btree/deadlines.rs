@@ -59,6 +59,11 @@ impl Deadlines {
         Deadlines(if self.0.is_empty() { Vec::new() } else { self.0.split_off(at) })
     }
 
+    /// The deadlines of some neighbouring children.
+    pub(super) fn slice(&self, children: std::ops::Range<usize>) -> Deadlines {
+        Deadlines(self.0.get(children).unwrap_or_default().to_vec())
+    }
+
     /// Appends the deadlines of another node's children.
     pub(super) fn extend(&mut self, children: usize, right: &Deadlines, added: usize) {
         if self.0.is_empty() && right.0.is_empty() {

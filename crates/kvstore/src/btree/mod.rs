@@ -9,6 +9,7 @@
 mod block;
 mod deadlines;
 mod leaf;
+mod ranges;
 mod seek;
 mod siblings;
 

@@ -9,6 +9,7 @@ use prefetch_index::prefetch_index;
 use crate::btree::deadlines::{Deadlines, NEVER};
 use crate::btree::leaf::{LEAF_BYTES, LEAF_PAIRS, Leaf};
 use crate::key::Key;
+use crate::range::KeyRange;
 use crate::usage::Usage;
 
 /// Number of children that a search compares first.
@@ -179,6 +180,33 @@ impl<T: Clone + Default> Siblings<T> {
             .take_while(move |at| *at == first || self.lows[*at].as_bytes().starts_with(prefix))
     }
 
+    /// The indexes of the children that may have keys of a range.
+    fn span(&self, range: &KeyRange) -> Range<usize> {
+        if range.is_empty() || self.children.is_empty() {
+            return 0..0;
+        }
+        self.position(&range.start)
+            ..range.end.as_ref().map_or(self.children.len(), |end| self.position(end) + 1)
+    }
+
+    /// The children that may have keys of a range.
+    pub(super) fn within(&self, range: &KeyRange) -> &[Child<T>] {
+        &self.children[self.span(range)]
+    }
+
+    /// A node with only the children that may have keys of a range. It has no usage.
+    pub(super) fn slice(&self, range: &KeyRange) -> Siblings<T> {
+        let span = self.span(range);
+        let mut slice = Siblings {
+            children: self.children[span.clone()].to_vec(),
+            lows: self.lows[span.clone()].to_vec(),
+            deadlines: self.deadlines.slice(span),
+            ..Siblings::default()
+        };
+        slice.index();
+        slice
+    }
+
     /// The nodes that contain a value whose deadline isn't after `now`.
     pub(super) fn with_deadline_by(&self, now: u64) -> impl Iterator<Item = &T> + use<'_, T> {
         let children = self.children.iter().enumerate();
@@ -254,6 +282,11 @@ impl Branch {
             pairs.map(|(key, value)| value.usage(key)).sum()
         };
         self.overlapping(prefix).map(of_leaf).sum()
+    }
+
+    /// Like [`Siblings::slice`], with the usage of the leaves.
+    pub(super) fn slice_with_usage(&self, range: &KeyRange) -> Branch {
+        Siblings { usage: self.span(range).map(|at| self.usage_of_leaf(at)).sum(), ..self.slice(range) }
     }
 
     fn usage_of_leaf(&self, at: usize) -> Usage {

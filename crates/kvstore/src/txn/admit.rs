@@ -79,7 +79,7 @@ fn admission(plan: Plan, keys: &[KeyUse<'_>]) -> Admission {
         (Plan::Refuse(reason), _) => Admission::Refuse(reason),
         // A transaction on one key runs in the step that unlocks the key, like a put. So a client's lock is renewed
         // before it expires (P12).
-        (Plan::Begin | Plan::Wait(_), [only]) => Admission::Park(only.shard),
+        (Plan::Begin | Plan::Wait(_), [only]) if !only.access.is_range => Admission::Park(only.shard),
         (Plan::Begin | Plan::Wait(_), _) => Admission::Enqueue,
     }
 }

@@ -230,13 +230,14 @@ impl<'a> Bundle<'a> {
     /// the same client and sequence, because a shard has at most one undecided attempt for them.
     fn excludes(&self, candidate: &Bundled) -> bool {
         let has_same_id = self.txns.first().is_some_and(|oldest| oldest.head.id() == candidate.head.id());
-        candidate.wait.runs_alone && !has_same_id
+        (candidate.wait.runs_alone || candidate.txn.has_ranges()) && !has_same_id
     }
 
     /// Adds a transaction with these keys, if it fits. The first one always fits, so that a large one can't block the
     /// queue.
     fn add(&mut self, candidate: &Bundled, keys: &[KeyUse<'a>], limits: &Limits) -> Offered {
-        if candidate.wait.returns >= RETURNS_MAX && self.may_write_any(keys) {
+        // The writes of the other transactions would change the count of a range after its votes.
+        if candidate.txn.has_ranges() || (candidate.wait.returns >= RETURNS_MAX && self.may_write_any(keys)) {
             return Offered::Stays;
         }
         if !self.txns.is_empty() && !self.has_room(candidate, keys, limits) {

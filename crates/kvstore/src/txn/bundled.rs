@@ -35,12 +35,18 @@ pub(crate) struct Wait {
     pub(crate) runs_alone: bool,
 }
 
-/// A key, its shard, and the way in which one or more transactions use it.
+/// A key or an encoded range, its shard, and the way in which one or more transactions use it.
 #[derive(Clone, Copy)]
 pub(crate) struct KeyUse<'a> {
     pub(crate) shard: ShardId,
     pub(crate) key: &'a [u8],
     pub(crate) access: Access,
+}
+
+impl<'a> KeyUse<'a> {
+    fn place(&self) -> (ShardId, bool, &'a [u8]) {
+        (self.shard, self.access.is_range, self.key)
+    }
 }
 
 impl Bundled {
@@ -53,22 +59,25 @@ impl Bundled {
         shard_of(self.txn.first_key().unwrap_or_default(), shards)
     }
 
-    /// The shard of each key. A shard may appear several times.
+    /// The shard of each key, and the shards of each range. A shard may appear several times.
     pub(crate) fn shards(&self, shards: u16) -> impl Iterator<Item = ShardId> {
-        self.txn.uses().map(move |(key, _)| shard_of(key, shards))
+        self.txn.shards(shards)
     }
 }
 
 /// The keys of these transactions, without duplicates, ordered by shard and key. A key counts as read if any of them
-/// reads it, and as written if any of them may write it.
+/// reads it, and as written if any of them may write it. The ranges of a shard follow its keys.
 pub(crate) fn keys_of(txns: &[Bundled], shards: u16) -> Vec<KeyUse<'_>> {
     let uses = txns.iter().flat_map(|bundled| bundled.txn.uses());
     let mut keys: Vec<_> =
         uses.map(|(key, access)| KeyUse { shard: shard_of(key, shards), key, access }).collect();
-    keys.sort_by_key(|used| (used.shard, used.key));
+    for (locked, key, _) in txns.iter().flat_map(|bundled| bundled.txn.ranges()) {
+        keys.extend(locked.range.shards(shards).map(|shard| KeyUse { shard, key, access: Access::RANGE }));
+    }
+    keys.sort_by_key(KeyUse::place);
     keys.dedup_by(|next, first| {
-        let is_same = next.shard == first.shard && next.key == first.key;
-        if is_same && !(mutants::is_on(Mutant::FirstAccess) && txns.len() > 1) {
+        let is_same = next.place() == first.place();
+        if is_same && !first.access.is_range && !(mutants::is_on(Mutant::FirstAccess) && txns.len() > 1) {
             first.access.merge(next.access);
         }
         is_same

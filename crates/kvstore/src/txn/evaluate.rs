@@ -65,7 +65,8 @@ impl Evaluated<'_> {
 }
 
 /// Evaluates `txn`. `lookup` returns the value and version that a key had before the transaction. The version
-/// contains [`HAS_DEADLINE`] if the key expires. `deadline` returns the deadline of a key that a compare needs.
+/// contains [`HAS_DEADLINE`] if the key expires. `deadline` returns the deadline of a key that a compare needs, and
+/// `count` the number of keys in an encoded range.
 ///
 /// An error names the failed operation in the branch that ran. It names the first one if the transaction reads too much
 /// in total, whichever branch runs, or if its changes are too large with their keys.
@@ -74,6 +75,7 @@ pub(crate) fn evaluate<'a, 't>(
     bounds: &Bounds,
     lookup: impl Fn(&[u8]) -> Option<(&'a [u8], u64)>,
     deadline: impl Fn(&[u8]) -> Option<u64>,
+    count: impl Fn(&[u8]) -> u64,
 ) -> Result<Evaluated<'t>, (u32, TxnError)> {
     // Check the limit on reads, and note which keys have a deadline.
     let mut read_bytes = 0;
@@ -95,7 +97,8 @@ pub(crate) fn evaluate<'a, 't>(
     let lookup = |key: &[u8]| lookup(key).map(|(value, version)| (value, version & !HAS_DEADLINE));
 
     // The compares select the branch.
-    let held = txn.predicates().all(|(key, predicate)| holds(predicate, lookup(key), || deadline(key)));
+    let held = txn.predicates().all(|(key, predicate)| holds(predicate, lookup(key), || deadline(key)))
+        && txn.ranges().all(|(_, encoded, given)| given.is_none_or(|given| count(encoded) == given));
     let held = held || (mutants::is_on(Mutant::UnlockWithoutToken) && seeded::is_release(txn));
     let branch = if held { Branch::Then } else { Branch::Otherwise };
 

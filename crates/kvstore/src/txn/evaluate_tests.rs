@@ -39,6 +39,7 @@ fn run(txn: &Txn, bounds: &Bounds, state: &State) -> Result<Done, (u32, TxnError
             state.get(key).map(|(value, version)| (&value[..], *version))
         },
         |_| None,
+        |_| 0,
     )?;
     Ok(Done {
         reply: done.reply,
@@ -223,7 +224,7 @@ fn naive(txn: &Txn, bounds: &Bounds, before: &State) -> Result<(TxnReply, State)
         let found = before.get(key);
         held &= match (condition, found) {
             (Condition::Deadline(given), _) => given.is_none(),
-            (Condition::ThenKeepsDeadline { .. } | Condition::Large, _) => true,
+            (Condition::ThenKeepsDeadline { .. } | Condition::Large | Condition::Range { .. }, _) => true,
             (Condition::Present(wanted), _) => *wanted == found.is_some(),
             (Condition::ThenExpires { .. }, _) => true,
             (Condition::Value(Relation::NotEqual, given), _) => found.map(|(value, _)| value) != Some(given),

@@ -17,16 +17,18 @@
 //! A compare that doesn't hold is no error. It selects the branch `otherwise`, and the reply says which branch ran. An
 //! operation can fail, such as an `incr` of a value that isn't a number. Then the whole transaction has no effect.
 //!
-//! Besides its two branches, a transaction has three parts:
+//! Besides its two branches, a transaction has four parts:
 //!
 //! | part | read with | added with |
 //! |---|---|---|
 //! | the compares, which select the branch | [`Txn::predicates`] | a [`Compare`] in the list |
+//! | the counts of ranges, which are compares too | [`Txn::ranges`] | [`Txn::add_count`] |
 //! | the expiries, which set or keep a TTL after a branch | [`Txn::expiries`] | [`Txn::add_expiry`] |
 //! | the request for higher limits | [`Txn::is_large`] | [`Txn::make_large`] |
 //!
-//! Requests and logs store all three in one list. Only `stored` knows how, and you can skip it (ADR 77).
+//! Requests and logs store all four in one list. Only `stored` knows how, and you can skip it (ADR 77).
 
+mod ranges;
 mod stored;
 
 use std::collections::BTreeMap;
@@ -44,6 +46,7 @@ use crate::limits::{
     LARGE_TXN_KEYS_FACTOR, TXN_COMPARES_MAX, TXN_OPS_MAX,
 };
 
+pub use ranges::LockedRange;
 pub use stored::Condition;
 
 /// Reads and writes any keys in one atomic step.
@@ -77,6 +80,13 @@ pub enum Clause<'a> {
     /// As the last clause, it makes the transaction [large](Txn::is_large). In any position, its key is locked for reading
     /// and counts toward the limits.
     LargeMarker,
+    /// Compares the number of keys in a range, or pins it. The key of this clause is the prefix of the range.
+    Range {
+        /// The encoded [`LockedRange`].
+        encoded: &'a [u8],
+        /// The branch `then` runs only if the range has this many keys. A pin has no count.
+        count: Option<u64>,
+    },
 }
 
 /// A test of the value, version or deadline that a key has before the transaction.
@@ -156,7 +166,7 @@ impl Clause<'_> {
     /// Size of the value to compare with, in bytes. 0 if the clause contains none.
     pub fn value_bytes(self) -> usize {
         match self {
-            Clause::Compare(Predicate::Value(_, value)) => value.len(),
+            Clause::Compare(Predicate::Value(_, value)) | Clause::Range { encoded: value, .. } => value.len(),
             _ => 0,
         }
     }
@@ -175,6 +185,7 @@ impl Clause<'_> {
             writes: self.sets_ttl(),
             reads_deadline: matches!(self, Clause::Compare(Predicate::Deadline(_))),
             skips_value: is_large && !needs_value,
+            is_range: false,
         }
     }
 
@@ -191,6 +202,7 @@ impl Clause<'_> {
                 Expiry::Unchanged => Formats::DEADLINES,
             },
             Clause::LargeMarker => Formats::SLOW_BATCHES,
+            Clause::Range { .. } => Formats::RANGES,
         }
     }
 }
@@ -331,6 +343,12 @@ pub enum InvalidTxn {
     /// The keys and values are too large in total. Contains the maximum, in bytes.
     #[error("the transaction carries more bytes than the {0} that it may")]
     Bytes(u64),
+    /// There are too many ranges, or their bounds are too long for the number of their shards.
+    #[error("the transaction has more than 64 ranges, or their bounds have more than 8 MiB over all shards")]
+    Ranges,
+    /// A clause about a range contradicts itself, or a pin comes with anything else.
+    #[error("a range of the transaction is malformed")]
+    MalformedRange,
 }
 
 /// The way in which a transaction uses a key.
@@ -345,11 +363,16 @@ pub struct Access {
     pub reads_deadline: bool,
     /// Whether it reads everything but the bytes of the value. Implies `reads`.
     pub skips_value: bool,
+    /// Whether the key stands for an encoded [`LockedRange`]. Only [`Access::RANGE`] has it.
+    pub is_range: bool,
 }
 
 impl Access {
     /// Only reads the key.
-    pub const READ: Access = Access { reads: true, writes: false, reads_deadline: false, skips_value: false };
+    pub const READ: Access =
+        Access { reads: true, writes: false, reads_deadline: false, skips_value: false, is_range: false };
+    /// Reads a range.
+    pub const RANGE: Access = Access { is_range: true, ..Access::READ };
     /// Only overwrites the key.
     pub const WRITE: Access = Access { reads: false, writes: true, ..Access::READ };
     /// Reads and changes the key.
@@ -357,7 +380,7 @@ impl Access {
 
     /// Whether the transaction depends on the bytes of the value.
     pub(crate) fn needs_value(self) -> bool {
-        self.reads && !self.skips_value
+        self.reads && !self.skips_value && !self.is_range
     }
 
     /// Adds another use of the same key.
@@ -371,17 +394,20 @@ impl Access {
 }
 
 /// The encoding has two bytes. The second is `writes`. The first is 1 for `reads`, plus 1 for `reads_deadline`, plus 2
-/// for `skips_value`. Without the last two, the bytes are two booleans, which every release can read.
+/// for `skips_value`, plus 4 for `is_range`. Without the last three, the bytes are two booleans, which every release can read.
 impl Encode for Access {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let reads = u8::from(self.reads) + u8::from(self.reads_deadline) + 2 * u8::from(self.skips_value);
-        (reads, self.writes).encode(encoder)
+        (reads + 4 * u8::from(self.is_range), self.writes).encode(encoder)
     }
 }
 
 impl<X> Decode<X> for Access {
     fn decode<D: Decoder<Context = X>>(decoder: &mut D) -> Result<Access, DecodeError> {
         let (reads, writes): (u8, bool) = Decode::decode(decoder)?;
+        if (reads, writes) == (5, false) {
+            return Ok(Access::RANGE);
+        }
         if reads > 4 {
             return Err(DecodeError::Other("unknown use of a key"));
         }
@@ -390,6 +416,7 @@ impl<X> Decode<X> for Access {
             writes,
             reads_deadline: matches!(reads, 2 | 4),
             skips_value: reads > 2,
+            is_range: false,
         })
     }
 }
@@ -407,7 +434,7 @@ impl Txn {
     pub fn predicates(&self) -> impl Iterator<Item = (&[u8], Predicate<'_>)> {
         self.clauses().filter_map(|(key, clause)| match clause {
             Clause::Compare(predicate) => Some((key, predicate)),
-            Clause::Expiry(_) | Clause::LargeMarker => None,
+            Clause::Expiry(_) | Clause::LargeMarker | Clause::Range { .. } => None,
         })
     }
 
@@ -415,7 +442,7 @@ impl Txn {
     pub fn expiries(&self) -> impl Iterator<Item = (&[u8], ExpiryChange)> {
         self.clauses().filter_map(|(key, clause)| match clause {
             Clause::Expiry(change) => Some((key, change)),
-            Clause::Compare(_) | Clause::LargeMarker => None,
+            Clause::Compare(_) | Clause::LargeMarker | Clause::Range { .. } => None,
         })
     }
 
@@ -484,10 +511,11 @@ impl<C: AsClause> Txn<C> {
         keys
     }
 
-    /// Each use of a key by a clause or an operation. A key may come several times.
+    /// Each use of a key by a clause or an operation. A key may come several times. Ranges are left out.
     pub fn uses(&self) -> impl Iterator<Item = (&[u8], Access)> {
         let is_large = self.is_large();
-        let clauses = self.clauses().map(move |(key, clause)| (key, clause.access(is_large)));
+        let clauses = self.clauses().filter(|(_, clause)| !matches!(clause, Clause::Range { .. }));
+        let clauses = clauses.map(move |(key, clause)| (key, clause.access(is_large)));
         // The keys are locked before the branch is known, so both branches count.
         let ops = self.then.iter().chain(&self.otherwise);
         let copied = ops.clone().filter_map(|op| match op {
@@ -573,10 +601,11 @@ impl<C: AsClause> Txn<C> {
     }
 
     /// Whether neither branch can change anything. The reply to such a transaction isn't recorded: a retry
-    /// runs it again.
+    /// runs it again. A pin must be made only once, so it counts as a change.
     pub fn is_read_only(&self) -> bool {
         self.then.iter().chain(&self.otherwise).all(|op| matches!(op, TxnOp::Get { .. }))
             && !self.clauses().any(|(_, clause)| clause.sets_ttl())
+            && !self.is_pin()
     }
 
     /// Whether a branch has an operation that may make the state larger. Only reads and deletes never do.
@@ -589,6 +618,12 @@ impl<C: AsClause> Txn<C> {
     pub fn stores_other_values(&self) -> bool {
         let reads = |op: &TxnOp| matches!(op, TxnOp::Get { .. } | TxnOp::Copy { .. });
         self.then.iter().chain(&self.otherwise).any(reads) && !self.is_read_only()
+    }
+
+    /// The shard of each use of a key, and the shards of each range. A shard may come several times.
+    pub fn shards(&self, shards: u16) -> impl Iterator<Item = ShardId> {
+        let of_ranges = self.ranges().flat_map(move |(locked, ..)| locked.range.shards(shards));
+        self.uses().map(move |(key, _)| shard_of(key, shards)).chain(of_ranges)
     }
 
     /// The shards of the transaction in ascending order, each with its keys.

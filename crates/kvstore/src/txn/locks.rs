@@ -1,6 +1,6 @@
 //! The locks of a shard. An attempt holds its locks until their shard has applied its decision. Meanwhile nobody else
 //! can change a key that it reads, or read or change a key that it writes. A shard locks either all keys of an attempt
-//! or none.
+//! or none. A range is locked like all of its keys for reading, also those that don't exist.
 //!
 //! Wait-die prevents deadlocks (D. Rosenkrantz, R. Stearns, P. Lewis, TODS 1978): an attempt that meets only younger
 //! ones waits, and one that meets an older one is refused. So only older attempts wait for younger ones, and there can't
@@ -33,21 +33,35 @@ use paxos::ids::LogTime;
 use crate::digest::{StateDigest, Table};
 use crate::key::first_after;
 use crate::key::{Key, has_prefix};
+use crate::pins::Pin;
+use crate::range::KeyRange;
 use crate::txn::hashed::Hashed;
-use crate::txn::{Access, Age, Attempt, Conflict};
+use crate::txn::{Access, Age, Attempt, Conflict, LockedRange};
 use shardmaster::ids::ShardId;
 
 /// The keys of one attempt in a shard, either locked or waited for.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Lock {
     pub(crate) attempt: Attempt,
-    /// In ascending order.
+    /// As in a Prepare.
     pub(crate) keys: Vec<(Vec<u8>, Access)>,
     pub(crate) granted: bool,
     /// Whether the lock was granted after a wait. No answer to a Prepare has reported it, so the participant sends a Vote.
     pub(crate) late: bool,
     /// Log time of the Prepare.
     pub(crate) since: LogTime,
+}
+
+impl Lock {
+    /// Its keys, and the prefixes of its ranges, for display.
+    pub(crate) fn names(&self) -> impl Iterator<Item = Vec<u8>> {
+        let prefixes = ranges_in(&self.keys).map(|locked| locked.range.prefix().to_vec());
+        self.single_keys().iter().map(|(key, _)| key.clone()).chain(prefixes)
+    }
+
+    fn single_keys(&self) -> &[(Vec<u8>, Access)] {
+        &self.keys[..self.keys.partition_point(|(_, access)| !access.is_range)]
+    }
 }
 
 /// Order of attempts in the wait-die rule: the lower one waits, the higher one is aborted. A new attempt of a
@@ -73,6 +87,8 @@ pub(crate) struct Locks {
     // The following fields are derived from `all`.
     by_attempt: BTreeMap<(ShardId, u64), u64>,
     by_key: BTreeMap<Key, Holders>,
+    /// The ranges of each lock that has some, granted or waiting.
+    ranges: BTreeMap<u64, Vec<LockedRange>>,
     /// Waiting locks, oldest first.
     waiting: BTreeMap<Rank, u64>,
 }
@@ -122,7 +138,7 @@ impl Locks {
 
     /// Whether a write to the key has to wait.
     pub(crate) fn blocks_write(&self, key: &[u8]) -> bool {
-        self.by_key.contains_key(key)
+        self.by_key.contains_key(key) || self.range_holders(key).next().is_some()
     }
 
     /// The lock of a transaction that is about to change the key and may already be decided.
@@ -143,9 +159,39 @@ impl Locks {
         keys.filter_map(|(key, holders)| Some((key, writer_among(holders)?)))
     }
 
+    /// Like [`Locks::written`], for a range.
+    pub(crate) fn written_in<'a, 'r>(
+        &'a self,
+        range: &'r KeyRange,
+    ) -> impl Iterator<Item = (&'a [u8], u64)> + use<'a, 'r> {
+        let keys = self.by_key.range::<[u8], _>((Bound::Included(&range.start[..]), Bound::Unbounded));
+        let keys = keys.take_while(|(key, _)| range.ends_above(key.as_bytes()));
+        keys.filter_map(|(key, holders)| Some((key.as_bytes(), writer_among(holders)?)))
+    }
+
+    /// The ranges of a lock.
+    pub(crate) fn ranges_of(&self, number: u64) -> &[LockedRange] {
+        self.ranges.get(&number).map_or(&[], Vec::as_slice)
+    }
+
+    /// The locks of pins with their numbers, granted or waiting.
+    pub(crate) fn pins(&self) -> impl Iterator<Item = (u64, &Lock, Pin)> {
+        self.ranges
+            .iter()
+            .filter_map(|(number, ranges)| Some((*number, self.get(*number)?, ranges.first()?.pin?)))
+    }
+
+    /// The granted locks of older attempts.
+    pub(crate) fn older_than(&self, attempt: &Attempt) -> impl Iterator<Item = &Lock> {
+        self.all
+            .values()
+            .map(|lock| &**lock)
+            .filter(|lock| lock.granted && rank(&lock.attempt) < rank(attempt))
+    }
+
     /// Whether a transaction without locks could use these keys now.
     pub(crate) fn allows(&self, keys: &[(impl AsRef<[u8]>, Access)]) -> bool {
-        self.holders(keys).next().is_none()
+        self.is_empty() || self.holders(keys).next().is_none()
     }
 
     /// Locks all keys of an attempt, makes it wait, or refuses it. A new attempt gets the lock number
@@ -159,7 +205,7 @@ impl Locks {
         since: LogTime,
         digest: &mut StateDigest,
     ) -> (Prepared, Vec<Attempt>) {
-        debug_assert!(keys.is_sorted_by(|a, b| a.0 < b.0), "`overlap` uses a binary search");
+        debug_assert!(are_in_order(&keys), "`overlap` uses a binary search");
         if let Some(found) = self.of_attempt(&attempt) {
             // The Prepare is repeated.
             let granted = self.get(found).is_some_and(|lock| lock.granted);
@@ -181,7 +227,7 @@ impl Locks {
     pub(crate) fn refuses(&self, attempt: &Attempt, keys: &[(impl AsRef<[u8]>, Access)]) -> bool {
         let is_older =
             |number: &u64| self.get(*number).is_some_and(|lock| rank(&lock.attempt) < rank(attempt));
-        self.holders(keys).any(is_older) || self.waiters(keys).iter().any(is_older)
+        self.holders(keys).any(|number| is_older(&number)) || self.waiters(keys).iter().any(is_older)
     }
 
     /// The granted locks of a key.
@@ -191,16 +237,31 @@ impl Locks {
             Some(Holders::Readers(locks)) => locks,
             None => &[],
         };
-        numbers.iter().filter_map(|number| self.get(*number))
+        numbers.iter().copied().chain(self.range_holders(key)).filter_map(|number| self.get(number))
     }
 
-    /// The granted locks that conflict with these keys.
-    fn holders(&self, keys: &[(impl AsRef<[u8]>, Access)]) -> impl Iterator<Item = &u64> {
-        keys.iter().flat_map(|(key, access)| match self.by_key.get(key.as_ref()) {
+    /// The granted locks of the ranges that contain a key.
+    fn range_holders(&self, key: &[u8]) -> impl Iterator<Item = u64> {
+        let containing =
+            self.ranges.iter().filter(|(_, ranges)| ranges.iter().any(|it| it.range.contains(key)));
+        containing
+            .map(|(number, _)| *number)
+            .filter(|number| self.get(*number).is_some_and(|lock| lock.granted))
+    }
+
+    /// The granted locks that conflict with these keys and ranges.
+    fn holders(&self, keys: &[(impl AsRef<[u8]>, Access)]) -> impl Iterator<Item = u64> {
+        let single = keys.iter().filter(|(_, access)| !access.is_range);
+        let of_keys = single.clone().flat_map(|(key, access)| match self.by_key.get(key.as_ref()) {
             Some(Holders::Writer(lock)) => slice::from_ref(lock),
             Some(Holders::Readers(locks)) if access.writes => locks,
             Some(Holders::Readers(_)) | None => &[],
-        })
+        });
+        let around_writes =
+            single.filter(|(_, access)| access.writes).flat_map(|(key, _)| self.range_holders(key.as_ref()));
+        let in_ranges = ranges_in(keys)
+            .flat_map(|locked| Vec::from_iter(self.written_in(&locked.range).map(|(_, lock)| lock)));
+        of_keys.copied().chain(around_writes).chain(in_ranges)
     }
 
     /// The waiters that conflict with these keys.
@@ -208,7 +269,9 @@ impl Locks {
         if !self.has_waiters() {
             return Vec::new();
         }
-        let conflicts = |number: &&u64| self.get(**number).is_some_and(|lock| overlap(keys, &lock.keys));
+        let conflicts = |number: &&u64| {
+            self.get(**number).is_some_and(|lock| overlap(keys, lock, self.ranges_of(**number)))
+        };
         self.waiting.values().filter(conflicts).copied().collect()
     }
 
@@ -228,8 +291,9 @@ impl Locks {
         let lock = self.all.remove(&number)?;
         lock.remove_from(digest);
         self.by_attempt.remove(&(lock.attempt.home, lock.attempt.number));
+        self.ranges.remove(&number);
         if lock.granted {
-            for (key, _) in &lock.keys {
+            for (key, _) in lock.single_keys() {
                 self.release_key(key, number);
             }
         } else {
@@ -253,8 +317,11 @@ impl Locks {
         debug_assert!(!lock.granted || self.allows(&lock.keys), "granted locks never conflict");
         lock.add_to(digest);
         self.by_attempt.insert((lock.attempt.home, lock.attempt.number), number);
+        if lock.single_keys().len() < lock.keys.len() {
+            self.ranges.insert(number, ranges_in(&lock.keys).collect());
+        }
         if lock.granted {
-            for (key, access) in &lock.keys {
+            for (key, access) in lock.single_keys() {
                 let first =
                     if access.writes { Holders::Writer(number) } else { Holders::Readers(Vec::new()) };
                 if let Holders::Readers(locks) = self.by_key.entry(Key::from(&key[..])).or_insert(first) {
@@ -280,7 +347,7 @@ impl Locks {
         let in_order = self.all.last_key_value().is_none_or(|(last, _)| *last < number);
         let fits = in_order
             && self.of_attempt(&lock.attempt).is_none()
-            && lock.keys.is_sorted_by(|a, b| a.0 < b.0)
+            && are_in_order(&lock.keys)
             && (!lock.granted || self.allows(&lock.keys));
         if fits {
             self.insert(number, Hashed::new(Table::Lock, shard, number, lock), digest);
@@ -301,13 +368,28 @@ fn writer_among(holders: &Holders) -> Option<u64> {
     }
 }
 
-/// Whether the two lists have a key in common that one of them writes. `b` must be in ascending order.
-fn overlap(a: &[(impl AsRef<[u8]>, Access)], b: &[(Vec<u8>, Access)]) -> bool {
-    a.iter().any(|(key, access)| {
-        let found =
-            b.binary_search_by(|(other, _)| other[..].cmp(key.as_ref())).ok().and_then(|at| b.get(at));
-        found.is_some_and(|(_, other)| access.writes || other.writes)
-    })
+/// Whether keys and ranges are in the order of a Prepare, without duplicates.
+pub(super) fn are_in_order(keys: &[(Vec<u8>, Access)]) -> bool {
+    keys.is_sorted_by(|a, b| (a.1.is_range, &a.0) < (b.1.is_range, &b.0))
+}
+
+fn ranges_in(keys: &[(impl AsRef<[u8]>, Access)]) -> impl Iterator<Item = LockedRange> {
+    keys.iter()
+        .filter(|(_, access)| access.is_range)
+        .filter_map(|(encoded, _)| LockedRange::decode(encoded.as_ref()))
+}
+
+/// Whether a list and a lock with these ranges have a key in common that one of them writes.
+fn overlap(keys: &[(impl AsRef<[u8]>, Access)], lock: &Lock, ranges: &[LockedRange]) -> bool {
+    let locked = lock.single_keys();
+    let shares_key = keys.iter().filter(|(_, access)| !access.is_range).any(|(key, access)| {
+        let found = locked.binary_search_by(|(other, _)| other[..].cmp(key.as_ref()));
+        found.is_ok_and(|at| access.writes || locked[at].1.writes)
+            || (access.writes && ranges.iter().any(|it| it.range.contains(key.as_ref())))
+    });
+    shares_key
+        || ranges_in(keys)
+            .any(|it| locked.iter().any(|(key, access)| access.writes && it.range.contains(key)))
 }
 
 #[cfg(test)]

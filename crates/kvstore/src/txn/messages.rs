@@ -47,7 +47,7 @@ pub enum TxnCommand {
         attempt: Attempt,
         /// Shard of the participant.
         shard: ShardId,
-        /// The participant's keys, in ascending order.
+        /// The participant's keys in ascending order, and then its encoded ranges in the same way.
         keys: Vec<(Vec<u8>, Access)>,
     },
     /// From participant to coordinator: the shard has locked its keys. It also asks for the decision. The
@@ -107,7 +107,7 @@ pub struct PreparedVote {
     ///
     /// A key that is only overwritten has no value here, and its length instead of its version, if its tenant has a storage
     /// limit or the vote has a room. A key with [`Access::skips_value`] has its length instead of its value, as a
-    /// little-endian u32.
+    /// little-endian u32. A range has no value, and the number of its keys instead of a version.
     ///
     /// One more entry follows for each key with [`Access::reads_deadline`]: no value and the deadline, if it has one. The
     /// encoded [`Room`] of the group may come last, with the number `u64::MAX`.
@@ -387,6 +387,9 @@ impl TxnCommand {
     pub(crate) fn formats(&self) -> Formats {
         match self {
             TxnCommand::Decide { decision, .. } => decision.formats(),
+            TxnCommand::Prepare { keys, .. } if keys.last().is_some_and(|(_, access)| access.is_range) => {
+                Formats::RANGES
+            }
             TxnCommand::Vote { grant, .. } if grant.room().is_some() => Formats::ROOM,
             TxnCommand::Prepare { keys, .. }
                 if keys.len() as u64 > TXN_KEYS_MAX || keys.iter().any(|(_, access)| access.skips_value) =>

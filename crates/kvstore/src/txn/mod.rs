@@ -20,6 +20,8 @@
 //! 4. `commit` is the protocol between the coordinator and the participants. Its state is in `record` and `locks`.
 //! 5. `run` runs the transactions when the votes have arrived. `evaluate` computes the reply and the writes of each.
 //!
+//! A transaction can also lock a range: to compare its number of keys, or to pin it for a scan (`pinning`).
+//!
 //! Begin with the example in `commit`, which follows one transaction, and then the one in `bundle`, which follows three.
 //! You can skip `seeded`, the bugs that tests switch on.
 
@@ -36,6 +38,7 @@ mod language;
 mod locks;
 mod messages;
 mod overlay;
+mod pinning;
 mod plan;
 mod queue;
 mod record;
@@ -46,7 +49,7 @@ mod table;
 
 pub use language::{
     Access, AsClause, Branch, Clause, Compare, Condition, Expiry, ExpiryChange, FirstCondition, InvalidTxn,
-    Predicate, Relation, Txn, TxnError, TxnOp, TxnReply, TxnResult,
+    LockedRange, Predicate, Relation, Txn, TxnError, TxnOp, TxnReply, TxnResult,
 };
 pub use messages::{
     Age, Attempt, Changes, Conflict, Decision, PreparedVote, TxnAnswer, TxnCommand, TxnDuty, TxnState,
@@ -59,10 +62,12 @@ pub(crate) use bundle::{begin_bundle, expire_queued, wakes_in_ms};
 pub(crate) use bundled::Bundled;
 pub(crate) use commit::{apply_between, count_responses, grant_locks, is_well_formed, refuse_waiters};
 pub(crate) use ephemeral::{Due, LastBatch};
+pub(crate) use evaluate::{Bounds, evaluate};
 pub(crate) use foresee::foresee;
 pub(crate) use hashed::Hashed;
 pub(crate) use locks::Lock;
 pub(crate) use messages::ChangesView;
+pub(crate) use pinning::{lapse_locks, next_lapse_in_ms};
 pub(crate) use queue::Queue;
 pub(crate) use record::{Record, RecordState, has_series};
 pub(crate) use run::{committed_bytes, foresee_growth};

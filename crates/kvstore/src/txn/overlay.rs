@@ -7,6 +7,7 @@
 //! (`accepts`), it must wait for the next bundle.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
@@ -27,6 +28,8 @@ const UNKNOWN_VERSION: u64 = !HAS_DEADLINE;
 pub(super) struct Overlay<'a> {
     /// Ordered by shard and key.
     cells: Vec<Cell<'a>>,
+    /// The number of keys in each encoded range. Its transaction is alone in the attempt, so no write changes it.
+    counts: BTreeMap<&'a [u8], u64>,
     shards: u16,
 }
 
@@ -56,13 +59,20 @@ impl<'a> Overlay<'a> {
     pub(super) fn new(undecided: &'a Undecided, shards: u16) -> Overlay<'a> {
         let keys = keys_of(&undecided.txns, shards);
         let mut cells = Vec::with_capacity(keys.len());
+        let mut counts = BTreeMap::new();
         for (shard, keys) in by_shard(&keys) {
             let Some(grant) = undecided.votes.get(&shard).and_then(|vote| vote.grant.as_ref()) else {
                 continue;
             };
             let voted_keys = grant.keys(keys.iter().map(|used| used.access));
-            for (&KeyUse { key, .. }, voted) in keys.iter().zip(voted_keys) {
+            for (&KeyUse { key, access, .. }, voted) in keys.iter().zip(voted_keys) {
                 let (found, voted_length) = match voted.value {
+                    VotedValue::Read { version: count, .. } if access.is_range => {
+                        debug_assert!(!undecided.is_bundle(), "other transactions would change the count");
+                        let total: &mut u64 = counts.entry(key).or_default();
+                        *total = total.saturating_add(count);
+                        continue;
+                    }
                     VotedValue::None => (None, None),
                     VotedValue::Read { value, version } => {
                         (Some((Cow::from(value), version)), Some(value.len()))
@@ -88,7 +98,7 @@ impl<'a> Overlay<'a> {
             cells.is_sorted_by_key(|cell| (cell.shard, cell.key)),
             "`position` uses a binary search"
         );
-        Overlay { cells, shards }
+        Overlay { cells, counts, shards }
     }
 
     /// Evaluates a transaction on the overlay, without changing it.
@@ -97,7 +107,8 @@ impl<'a> Overlay<'a> {
         txn: &'t Txn,
         bounds: &Bounds,
     ) -> Result<Evaluated<'t>, (u32, TxnError)> {
-        evaluate(txn, bounds, |key| self.get(key), |key| self.deadline(key))
+        let count = |range: &[u8]| self.counts.get(range).copied().unwrap_or_default();
+        evaluate(txn, bounds, |key| self.get(key), |key| self.deadline(key), count)
     }
 
     /// The value and version that the next transaction sees.

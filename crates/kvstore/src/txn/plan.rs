@@ -36,16 +36,27 @@ pub(super) fn plan(store: &Store, keys: &[KeyUse<'_>], attempt: &Attempt) -> Pla
     // it comes before later transactions. Otherwise a transaction with many keys might never find all of them free.
     let refuses = |shard: &Shard, used: &KeyUse<'_>| {
         shard.txns().locks().refuses(attempt, &[(used.key, used.access)])
-            || prolongs_starvation(store, shard, attempt, used.key)
+            || prolongs_starvation(store, shard, attempt, used.key, used.access)
     };
     find_shard(store, keys, refuses).map_or(Plan::Begin, Plan::Wait)
 }
 
 /// Whether an attempt would share this key with an older reader, although the key's writes or its expiry may be starving.
 /// It is refused like a writer then. Only older attempts can still join the readers, so the key becomes free (P10, P12).
-pub(super) fn prolongs_starvation(store: &Store, shard: &Shard, attempt: &Attempt, key: &[u8]) -> bool {
+/// A range yields to all older readers of its shard.
+pub(super) fn prolongs_starvation(
+    store: &Store,
+    shard: &Shard,
+    attempt: &Attempt,
+    key: &[u8],
+    access: Access,
+) -> bool {
     let locks = shard.txns().locks();
     let is_stuck = |lock: &Lock| store.log_time.0.saturating_sub(lock.since.0) >= STUCK_MS;
+    if access.is_range {
+        return locks.older_than(attempt).any(|lock| !is_stuck(lock))
+            && backlog::may_starve_any(store, shard);
+    }
     !store.rules().lets_writes_starve()
         && locks.refuses(attempt, &[(key, Access::WRITE)])
         && backlog::may_starve(store, shard, key)

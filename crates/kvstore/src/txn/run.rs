@@ -35,7 +35,9 @@ use crate::txn::bundled::{Bundled, KeyUse, Wait, by_shard, keys_of};
 use crate::txn::evaluate::{Bounds, Evaluated, Writes, evaluate};
 use crate::txn::overlay::Overlay;
 use crate::txn::record::{ParticipantVote, Record, Undecided};
-use crate::txn::{Changes, ChangesView, Conflict, Decision, Expiry, Step, Txn, TxnError, seeded};
+use crate::txn::{
+    Changes, ChangesView, Conflict, Decision, Expiry, LockedRange, Step, Txn, TxnError, pinning, seeded,
+};
 
 /// Number of operations from which the keys of a transaction are prefetched. Prefetching overlaps the cache misses of
 /// several searches, but costs an extra search for each key, so it doesn't pay for a few keys. The value affects only
@@ -59,7 +61,7 @@ pub(super) fn run_here(
     keys: &[KeyUse<'_>],
 ) -> Result<Reply, NotServing> {
     debug_assert!(are_here_and_free(store, keys), "a transaction without locks uses only unlocked keys");
-    for (shard, keys) in by_shard(keys) {
+    for (shard, keys) in by_shard(keys).filter(|(_, keys)| !keys[0].access.is_range) {
         // A moving shard limits its unsent changes. The client's session row is one more change.
         let changes = keys.len() as u64 + 1;
         if !store.open(shard, |open| open.has_room(changes))? {
@@ -77,6 +79,11 @@ pub(super) fn run_here(
             }
             for (shard, changes) in split(evaluated.writes, evaluated.expiries, shards) {
                 install(store, shard, [changes.view()])?;
+            }
+            for (locked, ..) in bundled.txn.ranges() {
+                for shard in locked.range.shards(shards) {
+                    pinning::pin(store, shard, &locked);
+                }
             }
             Reply::Txn(Box::new(evaluated.reply))
         }
@@ -109,7 +116,15 @@ fn evaluate_here<'t>(
         Some((value.as_bytes(), value.parts().0))
     };
     let deadline = |key: &[u8]| store.shard(shard_of(key, shards)).ok()?.data().deadline(key);
-    evaluate(&bundled.txn, &bounds(store), lookup, deadline)
+    let count = |encoded: &[u8]| {
+        let Some(LockedRange { range, .. }) = LockedRange::decode(encoded) else { return 0 };
+        range
+            .shards(shards)
+            .flat_map(|id| store.shard(id))
+            .map(|shard| shard.data().pairs.count(&range))
+            .sum()
+    };
+    evaluate(&bundled.txn, &bounds(store), lookup, deadline, count)
 }
 
 /// Charges a transaction without locks to the room of this group's nodes, and to the quotas of its tenants.

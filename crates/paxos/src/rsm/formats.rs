@@ -55,6 +55,8 @@ impl Formats {
     pub const BACKLOG: Formats = Formats(12);
     /// Adds the shardmaster's commands that suspend a group without shards, and that start many small moves.
     pub const SUSPENSIONS: Formats = Formats(13);
+    /// Adds transactions that lock ranges, and pins.
+    pub const RANGES: Formats = Formats(13);
     /// The newest formats that the previous release can read. Every peer must read them, so they need no check. Equals
     /// [`Formats::NEWEST`] if this release adds none.
     pub const PREVIOUS: Formats = Formats::BACKLOG;

@@ -103,7 +103,7 @@ impl<S: StateMachine> Node<S> {
             self.hand_over_if_full(index, now);
             if drops_clones && let Some(clones) = self.hosted[index].machine.take_clones() {
                 let group = self.hosted[index].instance.0;
-                tracing::warn!(%group, "memory is scarce: dropped this node's copies of the cluster snapshots");
+                tracing::warn!(%group, "memory is scarce: dropped this node's copies of the cluster snapshots and of long scans");
                 self.env().drop_in_background(clones);
             }
         }

@@ -163,6 +163,9 @@ fn transaction(txn: &Txn, shards: u16) -> String {
             // Scripts have no words for these.
             Condition::Deadline(_) | Condition::ThenKeepsDeadline { .. } => "deadline".to_string(),
             Condition::Large => "large".to_string(),
+            Condition::Range { count, .. } => {
+                count.map_or("pin".to_string(), |count| format!("count {count}"))
+            }
             Condition::ThenExpires { held, ttl_ms } => {
                 let time = ttl_ms.map_or("forever".to_string(), |ttl_ms| ttl_ms.to_string());
                 format!("lives {time}{}", if *held { "" } else { " otherwise" })

@@ -289,6 +289,7 @@ impl Reference {
                 number.is_some_and(|number| relates(relation, number.cmp(given)))
             }
             Condition::ThenExpires { .. } | Condition::ThenKeepsDeadline { .. } | Condition::Large => true,
+            Condition::Range { .. } => unreachable!("scripts have no ranges"),
             // The map doesn't know the clocks of shards.
             Condition::Deadline(_) => return None,
         })

@@ -11,9 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use client::{Condition as Known, Error, TxnError, TxnOp, TxnReply, TxnResult};
 use history::{Operation, Outcome};
 use kvstore::command::{Op, Reply};
+use kvstore::range::KeyRange;
 use kvstore::txn::{Compare, Condition, Txn};
 
 use super::outcome_of;
+use super::ranges::WriteTimes;
 
 /// Maximum memory of the calls of one cluster, in bytes. It keeps a test of large values or long times from using up the
 /// machine's memory.
@@ -34,6 +36,8 @@ pub(crate) struct Call {
     pub(crate) returned: u64,
     pub(crate) txn: Txn,
     pub(crate) outcome: Outcome,
+    /// The ranges in which the call has found no other keys than those of its transaction.
+    pub(crate) ranges: Vec<KeyRange>,
 }
 
 /// All calls of a cluster's ordinary clients.
@@ -80,7 +84,11 @@ impl Calls {
 
     /// The calls, as operations of the checker.
     pub(super) fn operations(&self) -> Vec<Operation> {
-        self.list.iter().flat_map(Call::operations).collect()
+        let times = WriteTimes::of(&self.list);
+        let operations_of = |call: &Call| {
+            if call.ranges.is_empty() { call.operations() } else { times.with_absent_keys(call).operations() }
+        };
+        self.list.iter().flat_map(operations_of).collect()
     }
 
     /// A delete for each deadline that may have passed.
@@ -144,7 +152,7 @@ impl Call {
                 Condition::Present(present) => Known::Present(present),
                 Condition::Value(relation, value) => Known::Value(relation, value),
                 Condition::Version(relation, version) => Known::Version(relation, version),
-                Condition::Number(..) | Condition::Deadline(_) => {
+                Condition::Number(..) | Condition::Deadline(_) | Condition::Range { .. } => {
                     is_undecidable = true;
                     continue;
                 }
@@ -159,6 +167,9 @@ impl Call {
         let Call { client, invoked, returned, .. } = *self;
         let operation = |txn, outcome| Operation { client, invoked, returned, txn, outcome };
         match self.outcome.clone() {
+            Outcome::Replied(reply) if is_undecidable && !reply.held && self.txn.otherwise.is_empty() => {
+                Vec::new()
+            }
             Outcome::Replied(reply) if is_undecidable && !reply.held => {
                 vec![operation(second_branch(), Outcome::Replied(TxnReply { held: true, ..reply }))]
             }
@@ -166,6 +177,8 @@ impl Call {
                 vec![operation(whole, Outcome::Unknown), operation(second_branch(), Outcome::Unknown)]
             }
             Outcome::Failed { .. } if is_undecidable => Vec::new(),
+            // An empty scan of keys that nobody writes says nothing.
+            _ if whole.first_key().is_none() => Vec::new(),
             outcome => vec![operation(whole, outcome)],
         }
     }
@@ -299,8 +312,14 @@ mod tests {
         for (client, (second, op, reply)) in (1..).zip(writes) {
             let invoked = second * SECOND;
             let txn = txn_of(&op).unwrap();
-            let number =
-                calls.push(Call { client, invoked, returned: u64::MAX, txn, outcome: Outcome::Unknown });
+            let number = calls.push(Call {
+                client,
+                invoked,
+                returned: u64::MAX,
+                txn,
+                outcome: Outcome::Unknown,
+                ranges: Vec::new(),
+            });
             if let Some(reply) = reply {
                 calls.end(number, invoked + 1, &Ok(reply));
             }

@@ -5,6 +5,7 @@
 
 mod calls;
 mod observer;
+mod ranges;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -206,6 +207,7 @@ impl Recorder {
             returned,
             txn: txn.into(),
             outcome,
+            ranges: Vec::new(),
         };
         let mut all: Vec<Call> = seen.history.operations.iter().cloned().map(as_call).collect();
         all.extend_from_slice(seen.calls.list());

@@ -549,6 +549,9 @@ pub struct ScanRequest {
     pub after: ::prost::bytes::Bytes,
     /// Maximum number of pairs. 0 and values above 1,000 mean 1,000. The first page has one more pair if it
     /// would otherwise end at the empty key, which `after` can't express.
+    ///
+    /// With WHOLE_SCAN, it is the number of pairs that you still want, and 0 means all. A page may then have more than
+    /// 1,000 pairs, and may end at the empty key: continue with the `start` of one zero byte.
     #[prost(uint32, tag = "3")]
     pub limit: u32,
     #[prost(bool, tag = "4")]
@@ -558,6 +561,31 @@ pub struct ScanRequest {
     /// Maximum size of the response. A value that doesn't fit is left out, see `Pair.omitted`.
     #[prost(uint32, tag = "6")]
     pub max_response_bytes: u32,
+    /// `ScanResponse.isolation` confirms the following options.
+    ///
+    /// leaves out the keys below this one
+    #[prost(bytes = "bytes", tag = "7")]
+    pub start: ::prost::bytes::Bytes,
+    /// leaves out this key and those above it
+    #[prost(bytes = "bytes", optional, tag = "8")]
+    pub end: ::core::option::Option<::prost::bytes::Bytes>,
+    /// the highest key comes first, and `after` continues downwards
+    #[prost(bool, tag = "9")]
+    pub reverse: bool,
+    #[prost(enumeration = "Isolation", tag = "10")]
+    pub isolation: i32,
+    /// from the previous page of a WHOLE_SCAN
+    #[prost(bytes = "bytes", tag = "11")]
+    pub snapshot: ::prost::bytes::Bytes,
+    /// counts all keys of the range, and returns no pairs
+    #[prost(bool, tag = "12")]
+    pub count: bool,
+    /// sets `Pair.ttl_ms`
+    #[prost(bool, tag = "13")]
+    pub with_ttls: bool,
+    /// Skips the attempt to read without a snapshot, because you know that the result is long.
+    #[prost(bool, tag = "14")]
+    pub needs_snapshot: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ScanResponse {
@@ -568,7 +596,21 @@ pub struct ScanResponse {
     /// confirms the option
     #[prost(uint32, tag = "3")]
     pub max_response_bytes: u32,
+    #[prost(enumeration = "Isolation", tag = "4")]
+    pub isolation: i32,
+    /// for the next page of a WHOLE_SCAN; empty if the first page has all that you want
+    #[prost(bytes = "bytes", tag = "5")]
+    pub snapshot: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "6")]
+    pub count: u64,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseScanRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub snapshot: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseScanResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {
     /// `cursor` of the last response that you have processed. Without one, a new watch begins. The cursor of
@@ -683,7 +725,7 @@ pub struct TxnExpiry {
 pub struct TxnCompare {
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
-    #[prost(oneof = "txn_compare::Condition", tags = "2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "txn_compare::Condition", tags = "2, 3, 4, 5, 6, 7, 8")]
     pub condition: ::core::option::Option<txn_compare::Condition>,
 }
 /// Nested message and enum types in `TxnCompare`.
@@ -702,7 +744,20 @@ pub mod txn_compare {
         Deadline(super::DeadlineCondition),
         #[prost(message, tag = "7")]
         KeepDeadline(super::KeepDeadline),
+        #[prost(message, tag = "8")]
+        Count(super::CountCondition),
     }
+}
+/// Holds if this many keys begin with `key`, from `start` on and below `end`. With the versions of the keys that a scan has
+/// found, it shows that none was added. A transaction may have 64 of them. They need all groups, unless `key` has a {tag}.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CountCondition {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub start: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub end: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(uint64, tag = "3")]
+    pub count: u64,
 }
 /// Holds if the key has this `KeyState.deadline`. Without one, it holds for absent and for permanent keys.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -848,9 +903,13 @@ pub struct Pair {
     pub value: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "3")]
     pub version: u64,
-    /// Only with `max_response_bytes`: the value didn't fit and is left out. Read it with GetChunks.
+    /// Only with `max_response_bytes`: the value didn't fit and is left out. Read it with GetChunks, and compare the
+    /// versions.
     #[prost(bool, tag = "4")]
     pub omitted: bool,
+    /// only with `with_ttls`: the time that was left, if the key expires
+    #[prost(uint64, optional, tag = "5")]
+    pub ttl_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WhoAmIRequest {}
@@ -2692,6 +2751,44 @@ impl Outcome {
         }
     }
 }
+/// The part of a scan that shows one moment, with each transaction whole or not at all. STALE scans get EACH_GROUP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Isolation {
+    /// In a request: EACH_PAGE, or EACH_GROUP if an upgrade or a full disk prevents that. In a response: the node runs
+    /// release 0.6.0, which reads like EACH_GROUP.
+    Unspecified = 0,
+    /// all pages
+    WholeScan = 1,
+    /// this page
+    EachPage = 2,
+    /// only the keys of one group in this page; such a scan never delays a write
+    EachGroup = 3,
+}
+impl Isolation {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ISOLATION_UNSPECIFIED",
+            Self::WholeScan => "WHOLE_SCAN",
+            Self::EachPage => "EACH_PAGE",
+            Self::EachGroup => "EACH_GROUP",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ISOLATION_UNSPECIFIED" => Some(Self::Unspecified),
+            "WHOLE_SCAN" => Some(Self::WholeScan),
+            "EACH_PAGE" => Some(Self::EachPage),
+            "EACH_GROUP" => Some(Self::EachGroup),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum WatchKind {
@@ -3212,7 +3309,7 @@ pub mod kv_client {
     ///   INVALID_ARGUMENT     The request is invalid. Don't retry it. INVALID, TOO_LARGE, SEQUENCE_REUSED.
     ///   FAILED_PRECONDITION  The request doesn't fit the state of the data, the session or the cluster. MISMATCH
     ///                        (Cas), NOT_A_NUMBER (Incr), TOO_LARGE (the resulting value), SESSION_EXPIRED,
-    ///                        NO_SENT_AT, FROM_THE_FUTURE (`sent_at`), ALREADY_ACKNOWLEDGED, OLD_RELEASE,
+    ///                        NO_SENT_AT, FROM_THE_FUTURE (`sent_at`), ALREADY_ACKNOWLEDGED, OLD_RELEASE, SNAPSHOT_GONE,
     ///                        ANOTHER_CLUSTER (a mirror has failed over since the `synod-timeline` that the call
     ///                        repeats from an earlier response, or `synod-cluster` names another cluster).
     ///   ABORTED              Conflicts with other transactions lasted until the deadline. CONFLICT.
@@ -3503,6 +3600,12 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("synod.v1.Kv", "ReadKeys"));
             self.inner.unary(req, path, codec).await
         }
+        /// Reads or counts the keys of a range, in order, over all shards. To read all of them at one moment:
+        ///   1. Call Scan with the isolation WHOLE_SCAN.
+        ///   2. Until `done`, call it again with the `snapshot` of the response, and with the last key as `after`. Lower `limit`
+        ///      by the pairs that you got. Any node can continue. You have a minute for each page.
+        ///   3. If there was a `snapshot`, call ReleaseScan.
+        /// SNAPSHOT_GONE means that the cluster has lost the moment. The scan never continues at another one.
         pub async fn scan(
             &mut self,
             request: impl tonic::IntoRequest<super::ScanRequest>,
@@ -3519,6 +3622,28 @@ pub mod kv_client {
             let path = http::uri::PathAndQuery::from_static("/synod.v1.Kv/Scan");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("synod.v1.Kv", "Scan"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Frees the memory of a scan's snapshot. Otherwise the cluster does that after about a minute.
+        pub async fn release_scan(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReleaseScanRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseScanResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/synod.v1.Kv/ReleaseScan");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("synod.v1.Kv", "ReleaseScan"));
             self.inner.unary(req, path, codec).await
         }
         /// Sends the changes of a key, or of all keys with a prefix, as they happen, each one once. Changes of one key
@@ -3568,7 +3693,8 @@ pub mod kv_client {
             self.inner.server_streaming(req, path, codec).await
         }
         /// Reads and changes several keys atomically, on any shards. If the transaction conflicts with another one,
-        /// the node retries it until the call's deadline.
+        /// the node retries it until the call's deadline. One that only reads and has no Session writes nothing to the log,
+        /// unless its keys keep changing.
         pub async fn txn(
             &mut self,
             request: impl tonic::IntoRequest<super::TxnRequest>,
@@ -3738,10 +3864,24 @@ pub mod kv_server {
             tonic::Response<super::ReadKeysResponse>,
             tonic::Status,
         >;
+        /// Reads or counts the keys of a range, in order, over all shards. To read all of them at one moment:
+        ///   1. Call Scan with the isolation WHOLE_SCAN.
+        ///   2. Until `done`, call it again with the `snapshot` of the response, and with the last key as `after`. Lower `limit`
+        ///      by the pairs that you got. Any node can continue. You have a minute for each page.
+        ///   3. If there was a `snapshot`, call ReleaseScan.
+        /// SNAPSHOT_GONE means that the cluster has lost the moment. The scan never continues at another one.
         async fn scan(
             &self,
             request: tonic::Request<super::ScanRequest>,
         ) -> std::result::Result<tonic::Response<super::ScanResponse>, tonic::Status>;
+        /// Frees the memory of a scan's snapshot. Otherwise the cluster does that after about a minute.
+        async fn release_scan(
+            &self,
+            request: tonic::Request<super::ReleaseScanRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseScanResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the Watch method.
         type WatchStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WatchResponse, tonic::Status>,
@@ -3778,7 +3918,8 @@ pub mod kv_server {
             request: tonic::Request<super::WatchRequest>,
         ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
         /// Reads and changes several keys atomically, on any shards. If the transaction conflicts with another one,
-        /// the node retries it until the call's deadline.
+        /// the node retries it until the call's deadline. One that only reads and has no Session writes nothing to the log,
+        /// unless its keys keep changing.
         async fn txn(
             &self,
             request: tonic::Request<super::TxnRequest>,
@@ -3845,7 +3986,7 @@ pub mod kv_server {
     ///   INVALID_ARGUMENT     The request is invalid. Don't retry it. INVALID, TOO_LARGE, SEQUENCE_REUSED.
     ///   FAILED_PRECONDITION  The request doesn't fit the state of the data, the session or the cluster. MISMATCH
     ///                        (Cas), NOT_A_NUMBER (Incr), TOO_LARGE (the resulting value), SESSION_EXPIRED,
-    ///                        NO_SENT_AT, FROM_THE_FUTURE (`sent_at`), ALREADY_ACKNOWLEDGED, OLD_RELEASE,
+    ///                        NO_SENT_AT, FROM_THE_FUTURE (`sent_at`), ALREADY_ACKNOWLEDGED, OLD_RELEASE, SNAPSHOT_GONE,
     ///                        ANOTHER_CLUSTER (a mirror has failed over since the `synod-timeline` that the call
     ///                        repeats from an earlier response, or `synod-cluster` names another cluster).
     ///   ABORTED              Conflicts with other transactions lasted until the deadline. CONFLICT.
@@ -4409,6 +4550,49 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ScanSvc(inner);
+                        let codec = crate::codec::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/synod.v1.Kv/ReleaseScan" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReleaseScanSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::ReleaseScanRequest>
+                    for ReleaseScanSvc<T> {
+                        type Response = super::ReleaseScanResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReleaseScanRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::release_scan(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReleaseScanSvc(inner);
                         let codec = crate::codec::PlainCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

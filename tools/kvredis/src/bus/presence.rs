@@ -120,7 +120,8 @@ impl Presence {
 
     pub(crate) async fn read_others(&self, consistency: Consistency) -> Result<(), Error> {
         *self.read_at.lock() = Some(Instant::now());
-        let mut scan = self.client.scan(&self.prefix, ScanOptions { consistency, ..ScanOptions::default() });
+        let mut scan =
+            self.client.scan(&self.prefix, ScanOptions { consistency, ..ScanOptions::default() }).paged();
         let mut counts = Counts::default();
         while let Some(pairs) = scan.next_page().await? {
             for pair in pairs.into_iter().filter(|pair| pair.key != self.own_key) {

@@ -1,4 +1,5 @@
-//! The commands that go through a whole database. They read it page by page, so they aren't atomic.
+//! The commands that go through a whole database. `KEYS` and `DBSIZE` see one moment, and the others read each page at
+//! its own time.
 
 use std::collections::BTreeSet;
 
@@ -105,7 +106,7 @@ fn databases(view: &View, all: bool) -> Vec<Pages> {
 }
 
 async fn count(view: &View) -> Outcome {
-    let mut pages = Pages::all(view, view.key(b""));
+    let mut pages = Pages::at_one_moment(view, view.key(b""));
     let mut count = 0;
     while let Some(keys) = pages.next(view).await? {
         count += keys.iter().filter(|key| PageKey::parse(key).is_none()).count();
@@ -126,7 +127,7 @@ async fn random(view: &View) -> Outcome {
 }
 
 async fn keys(view: &View, pattern: &[u8]) -> Outcome {
-    let mut pages = Pages::all(view, view.key(glob::literal_prefix(pattern)));
+    let mut pages = Pages::at_one_moment(view, view.key(glob::literal_prefix(pattern)));
     let mut memory = view.user.gateway.budget.reserve();
     let mut names = Vec::new();
     let mut bytes = 0;
@@ -146,7 +147,8 @@ async fn scan(view: &View, args: &[Bytes]) -> Outcome {
     let options = Options::parse(args, None)?;
     let after = cursors::load(&view.user, options.cursor).await?;
     let mut pages =
-        Pages::new(view, view.key(glob::literal_prefix(options.pattern)), after, options.count, options.kind);
+        Pages::new(view, view.key(glob::literal_prefix(options.pattern)), after, options.count, options.kind)
+            .paged();
     let keys = pages.next(view).await?.unwrap_or_default();
     let cursor = match pages.position {
         Cursors { after: Some(key), end: false } => cursors::save(&view.user, key).await?,
@@ -170,7 +172,6 @@ async fn matching_names(view: &View, keys: BTreeSet<Vec<u8>>, pattern: &[u8]) ->
 /// The keys with a prefix, with the changes of the round applied. A collection appears only with its head and its receipts.
 struct Pages {
     scan: Scan,
-    options: ScanOptions,
     prefix: Vec<u8>,
     position: Cursors,
     only: Option<layout::Kind>,
@@ -179,7 +180,15 @@ struct Pages {
 
 impl Pages {
     fn all(view: &View, prefix: Vec<u8>) -> Pages {
+        Pages::at_one_moment(view, prefix).paged()
+    }
+
+    fn at_one_moment(view: &View, prefix: Vec<u8>) -> Pages {
         Pages::new(view, prefix, None, cursors::COUNT_MAX, None)
+    }
+
+    fn paged(self) -> Pages {
+        Pages { scan: self.scan.paged(), ..self }
     }
 
     fn new(
@@ -198,14 +207,7 @@ impl Pages {
             page,
             cursors,
         };
-        Pages {
-            scan: view.user.client.scan(&prefix, options.clone()),
-            options,
-            prefix,
-            position,
-            only,
-            hides_overdue: true,
-        }
+        Pages { scan: view.user.client.scan(&prefix, options), prefix, position, only, hides_overdue: true }
     }
 
     async fn next(&mut self, view: &View) -> Result<Option<BTreeSet<Vec<u8>>>, Abort> {
@@ -219,9 +221,9 @@ impl Pages {
         };
         // The scan jumps over the rest of a large collection.
         if let Some(page) = next.after.as_deref().and_then(PageKey::of_collection) {
-            next.after = Some(page_key(page.head, Id::LAST, u64::MAX));
-            self.options.cursors = Some(next.clone());
-            self.scan = view.user.client.scan(&self.prefix, self.options.clone());
+            let last = page_key(page.head, Id::LAST, u64::MAX);
+            self.scan.skip_through(&last);
+            next.after = Some(last);
         }
         let dated = if self.hides_overdue { possibly_dated(&pairs, next.end) } else { Vec::new() };
         let is_wanted = |kind| self.only.is_none_or(|only| kind == Ok(only));

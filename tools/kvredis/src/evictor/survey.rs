@@ -147,7 +147,7 @@ impl Survey {
         let Some(prefix) = self.prefixes.last() else { return Ok(()) };
         let cursors = Some(Cursors { after: self.after.clone(), end: false });
         let options = ScanOptions { page: PAGE_KEYS, cursors, ..ScanOptions::default() };
-        let mut scan = user.client.scan(prefix, options).with_ttls();
+        let mut scan = user.client.scan(prefix, options).paged().with_ttls();
         let pairs = scan.next_page().await?.unwrap_or_default();
         self.after = pairs.last().filter(|_| !scan.cursors().end).map(|pair| pair.key.clone());
         if self.after.is_none() {

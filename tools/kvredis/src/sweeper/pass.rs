@@ -66,7 +66,8 @@ impl Pass {
     /// Handles one page of the scan. Returns whether more may follow.
     pub(super) async fn step(&mut self, user: &User, suspects: &mut Suspects) -> Result<bool, Error> {
         let prefix = format!("{}/", user.root);
-        let mut scan = user.client.scan(prefix.as_bytes(), keys_after(self.after.clone(), user)).with_ttls();
+        let mut scan =
+            user.client.scan(prefix.as_bytes(), keys_after(self.after.clone(), user)).paged().with_ttls();
         let Some(pairs) = self.paced(scan.next_page()).await? else { return Ok(false) };
         fn owner(pair: &Pair) -> Option<(&[u8], Id)> {
             PageKey::of_collection(&pair.key)
@@ -225,7 +226,8 @@ impl Pass {
         guard: &Transaction,
     ) -> Result<(), Error> {
         let PageKey { head, id, number } = PageKey::parse(marker).expect("a marker has the key of a page");
-        let mut scan = user.client.scan(&redis_layout::keys::pages_prefix(head, id), keys_after(after, user));
+        let mut scan =
+            user.client.scan(&redis_layout::keys::pages_prefix(head, id), keys_after(after, user)).paged();
         while let Some(mut pages) = self.paced(scan.next_page()).await? {
             let is_last = pages.last().is_some_and(|page| number_of(page) >= stage::pages_of(number).end);
             pages.retain(|page| stage::pages_of(number).contains(&number_of(page)));

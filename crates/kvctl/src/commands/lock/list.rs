@@ -34,7 +34,7 @@ pub(super) fn own_name() -> Vec<u8> {
 /// Prints a line for each lock: NAME TAB TOKEN TAB HOLDER.
 pub(super) async fn run(prefix: &[u8], context: &Context) -> Result<(), Failure> {
     let options = ScanOptions { consistency: context.consistency(), ..ScanOptions::default() };
-    let mut scan = context.client().await?.scan(prefix, options).with_ttls();
+    let mut scan = context.client().await?.scan(prefix, options).paged().with_ttls();
     let mut objects = Vec::new();
     let mut lines = Vec::new();
     while let Some(page) = patiently(async || Ok(scan.next_page().await?)).await? {

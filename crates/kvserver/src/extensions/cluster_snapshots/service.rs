@@ -7,11 +7,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use daemon::refusal::{status, status_of};
 use kvstore::cluster_snapshot::{
-    ClusterSnapshotCommand, ClusterSnapshotFailure, ClusterSnapshotId, ClusterSnapshotQuery, MirrorSnapshot,
+    ClusterSnapshotAnswer, ClusterSnapshotCommand, ClusterSnapshotFailure, ClusterSnapshotId,
+    ClusterSnapshotQuery, MirrorSnapshot,
 };
 use kvstore::entry::GroupCommand;
 use kvstore::limits::CLUSTER_SNAPSHOT_HOLD_MS_MAX;
-use kvstore::query::Query;
+use kvstore::query::{Answer, Query};
 use paxos::codec;
 use paxos::ids::{Generation, GroupId};
 use shardmaster::ids::{GroupRef, SHARDMASTER};
@@ -32,6 +33,7 @@ use crate::node::context::cluster_bytes;
 const QUERY_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of pages that the node fetches at a time.
 const READS_MAX: usize = 8;
+const GONE: Answer = Answer::InClusterSnapshot(ClusterSnapshotAnswer::Gone);
 
 /// The service for snapshots and restores.
 pub(crate) struct SnapshotService {
@@ -110,8 +112,9 @@ impl SnapshotService {
         let decoded = (bytes.len() <= QUERY_BYTES_MAX).then(|| codec::decode(bytes).ok()).flatten();
         let (id, query): (ClusterSnapshotId, ClusterSnapshotQuery) =
             decoded.ok_or_else(|| invalid("the query can't be read"))?;
-        let answer = self.groups.read_snapshot(to, id, query).await;
-        Ok(codec::encode(&answer.map_err(|error| unanswered(to, &error))?))
+        let query = Query::InClusterSnapshot(id, Box::new(query));
+        let answer = self.groups.read_any_replica(to, query, |answer| *answer == GONE).await;
+        Ok(codec::encode(&answer.map_err(|error| unanswered(to, &error))?.unwrap_or(GONE)))
     }
 }
 

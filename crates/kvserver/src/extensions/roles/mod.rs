@@ -32,6 +32,12 @@ pub(crate) fn check_write<B: AsRef<[u8]>>(caller: &Caller, op: &Op<B>) -> Result
         Op::Claim { key, .. } => ("claim", key),
         Op::Ack => return caller.require(Right::SomeKeys, "ack"),
         Op::Txn(txn) | Op::TxnSince(_, txn) => {
+            // Only a node pins a range, so that the pin counts for its user.
+            for (locked, ..) in txn.ranges() {
+                let right =
+                    if locked.pin.is_some() { Right::Admin } else { Right::Read(locked.range.prefix()) };
+                caller.require(right, "txn")?;
+            }
             return txn.accesses().into_iter().try_for_each(|(key, access)| {
                 caller.require(if access.writes { Right::Write(key) } else { Right::Read(key) }, "txn")
             });
@@ -67,6 +73,10 @@ pub(crate) fn check_call(caller: &Caller, id: u64, call: &mut Call<Machine>) -> 
         // A cursor can't lead outside the prefix.
         Query::Scan { prefix, .. } | Query::ScanTtls { prefix, .. } => {
             caller.require(Right::Read(prefix), "scan")
+        }
+        Query::Range(query) => caller.require(Right::Read(query.range.prefix()), "scan"),
+        Query::Changed(query) => {
+            query.subject.names().try_for_each(|name| caller.require(Right::Read(name), "get"))
         }
         _ => unknown(),
     }

@@ -56,11 +56,14 @@ use shardmaster::ids::ShardId;
 use self::coordinator::{expire, is_over, respond, vote};
 use self::participant::{apply_decision, prepare};
 use crate::key::shard_of;
-use crate::limits::{BUNDLE_TXNS_MAX, KEY_BYTES_MAX, LARGE_TXN_KEYS_FACTOR};
+use crate::limits::{BUNDLE_TXNS_MAX, KEY_BYTES_MAX, LARGE_TXN_KEYS_FACTOR, TXN_RANGES_MAX};
 use crate::store::Store;
+use crate::txn::locks::are_in_order;
 use crate::txn::messages::ChangesView;
 use crate::txn::step::Response;
-use crate::txn::{Attempt, Conflict, Decision, PreparedVote, Step, TxnAnswer, TxnCommand, TxnDuty, seeded};
+use crate::txn::{
+    Attempt, Conflict, Decision, LockedRange, PreparedVote, Step, TxnAnswer, TxnCommand, TxnDuty, seeded,
+};
 
 pub(crate) use self::coordinator::count_responses;
 pub(super) use self::coordinator::{begin, next_attempt, set_record};
@@ -100,7 +103,7 @@ fn send_vote(store: &mut Store, attempt: Attempt, shard: ShardId, grant: Prepare
 
 /// Like [`send_vote`], for an attempt that has lost its place among the waiters. The coordinator would also find
 /// that out when it repeats its Prepare, but the message saves the wait.
-fn send_refusal(
+pub(super) fn send_refusal(
     store: &mut Store,
     attempt: Attempt,
     shard: ShardId,
@@ -123,9 +126,17 @@ pub(crate) fn is_well_formed(store: &Store, command: &TxnCommand) -> bool {
     match command {
         TxnCommand::Prepare { shard, keys, .. } => {
             let keys_max = store.limits.txn_keys_max() * LARGE_TXN_KEYS_FACTOR;
-            (1..=keys_max).contains(&(keys.len() as u64))
-                && keys.is_sorted_by(|a, b| a.0 < b.0)
-                && keys.iter().all(|(key, _)| fits(*shard, key))
+            let is_here = |locked: LockedRange| locked.range.shard_numbers(shards).contains(&shard.0);
+            (1..=keys_max + TXN_RANGES_MAX).contains(&(keys.len() as u64))
+                && keys.iter().filter(|(_, access)| !access.is_range).count() as u64 <= keys_max
+                && are_in_order(keys)
+                && keys.iter().all(|(key, access)| {
+                    if access.is_range {
+                        LockedRange::decode(key).is_some_and(is_here)
+                    } else {
+                        fits(*shard, key)
+                    }
+                })
         }
         TxnCommand::Decide { shard, decision, .. } => {
             let is_small = |value: &Option<Vec<u8>>| {

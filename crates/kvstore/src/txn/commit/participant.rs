@@ -9,7 +9,7 @@ use crate::store::Store;
 use crate::txn::locks::Prepared;
 use crate::txn::plan::prolongs_starvation;
 use crate::txn::run::install;
-use crate::txn::{Access, Attempt, Conflict, Decision, Step, TxnAnswer, seeded};
+use crate::txn::{Access, Attempt, Conflict, Decision, Step, TxnAnswer, pinning, seeded};
 
 /// Locks the keys of an attempt in a shard, either all or none. Returns the vote, with the values that the attempt reads.
 /// A repeated Prepare finds the same lock.
@@ -24,7 +24,7 @@ pub(super) fn prepare(
     let now = store.log_time;
     let is_new = store.shard(shard).is_ok_and(|tables| tables.txns().locks().of_attempt(&attempt).is_none());
     let must_yield = store.shard(shard).is_ok_and(|tables| {
-        is_new && keys.iter().any(|(key, _)| prolongs_starvation(store, tables, &attempt, key))
+        is_new && keys.iter().any(|(key, access)| prolongs_starvation(store, tables, &attempt, key, *access))
     });
     let prepared = store.open(shard, |open| {
         let txns = open.shard().txns();
@@ -89,6 +89,11 @@ pub(super) fn apply_decision(
         }
         let installed = install(store, shard, decision.changes());
         debug_assert!(installed.is_ok(), "the shard of a lock is served here");
+        let ranges =
+            store.shard(shard).map_or(Vec::new(), |tables| tables.txns().locks().ranges_of(lock).to_vec());
+        for locked in &ranges {
+            pinning::pin(store, shard, locked);
+        }
     }
     let unlocked = store.open(shard, |open| open.change_txns(|_, txns, digest| txns.unlock(lock, digest)));
     debug_assert!(unlocked.is_ok(), "the shard of a lock is served here");

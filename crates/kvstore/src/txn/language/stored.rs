@@ -46,6 +46,13 @@ pub enum Condition {
     },
     /// Stores [`Clause::LargeMarker`].
     Large,
+    /// Stores [`Clause::Range`].
+    Range {
+        /// The encoded [`LockedRange`](super::LockedRange).
+        encoded: Vec<u8>,
+        /// The number of keys to compare with. A pin has none.
+        count: Option<u64>,
+    },
 }
 
 impl Condition {
@@ -75,6 +82,7 @@ impl AsClause for Condition {
             Condition::ThenExpires { held, ttl_ms } => change(held, ttl_ms.map_or(Expiry::Never, Expiry::In)),
             Condition::ThenKeepsDeadline { held } => change(held, Expiry::Unchanged),
             Condition::Large => Clause::LargeMarker,
+            Condition::Range { ref encoded, count } => Clause::Range { encoded, count },
         }
     }
 }
