@@ -167,6 +167,13 @@ fn kv() -> Vec<Call> {
         keys_only: true,
         consistency: 2,
         max_response_bytes: 1,
+        start: "a".into(),
+        end: Some("z".into()),
+        reverse: true,
+        isolation: v1::Isolation::WholeScan.into(),
+        with_ttls: true,
+        needs_snapshot: true,
+        ..v1::ScanRequest::default()
     };
     let operations = [Some(v1::batch_operation::Request::Put(put.clone())), None];
     let operations = operations.map(|request| v1::BatchOperation { request, lock_token: 0 }).into();

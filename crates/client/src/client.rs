@@ -369,7 +369,7 @@ impl Client {
     }
 
     /// Runs a function as one transaction, with strict serializability. The function reads and writes through its [`Tx`].
-    /// If another client changes what it has read, it runs again, so it should have no other effects. Its writes take effect
+    /// If another client changes what it has read, a clone of it runs again, so it should have no other effects. Its writes take effect
     /// exactly once, when it returns `Ok`. If it returns an error, nothing is written.
     ///
     /// ```no_run
@@ -392,7 +392,7 @@ impl Client {
     /// [`ClientOptions::timeout`] was outdated. Only an error with [`Outcome::Unknown`] may have written.
     pub async fn run<T, E: From<Error>>(
         &self,
-        function: impl AsyncFnMut(&mut Tx) -> Result<T, E>,
+        function: impl AsyncFnOnce(&mut Tx) -> Result<T, E> + Clone,
     ) -> Result<T, E> {
         run::run(self, None, function).await
     }

@@ -25,13 +25,15 @@ pub enum Feature {
     BatchCalls,
     FullStore,
     LargeTransactions,
+    /// Scans of one moment, and functions with scans.
+    Ranges,
 }
 
 const COUNT: usize = Feature::ALL.len();
 
 impl Feature {
     /// All features.
-    pub const ALL: [Feature; 16] = [
+    pub const ALL: [Feature; 17] = [
         Feature::Mirror,
         Feature::StorageLimits,
         Feature::Rates,
@@ -48,6 +50,7 @@ impl Feature {
         Feature::BatchCalls,
         Feature::FullStore,
         Feature::LargeTransactions,
+        Feature::Ranges,
     ];
 
     /// The name in a summary.
@@ -69,6 +72,7 @@ impl Feature {
             Feature::BatchCalls => "batch",
             Feature::FullStore => "full",
             Feature::LargeTransactions => "wide",
+            Feature::Ranges => "ranges",
         }
     }
 }
@@ -131,6 +135,6 @@ mod tests {
         pairs.add(&Pairs::of_run(|feature| feature == Feature::Rates));
         let occurred: Vec<_> = pairs.all().filter(|(.., runs)| *runs > 0).collect();
         assert_eq!(occurred, [(Feature::Mirror, Feature::Locks, 1)]);
-        assert!(pairs.to_string().starts_with("1 of 120 pairs"), "{pairs}");
+        assert!(pairs.to_string().starts_with("1 of 136 pairs"), "{pairs}");
     }
 }

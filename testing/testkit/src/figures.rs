@@ -78,6 +78,12 @@ pub struct Figures {
     pub state_refusals: u64,
     /// Number of large transactions that have run.
     pub large_transactions: u64,
+    /// Number of scans of one moment.
+    pub range_reads: u64,
+    /// Number of those with several pages.
+    pub long_range_reads: u64,
+    /// Number of functions that have committed.
+    pub functions: u64,
     /// Number of attempts that were refused because of a tenant's rate.
     pub throttled: u64,
     /// Number of calls that a rate delayed for 10 s or until their timeout.
@@ -163,6 +169,7 @@ impl Figures {
             Feature::BatchCalls => self.batched_operations,
             Feature::FullStore => self.state_refusals,
             Feature::LargeTransactions => self.large_transactions,
+            Feature::Ranges => self.range_reads.min(self.functions),
         };
         count > 0
     }
@@ -205,6 +212,9 @@ impl Figures {
         self.quota_refusals += other.quota_refusals;
         self.state_refusals += other.state_refusals;
         self.large_transactions += other.large_transactions;
+        self.range_reads += other.range_reads;
+        self.long_range_reads += other.long_range_reads;
+        self.functions += other.functions;
         self.throttled += other.throttled;
         self.throttled_calls += other.throttled_calls;
         self.batches += other.batches;
@@ -280,6 +290,13 @@ impl fmt::Display for Figures {
         if probes + relocations + repairs > 0 {
             writeln!(f, "{probes} probes during outages, {relocations} new addresses")?;
             writeln!(f, "{repairs} clusters repaired, {lost_groups} lost groups removed")?;
+        }
+        let Figures { range_reads, long_range_reads, functions, .. } = self;
+        if *range_reads > 0 {
+            writeln!(
+                f,
+                "{range_reads} scans of one moment, {long_range_reads} of them long; {functions} functions"
+            )?;
         }
         if self.large_transactions > 0 {
             writeln!(f, "{} large transactions", self.large_transactions)?;

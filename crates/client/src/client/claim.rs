@@ -178,7 +178,7 @@ impl Claim {
     /// [`ErrorKind::LockLost`] after the loss; nothing was written then. Otherwise those of [`Client::run`].
     pub async fn run<T, E: From<Error>>(
         &self,
-        function: impl AsyncFnMut(&mut Tx) -> Result<T, E>,
+        function: impl AsyncFnOnce(&mut Tx) -> Result<T, E> + Clone,
     ) -> Result<T, E> {
         super::run::run(&self.held.key.client, Some((self.name(), self.token())), function).await
     }

@@ -41,10 +41,12 @@ pub struct Tx {
 }
 
 /// Runs a function until it commits or fails. `guard` has the name and the token of a lock.
+///
+/// Each run gets a clone of the function. With `AsyncFnMut`, the compiler can't show that a function which borrows is `Send`.
 pub(super) async fn run<T, E: From<Error>>(
     client: &Client,
     guard: Option<(&[u8], u64)>,
-    mut function: impl AsyncFnMut(&mut Tx) -> Result<T, E>,
+    function: impl AsyncFnOnce(&mut Tx) -> Result<T, E> + Clone,
 ) -> Result<T, E> {
     let deadline = Instant::now() + client.timeout();
     let mut conflicts = 0;
@@ -58,7 +60,7 @@ pub(super) async fn run<T, E: From<Error>>(
             invalid: None,
         };
         // The function may have turned the error of an outdated read into any result.
-        match function(&mut tx).await {
+        match function.clone()(&mut tx).await {
             _ if tx.is_outdated => {}
             Ok(result) if tx.commit().await? => return Ok(result),
             Ok(_) => {}

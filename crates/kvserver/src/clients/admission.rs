@@ -370,7 +370,10 @@ pub(crate) fn admit_query(
                 Subject::Keys(keys) if keys.len().max(read.len()) as u64 > TXN_KEYS_MAX => {
                     return Err(TOO_MANY_KEYS);
                 }
-                Subject::Keys(_) => read.try_for_each(|shard| checked_shard(shards, shard).map(drop))?,
+                Subject::Keys(keys) => {
+                    keys.iter().try_for_each(|key| check_key(key))?;
+                    read.try_for_each(|shard| checked_shard(shards, shard).map(drop))?;
+                }
                 Subject::Pairs(range) | Subject::Count(range, _) => check_range(shards, range, read)?,
             }
             None

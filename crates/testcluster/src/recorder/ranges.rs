@@ -29,7 +29,7 @@ impl<'a> WriteTimes<'a> {
     }
 
     /// The call, with a comparison for each key that it has found absent in its ranges.
-    pub(super) fn with_absent_keys(&self, call: &Call) -> Call {
+    pub(super) fn with_absent_keys(&self, call: &'a Call) -> Call {
         let gets = call
             .txn
             .then

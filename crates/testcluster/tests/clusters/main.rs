@@ -9,6 +9,8 @@ mod overload;
 mod own_program;
 mod own_state_machine;
 mod placement;
+mod ranges;
+mod run;
 mod seeds;
 mod sharded;
 mod sim;

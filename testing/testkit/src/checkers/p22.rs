@@ -12,6 +12,9 @@ pub(super) fn leftovers(store: &Store) -> Option<String> {
     if store.sessions() > 0 {
         return Some(format!("{} sessions", store.sessions()));
     }
+    if store.pins() > 0 {
+        return Some(format!("{} pins", store.pins()));
+    }
     if let Answer::Activity { cluster_snapshots, .. } = store.query(&Query::Activity)
         && !cluster_snapshots.is_empty()
     {

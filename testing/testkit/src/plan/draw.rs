@@ -77,6 +77,10 @@ pub fn draw(seed: u64) -> Plan {
     plan.target = plan.is_mirrored.then(|| Box::new(draw_target(seed)));
     extend::extend(&mut plan);
     operate::operate(&mut plan);
+    // A generator of its own leaves the rest of each plan as it is.
+    if !plan.is_light() && Prng::new(seed ^ 23 << 48).chance(400) {
+        combine::add(Feature::Ranges, &mut plan, &mut Prng::new(seed));
+    }
     plan
 }
 

@@ -54,6 +54,8 @@ pub struct Plan {
     pub is_held: bool,
     /// Whether further clients run transactions with more than 4,096 keys.
     pub has_large_transactions: bool,
+    /// Whether further clients scan, count and run functions on one range.
+    pub has_ranges: bool,
     /// If set, further clients write into tenants with small storage limits, one of them with this number of keys. The
     /// keys of all other clients get limits that they don't reach.
     pub keys_max: Option<u64>,
@@ -400,6 +402,7 @@ impl Plan {
         let is_extended = !self.calls.is_empty() || !self.places.is_empty() || self.needs_healing();
         !(self.is_mirrored
             || self.has_large_transactions
+            || self.has_ranges
             || is_extended
             || has_tenants
             || has_bursts

@@ -269,6 +269,9 @@ impl fmt::Display for Plan {
         if let Some(rate) = self.rate {
             writeln!(f, "rate {rate}")?;
         }
+        if self.has_ranges {
+            writeln!(f, "ranges")?;
+        }
         if self.has_large_transactions {
             writeln!(f, "large-transactions")?;
         }
@@ -617,6 +620,7 @@ struct Draft {
     is_held: bool,
     ends_with_night: bool,
     has_large_transactions: bool,
+    has_ranges: bool,
     keys_max: Option<u64>,
     rate: Option<u64>,
     resources: Resources,
@@ -644,6 +648,7 @@ impl Draft {
             }
             "hold-upgrade" => self.is_held = true,
             "night" => self.ends_with_night = true,
+            "ranges" => self.has_ranges = true,
             "large-transactions" => self.has_large_transactions = true,
             "tenants" => self.keys_max = Some(number(words.field("keys")?)?),
             "rate" => self.rate = Some(words.number()?),
@@ -682,6 +687,7 @@ impl Draft {
             is_held: self.is_held,
             ends_with_night: self.ends_with_night,
             has_large_transactions: self.has_large_transactions,
+            has_ranges: self.has_ranges,
             keys_max: self.keys_max,
             rate: self.rate,
             resources: self.resources,

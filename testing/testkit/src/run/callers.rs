@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use client::{Channel, TxnReply, TxnResult};
+use client::{Channel, Transaction, TxnReply, TxnResult};
 use history::{Operation, Outcome};
 use kvstore::query::SCAN_PAIRS_MAX;
 use parking_lot::Mutex;
@@ -42,7 +42,7 @@ pub(super) struct Callers {
     pub(super) recorder: Recorder,
     /// The keys whose writes are all in the history.
     pub(super) keys: BTreeSet<String>,
-    /// A read of each such key that a scan has covered, whether it has returned the key or not.
+    /// The reads that stand for the pages of scans.
     pub(super) scanned: Arc<Mutex<Vec<Operation>>>,
     /// The log time of the last answer.
     pub(super) log_time: AtomicU64,
@@ -117,17 +117,16 @@ impl Callers {
         Ok(decode(response).expect("only a batch has failures as responses"))
     }
 
-    /// A scan isn't one moment of the history, but the state of each key must have held at some time during it.
+    /// Each page is one moment of the history, if its response says so. Otherwise each of its keys is.
     async fn scan(&self, tries: &mut Tries<'_>, prefix: &str, limit: u32) {
-        let invoked = self.recorder.now();
         let mut request = v1::ScanRequest { prefix: prefix.to_owned().into(), limit, ..Default::default() };
-        let mut pairs = Vec::new();
         let mut pages = 0;
         loop {
             if pages == SHORT_PAGES {
                 request.limit = SCAN_PAIRS_MAX;
             }
             pages += 1;
+            let invoked = self.recorder.now();
             let send = |mut node: KvClient<Channel>, limit, _| {
                 let request = limited(request.clone(), limit);
                 async move { Ok(node.scan(request).await?.into_inner()) }
@@ -136,22 +135,45 @@ impl Callers {
             if !fits(&page, &request) {
                 return self.cluster.violated("P7", format!("{request:?} returns {page:?}"));
             }
-            pairs.extend(page.pairs);
-            match pairs.last() {
+            self.record_page(&request, &page, invoked);
+            match page.pairs.last() {
                 Some(last) if !page.done => request.after = last.key.clone(),
                 Some(_) | None => break,
             }
-        }
-        let returned = self.recorder.now();
-        for key in self.keys.iter().filter(|key| key.starts_with(prefix)) {
-            let value = pairs.iter().find(|pair| pair.key == key.as_bytes()).map(|pair| pair.value.to_vec());
-            let read = Operation::get(self.recorder.new_client(), invoked, returned, key.as_bytes(), value);
-            self.scanned.lock().push(read);
         }
         self.cluster.observer.count(|figures| {
             figures.scans += 1;
             figures.long_scans += u64::from(pages > SHORT_PAGES);
         });
+    }
+
+    /// Records a read of each key that a page covers, whether it has returned the key or not.
+    fn record_page(&self, request: &v1::ScanRequest, page: &v1::ScanResponse, invoked: u64) {
+        let returned = self.recorder.now();
+        let last = page.pairs.last().filter(|_| !page.done);
+        let is_covered = |key: &&[u8]| {
+            key.starts_with(&request.prefix)
+                && *key > &request.after[..]
+                && last.is_none_or(|last| *key <= &last.key[..])
+        };
+        let covered: Vec<&[u8]> = self.keys.iter().map(String::as_bytes).filter(is_covered).collect();
+        let keys_per_moment =
+            if page.isolation() == v1::Isolation::EachPage { covered.len().max(1) } else { 1 };
+        for keys in covered.chunks(keys_per_moment) {
+            let found = |key: &&[u8]| {
+                page.pairs.iter().find(|pair| pair.key == *key).map(|pair| (pair.value.to_vec(), 0))
+            };
+            let results = keys.iter().map(found).map(TxnResult::Value).collect();
+            let txn = keys.iter().fold(Transaction::new(), Transaction::get).into();
+            let outcome = Outcome::Replied(TxnReply { held: true, results });
+            self.scanned.lock().push(Operation {
+                client: self.recorder.new_client(),
+                invoked,
+                returned,
+                txn,
+                outcome,
+            });
+        }
     }
 }
 

@@ -20,6 +20,7 @@ use super::filling;
 use super::holders::{self, Holders};
 use super::large;
 use super::probes;
+use super::ranges;
 use super::registration;
 use super::snapshots::{Backup, Snapshots};
 use super::tenants;
@@ -217,6 +218,9 @@ impl Clients {
         }
         if plan.has_large_transactions {
             working.spawn(large::work(cluster.clone(), plan.clone()));
+        }
+        if plan.has_ranges {
+            working.spawn(ranges::work(cluster.clone()));
         }
         if plan.probes_ms.is_some() {
             working.spawn(probes::work(cluster.clone()));

@@ -283,7 +283,7 @@ impl Cluster {
     /// Reads all keys with a prefix.
     pub(super) async fn scan(&self, prefix: &str) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Error> {
         let mut scan =
-            self.client_within(READY_WITHIN).await?.scan(prefix.as_bytes(), ScanOptions::default());
+            self.client_within(READY_WITHIN).await?.scan(prefix.as_bytes(), ScanOptions::default()).paged();
         let mut values = BTreeMap::new();
         while let Some(page) = scan.next_page().await? {
             values.extend(page.into_iter().map(|pair| (pair.key, pair.value)));

@@ -18,6 +18,7 @@ mod mirror;
 mod night;
 mod panics;
 mod probes;
+mod ranges;
 mod reach;
 mod registration;
 mod repair;
@@ -94,6 +95,7 @@ pub fn run(plan: &Plan, options: &Options) -> Report {
         plan.clients.clear();
         plan.remove_extensions();
         plan.has_large_transactions = false;
+        plan.has_ranges = false;
         plan.is_mirrored = false;
         plan.load = None;
         // The first cluster may have been slightly above its limit.

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::cluster::Cluster;
-use super::large;
+use super::{large, ranges};
 use crate::observation::{Observation, Watched};
 use crate::plan::Watching;
 
@@ -107,7 +107,8 @@ impl Watchers {
             report(Watched::Got(&event, cursor.as_ref()));
             save(watch.cursor());
             // The watcher must catch up in time, even after thousands of these changes.
-            if !event.key.starts_with(large::PREFIX.as_bytes()) {
+            if ![large::PREFIX, ranges::FILLERS].iter().any(|prefix| event.key.starts_with(prefix.as_bytes()))
+            {
                 sleep(HANDLING).await;
             }
         }

@@ -186,6 +186,7 @@ fn may_have(plan: &Plan, feature: Feature) -> bool {
         Feature::LargeValues => plan.resources.speeds.is_some(),
         Feature::FullStore => plan.resources.state_limit().is_some(),
         Feature::LargeTransactions => plan.has_large_transactions,
+        Feature::Ranges => plan.has_ranges && !plan.is_held,
         _ => true,
     }
 }

@@ -8,6 +8,7 @@
 mod checker;
 mod faults;
 mod moves;
+mod ranges;
 mod rounds;
 mod verdict;
 mod work;

@@ -40,7 +40,7 @@ pub(super) enum KeyKind {
 impl KeyKind {
     const ALL: [KeyKind; 3] = [KeyKind::Register, KeyKind::Counter, KeyKind::List];
 
-    fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             KeyKind::Register => "register",
             KeyKind::Counter => "counter",
@@ -69,6 +69,12 @@ pub(super) struct Keys {
 }
 
 impl Keys {
+    /// The beginning of all names, which no other key has.
+    pub(super) fn prefix(&self) -> &[u8] {
+        let name = &self.names[0];
+        &name[..name.iter().rposition(|byte| *byte == b'/').map_or(0, |at| at + 1)]
+    }
+
     /// Chooses names below this prefix. The keys belong to the groups in turn, as far as such names are
     /// found.
     fn new(prefix: &str, round: u64, routing: &Routing) -> Keys {

@@ -13,6 +13,7 @@ use rand::rngs::SmallRng;
 use rand::seq::index::sample;
 use tokio::sync::mpsc;
 
+use super::ranges;
 use super::rounds::{Closed, KEYS, KeyKind, Keys, Rounds, TEAM};
 
 /// How long a client waits after a failed operation, so that it doesn't send requests in a tight loop while
@@ -20,6 +21,8 @@ use super::rounds::{Closed, KEYS, KeyKind, Keys, Rounds, TEAM};
 const AFTER_ERROR: Duration = Duration::from_millis(10);
 /// One in this many operations is abandoned.
 const ABANDONED_OF: u32 = 40;
+/// One in this many operations is a scan or a function.
+const RANGES_OF: u32 = 25;
 /// Maximum time before such an operation is abandoned, in µs.
 const ABANDONED_WITHIN_US: u64 = 4_000;
 /// Maximum number of attempts at the final read of a round's keys.
@@ -87,8 +90,12 @@ impl Caller {
             if keys.round != self.memory.round {
                 self.memory = Memory { round: keys.round, seen: HashMap::new(), ..self.memory };
             }
-            let txn = self.draw(&keys);
-            let (operation, failed) = self.once(txn).await;
+            let (operation, failed) = if self.random.random_ratio(1, RANGES_OF) {
+                self.with_range(&keys).await
+            } else {
+                let txn = self.draw(&keys);
+                self.once(txn).await
+            };
             if let Some(closed) = self.shared.rounds(self.who).note(&keys, operation)
                 && let Some(unread) = self.look_again(closed).await
             {
@@ -126,6 +133,23 @@ impl Caller {
             None => Outcome::Unknown,
         };
         (Some(Operation { client: self.who, invoked, returned, txn, outcome }), failed)
+    }
+
+    /// Like [`Caller::once`], for a scan or a function.
+    async fn with_range(&mut self, keys: &Keys) -> (Option<Operation>, bool) {
+        let invoked = self.shared.now();
+        let result = if self.random.random() {
+            ranges::scan(&self.client, keys, self.shared.consistency).await
+        } else {
+            self.memory.written += 1;
+            let value = format!("{}.{}", self.who, self.memory.written);
+            ranges::run(&self.client, keys, self.random.random_range(0..KEYS), value.as_bytes()).await
+        };
+        let returned = self.shared.now();
+        let operation =
+            result.map(|(txn, outcome)| Operation { client: self.who, invoked, returned, txn, outcome });
+        let failed = operation.is_none();
+        (operation, failed)
     }
 
     /// Reads all keys of a round once more and passes the round on to be checked. Returns the round if the

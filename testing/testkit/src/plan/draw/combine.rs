@@ -30,14 +30,18 @@ pub(super) fn choose(rng: &mut Prng) -> BTreeSet<Feature> {
         Feature::LargeValues => 333,
         Feature::FullStore => 250,
         Feature::LargeTransactions => 200,
+        Feature::Ranges => 0,
     };
-    Feature::ALL.into_iter().filter(|feature| rng.chance(per_mille(feature))).collect()
+    // `draw` adds ranges to the finished plan.
+    let drawn = Feature::ALL.into_iter().filter(|feature| *feature != Feature::Ranges);
+    drawn.filter(|feature| rng.chance(per_mille(feature))).collect()
 }
 
 /// Adds a feature. Callers follow the order of [`Feature`], because later features adapt to earlier ones.
 pub(super) fn add(feature: Feature, plan: &mut Plan, rng: &mut Prng) {
     match feature {
         Feature::Mirror => plan.is_mirrored = true,
+        Feature::Ranges => plan.has_ranges = true,
         Feature::StorageLimits => plan.keys_max = Some(rng.between(1, 7)),
         Feature::Rates => plan.rate = Some(*rng.pick(&[5, 20, 100])),
         Feature::Expiry => {
