@@ -98,7 +98,10 @@ impl Store {
             }
         }
         if before != self.log_time {
-            txn::lapse_locks(self, &mut step);
+            // The writes that have waited come before the requests of this batch, which may lock the range again (P10).
+            if txn::lapse_locks(self, &mut step) {
+                settle(self, &mut step);
+            }
             let overdue = self.pins.take_overdue(self.log_time);
             self.discarded.put(Some(overdue).filter(|overdue| !overdue.is_empty()));
         }

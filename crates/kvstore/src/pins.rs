@@ -7,11 +7,13 @@
 //! Every replica makes the clones, and they stay in their group when a shard moves. They aren't part of the replicated state:
 //! a replica loses them when it restarts or lacks memory, and `apply` never depends on them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 use imbl::OrdMap;
 use paxos::ids::LogTime;
+use shardmaster::ids::ShardId;
 
 use crate::btree::Pairs;
 use crate::limits::{PIN_FIRST_KEEP_MS, PIN_KEEP_MS, PINS_MAX, PINS_PER_USER_MAX};
@@ -53,7 +55,7 @@ pub(crate) struct Pinned {
     /// The log time at which the pin is dropped.
     pub(crate) until: LogTime,
     /// The pairs of each shard, with its shard time in ms.
-    pub(crate) shards: Vec<(Arc<Pairs>, u64)>,
+    pub(crate) shards: BTreeMap<ShardId, (Arc<Pairs>, u64)>,
 }
 
 impl Pins {
@@ -72,15 +74,27 @@ impl Pins {
     }
 
     /// Adds the clone of one shard, unless there is no room. The reader notices a missing shard.
-    pub(crate) fn add(&mut self, pin: Pin, range: &KeyRange, pairs: &Pairs, shard_ms: u64, now: LogTime) {
+    ///
+    /// A second transaction with the same id adds no shard twice, so it can't exceed the limits or change a scan's moment.
+    pub(crate) fn add(
+        &mut self,
+        pin: Pin,
+        range: &KeyRange,
+        shard: ShardId,
+        pairs: &Pairs,
+        shard_ms: u64,
+        now: LogTime,
+    ) {
         if !self.0.contains_key(&pin.id) && self.is_full(pin.user) {
             return;
         }
         let pinned = self.0.entry(pin.id).or_insert_with(|| {
             let until = LogTime(now.0.saturating_add(PIN_FIRST_KEEP_MS));
-            Arc::new(Pinned { range: range.clone(), user: pin.user, until, shards: Vec::new() })
+            Arc::new(Pinned { range: range.clone(), user: pin.user, until, shards: BTreeMap::new() })
         });
-        Arc::make_mut(pinned).shards.push((Arc::new(pairs.slice(range)), shard_ms));
+        if pinned.range == *range && !pinned.shards.contains_key(&shard) {
+            Arc::make_mut(pinned).shards.insert(shard, (Arc::new(pairs.slice(range)), shard_ms));
+        }
     }
 
     /// Applies a command. Returns a released pin, because freeing it may take long.

@@ -55,7 +55,7 @@ fn read_if(store: &Store, query: &RangeQuery, fits: impl Fn(&Merged<'_>) -> bool
             return Some(Answer::Invalid);
         }
         let parts: Vec<Part<'_>> =
-            pinned.shards.iter().map(|(pairs, time_ms)| (&**pairs, *time_ms)).collect();
+            pinned.shards.values().map(|(pairs, time_ms)| (&**pairs, *time_ms)).collect();
         return Some(Answer::Pin(PinAnswer::Found {
             answer: answer_from(&parts, query, None, fits)?,
             shards: u16::try_from(parts.len()).unwrap_or(u16::MAX),
@@ -206,6 +206,11 @@ pub(crate) fn check(store: &Store, query: &ChangeQuery) -> Answer {
     let mut read = shards.iter().copied().zip(query.revisions.iter().map(|(_, revision)| *revision));
     let has_changed = match &query.subject {
         Subject::Keys(keys) if keys.len() != shards.len() => return Answer::Invalid,
+        Subject::Pairs(_) | Subject::Count(..) if !shards.is_sorted_by(|a, b| a.id() < b.id()) => {
+            return Answer::Invalid;
+        }
+        // The revision is from a later state or from another history, such as the one before a failover.
+        _ if read.clone().any(|(shard, revision)| shard.data().revision < revision) => true,
         Subject::Keys(keys) => {
             read.zip(keys).any(|((shard, revision), key)| has_key_changed(shard, revision, key))
         }

@@ -129,7 +129,7 @@ impl Salvage {
         let locks = self.copies.iter().flatten().flat_map(|copy| copy.shard.txns().locks().all());
         let granted = locks.filter(|(_, lock)| lock.granted);
         let keys: BTreeSet<&Vec<u8>> =
-            granted.flat_map(|(_, lock)| lock.keys.iter().map(|(key, _)| key)).collect();
+            granted.flat_map(|(_, lock)| lock.single_keys().iter().map(|(key, _)| key)).collect();
         keys.into_iter().cloned().collect()
     }
 

@@ -64,6 +64,12 @@ pub enum Isolation {
     Group,
 }
 
+impl Isolation {
+    fn continues_read(&self) -> bool {
+        matches!(self, Isolation::Since(first) if !first.is_empty())
+    }
+}
+
 /// The reason why an attempt has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Failure {
@@ -230,6 +236,8 @@ impl Reader {
             }
             Target::Range(at) => match &self.request.ranges[*at] {
                 (_, Some(_)) => Subject::Pairs(found.pages[*at].covered.clone()),
+                // This count is later than the revisions, so it would hide a key that was added in between.
+                (range, None) if self.request.isolation.continues_read() => Subject::Pairs(range.clone()),
                 (range, None) => Subject::Count(range.clone(), part.answer.count),
             },
         };
@@ -277,7 +285,7 @@ impl Reader {
             return Err(Failure::Contended);
         }
         let revisions = match &request.isolation {
-            Isolation::Since(first) if first.is_empty() => parts.iter().flat_map(Part::revisions).collect(),
+            Isolation::Since(first) if first.is_empty() => earliest_revisions(parts),
             Isolation::Since(first) => first.clone(),
             Isolation::Whole | Isolation::Page | Isolation::Group => Revisions::new(),
         };
@@ -309,6 +317,16 @@ impl Part {
         self.answer = RangeAnswer { is_locked: !is_atomic, revisions, ..RangeAnswer::default() };
         Ok(())
     }
+}
+
+/// The lowest revision of each shard. Several parts may have read the same shard at different times.
+fn earliest_revisions(parts: &[Part]) -> Revisions {
+    let mut revisions = Revisions::new();
+    for (shard, revision) in parts.iter().flat_map(Part::revisions) {
+        let earliest = revisions.entry(shard).or_insert(revision);
+        *earliest = revision.min(*earliest);
+    }
+    revisions
 }
 
 /// Divides a request into parts. `None` if a group is unknown.

@@ -59,7 +59,8 @@ impl Lock {
         self.single_keys().iter().map(|(key, _)| key.clone()).chain(prefixes)
     }
 
-    fn single_keys(&self) -> &[(Vec<u8>, Access)] {
+    /// Its keys without its ranges.
+    pub(crate) fn single_keys(&self) -> &[(Vec<u8>, Access)] {
         &self.keys[..self.keys.partition_point(|(_, access)| !access.is_range)]
     }
 }

@@ -13,16 +13,16 @@ pub(super) fn pin(store: &mut Store, shard: ShardId, locked: &LockedRange) {
     let mut pins = std::mem::take(&mut store.pins);
     if let Ok(tables) = store.shard(shard) {
         let shard_ms = tables.time_ms(store.led_time.ms);
-        pins.add(pin, &locked.range, &tables.data().pairs, shard_ms, store.log_time);
+        pins.add(pin, &locked.range, shard, &tables.data().pairs, shard_ms, store.log_time);
     }
     store.pins = pins;
 }
 
 /// Removes the locks of pins that have taken too long, so that a dead coordinator doesn't stop writes (P10). A commit that
-/// comes later finds no lock, and so makes no clone.
-pub(crate) fn lapse_locks(store: &mut Store, step: &mut Step<'_>) {
+/// comes later finds no lock, and so makes no clone. Returns whether a lock has lapsed.
+pub(crate) fn lapse_locks(store: &mut Store, step: &mut Step<'_>) -> bool {
     let lapsed: Vec<_> = lapses(store).filter(|(.., at_ms)| *at_ms <= store.log_time.0).collect();
-    for (shard, number, _) in lapsed {
+    for &(shard, number, _) in &lapsed {
         let lock = store.shard(shard).ok().and_then(|tables| tables.txns().locks().get(number));
         let Some((attempt, has_voted)) = lock.map(|lock| (lock.attempt, lock.granted)) else { continue };
         let unlocked =
@@ -33,6 +33,7 @@ pub(crate) fn lapse_locks(store: &mut Store, step: &mut Step<'_>) {
             send_refusal(store, attempt, shard, Conflict::TimedOut, step);
         }
     }
+    !lapsed.is_empty()
 }
 
 /// Time from the last batch until a lock lapses or a pin is dropped, in ms.

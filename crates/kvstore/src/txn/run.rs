@@ -61,7 +61,9 @@ pub(super) fn run_here(
     keys: &[KeyUse<'_>],
 ) -> Result<Reply, NotServing> {
     debug_assert!(are_here_and_free(store, keys), "a transaction without locks uses only unlocked keys");
-    for (shard, keys) in by_shard(keys).filter(|(_, keys)| !keys[0].access.is_range) {
+    let shards = store.shard_count();
+    let may_change = |shard, first: &KeyUse<'_>| !first.access.is_range || shard == bundled.home(shards);
+    for (shard, keys) in by_shard(keys).filter(|(shard, keys)| may_change(*shard, &keys[0])) {
         // A moving shard limits its unsent changes. The client's session row is one more change.
         let changes = keys.len() as u64 + 1;
         if !store.open(shard, |open| open.has_room(changes))? {
@@ -71,7 +73,6 @@ pub(super) fn run_here(
     if bundled.txn.then.len() >= PREFETCHED_MIN {
         store.prefetch_keys(keys.iter().map(|used| (used.shard, used.key)));
     }
-    let shards = store.shard_count();
     let reply = match evaluate_here(store, bundled, keys) {
         Ok(evaluated) => {
             if let Err(refusal) = charge_here(store, bundled, keys, &evaluated) {

@@ -20,6 +20,7 @@ mod mirror;
 mod moves;
 mod operations;
 mod quotas;
+mod ranges;
 mod read_keys;
 mod room;
 mod salvage;

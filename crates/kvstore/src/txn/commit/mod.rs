@@ -126,13 +126,16 @@ pub(crate) fn is_well_formed(store: &Store, command: &TxnCommand) -> bool {
     match command {
         TxnCommand::Prepare { shard, keys, .. } => {
             let keys_max = store.limits.txn_keys_max() * LARGE_TXN_KEYS_FACTOR;
-            let is_here = |locked: LockedRange| locked.range.shard_numbers(shards).contains(&shard.0);
+            // The lock of a pin lapses, so it must hold nothing else.
+            let is_valid = |LockedRange { range, pin }| {
+                range.shard_numbers(shards).contains(&shard.0) && (pin.is_none() || keys.len() == 1)
+            };
             (1..=keys_max + TXN_RANGES_MAX).contains(&(keys.len() as u64))
                 && keys.iter().filter(|(_, access)| !access.is_range).count() as u64 <= keys_max
                 && are_in_order(keys)
                 && keys.iter().all(|(key, access)| {
                     if access.is_range {
-                        LockedRange::decode(key).is_some_and(is_here)
+                        LockedRange::decode(key).is_some_and(is_valid)
                     } else {
                         fits(*shard, key)
                     }

@@ -10,14 +10,19 @@ use kvstore::entry::GroupRequest;
 use kvstore::genesis::Genesis;
 use kvstore::limits::Limits;
 use kvstore::mirror::{MirrorQuery, RecordKey};
-use kvstore::query::{Answer, Query, ShardCursor, WatchedKeys};
+use kvstore::query::{
+    Answer, ChangeQuery, PageOptions, Query, RangeQuery, ShardCursor, Source, Subject, Values, WatchedKeys,
+};
+use kvstore::range::Order;
 use kvstore::store::Store;
 use paxos::codec;
 use paxos::ids::{GroupId, LogTime};
 use paxos::rsm::batch::BatchBuilder;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{Page, RequestId, StateMachine};
-use seeds::{SNAPSHOT, begin_restore, entries, groups, limits, requests, served};
+use seeds::{
+    PIN, SNAPSHOT, begin_restore, entries, groups, limits, locking_ranges, pinned, range, requests, served,
+};
 
 use crate::common::{SHARDS, apply_bytes, batch_of, small_limits, store};
 
@@ -102,6 +107,25 @@ fn fuzz_batches() {
     });
 }
 
+/// The queries of both rounds of a read, and those of a pin.
+fn range_queries(shard: ShardId, key: &[u8]) -> Vec<Query> {
+    let page = |order| Some(PageOptions { limit: 10, order, keys_only: false, with_ttls: true });
+    let mut queries = vec![Query::KeysAndRevisions(vec![(shard, key.to_vec()); 2], Values::First(1))];
+    for source in [
+        Source::Shards(vec![shard]),
+        Source::ShardsWithRevisions(vec![shard, ShardId(1)]),
+        Source::Pin { id: PIN.id, user: PIN.user },
+    ] {
+        for page in [None, page(Order::Ascending), page(Order::Descending)] {
+            queries.push(Query::Range(Box::new(RangeQuery { source: source.clone(), range: range(), page })));
+        }
+    }
+    for subject in [Subject::Keys(vec![key.to_vec()]), Subject::Pairs(range()), Subject::Count(range(), 1)] {
+        queries.push(Query::Changed(Box::new(ChangeQuery { revisions: vec![(shard, 1)], subject })));
+    }
+    queries
+}
+
 #[test]
 fn fuzz_queries() {
     let (served, shard, key) = served();
@@ -156,7 +180,8 @@ fn fuzz_queries() {
         Query::Keys(vec![(shard, key.clone()), (shard, b"absent".to_vec())]),
     ]);
     queries.extend(groups().iter().flat_map(Store::duties).map(|duty| duty.pull()));
-    let stores = [groups(), vec![served]].concat();
+    queries.extend(range_queries(shard, &key));
+    let stores = [groups(), vec![served, pinned(), locking_ranges()]].concat();
     Target::new("store_query", queries.iter().map(codec::encode).collect()).run(|bytes| {
         if let Ok(query) = codec::decode::<Query>(bytes) {
             for store in &stores {
@@ -218,7 +243,7 @@ fn pages(bytes: &[u8]) -> Option<Vec<Page>> {
 
 #[test]
 fn fuzz_snapshots() {
-    let stores = groups();
+    let stores = [groups(), vec![locking_ranges()]].concat();
     let seeds: Vec<Vec<u8>> = stores.iter().map(snapshot).collect();
     let empty = Store::new(limits(), SHARDS, &[]);
     let known = seeds.clone();
@@ -252,7 +277,8 @@ fn forged(mut pages: Vec<Page>) -> Option<Store> {
 /// not crash a replica.
 #[test]
 fn fuzz_forged_snapshots() {
-    let whole: Vec<Vec<Page>> = groups().iter().map(|store| store.pages().collect()).collect();
+    let stores = [groups(), vec![locking_ranges()]].concat();
+    let whole: Vec<Vec<Page>> = stores.iter().map(|store| store.pages().collect()).collect();
     let seeds = (0..).zip(&whole).flat_map(|(at, pages)| {
         (0..).zip(pages).map(move |(page, Page { body, .. })| [&[at, page], &body[..]].concat())
     });

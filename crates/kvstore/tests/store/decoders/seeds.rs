@@ -6,10 +6,13 @@ use kvstore::cluster_snapshot::{ClusterSnapshotCommand, ClusterSnapshotId, Entry
 use kvstore::command::{Op, Request, ShardId};
 use kvstore::entry::GroupCommand;
 use kvstore::handoff::{Chunk, CopyPosition, HandoffCommand, Item, Position};
+use kvstore::key::shard_of;
 use kvstore::limits::Limits;
 use kvstore::mirror::{self, Action, Era, MirrorCommand, Pair, RoleChange, Side};
+use kvstore::pins::{Pin, PinCommand, PinId};
 use kvstore::query::{Change, ChangeKind};
 use kvstore::quota::{Grant, GrantNumber, PerResource, QuotaCommand, StorageGrant};
+use kvstore::range::KeyRange;
 use kvstore::store::Store;
 use kvstore::txn::{Changes, Compare, Condition, Decision, Relation, Txn, TxnCommand, TxnOp};
 use paxos::codec;
@@ -24,6 +27,7 @@ use shardmaster::tenants::{Tenant, TenantTable};
 use crate::common::{SHARDS, apply_bytes, batch_of, between_groups, key, request, store};
 
 pub(crate) const SNAPSHOT: ClusterSnapshotId = ClusterSnapshotId(5);
+pub(crate) const PIN: Pin = Pin { id: PinId(6), user: Some(7), lapse_ms: 300 };
 const CLOSE: ClusterSnapshotCommand =
     ClusterSnapshotCommand::Close { id: SNAPSHOT, after: 0, hold_ms: 300, watch: false };
 
@@ -66,6 +70,21 @@ fn transfer(from: Vec<u8>, to: Vec<u8>) -> Op {
     }))
 }
 
+/// The range of all keys in the seeds.
+pub(crate) fn range() -> KeyRange {
+    KeyRange::of_prefix(b"k")
+}
+
+fn pin() -> Op {
+    Op::Txn(Box::new(Txn::pin(range(), PIN)))
+}
+
+fn put_if_count(key: Vec<u8>) -> Op {
+    let mut txn = Txn { then: vec![TxnOp::Put { key, value: b"7".to_vec() }], ..Txn::default() };
+    txn.add_count(range(), 1);
+    Op::Txn(Box::new(txn))
+}
+
 /// One request of each kind. All go to one shard, except for transactions.
 pub(crate) fn requests() -> Vec<Request> {
     let here = || key(0, 0);
@@ -81,6 +100,8 @@ pub(crate) fn requests() -> Vec<Request> {
         Op::Ack,
         transfer(key(0, 1), key(0, 2)),
         transfer(key(0, 1), key(3, 0)),
+        put_if_count(here()),
+        pin(),
     ];
     (1..).zip(ops).map(|(sequence, op)| request(1 << 90, sequence, ack(sequence), 60, op)).collect()
 }
@@ -155,6 +176,9 @@ pub(crate) fn entries() -> Vec<Vec<u8>> {
         shard,
         decision: Decision::Series { lock: 1, steps },
     });
+    commands.extend(locking_ranges().txn_duties().into_iter().map(|duty| duty.command));
+    let pins = [PinCommand::Keep(PIN.id), PinCommand::Release(PIN.id)];
+    entries.extend(pins.map(|command| between_groups(GroupCommand::Pin(command))));
     entries.extend(commands.iter().cloned().map(between_groups));
     entries.extend([GroupCommand::StartBundles, GroupCommand::Txns(commands)].map(between_groups));
     entries
@@ -244,6 +268,29 @@ pub(crate) fn groups() -> Vec<Store> {
     batch.need(Formats::NEWEST);
     apply_bytes(&mut stores[0], &batch.finish(LogTime(2)));
     stores
+}
+
+/// A group that coordinates a pin and a transaction with a count. It serves only their home shard.
+pub(crate) fn locking_ranges() -> Store {
+    let mut store = Store::new(limits(), SHARDS, &[shard_of(range().prefix(), SHARDS)]);
+    log_newest(&mut store, [pin(), put_if_count(b"other".to_vec())]);
+    store
+}
+
+/// A group that has a pin with a key.
+pub(crate) fn pinned() -> Store {
+    let (mut store, ..) = served();
+    log_newest(&mut store, [pin()]);
+    store
+}
+
+fn log_newest(store: &mut Store, ops: impl IntoIterator<Item = Op>) {
+    let mut batch = BatchBuilder::default();
+    for (client, op) in (20..).zip(ops) {
+        batch.push(&codec::encode(&request(client, 1, 0, 2, op)));
+    }
+    batch.need(Formats::NEWEST);
+    apply_bytes(store, &batch.finish(LogTime(2)));
 }
 
 /// A store with a key, and where the key is.
