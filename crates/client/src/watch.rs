@@ -31,8 +31,8 @@ const SILENCE: Duration = Duration::from_secs(10);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time after which the watch is also opened at the next node.
 const HEAD_START: Duration = Duration::from_secs(1);
-/// Maximum number of nodes at which the watch is being opened.
-const OPENING_MAX: usize = 2;
+/// Maximum number of nodes at which the watch is being opened. Each of the first silent nodes delays it by a head start only.
+const OPENING_MAX: usize = 4;
 /// Pause after all nodes were tried.
 const PAUSE: Duration = Duration::from_millis(100);
 
