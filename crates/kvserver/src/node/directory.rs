@@ -369,8 +369,8 @@ impl Directory {
                 Some(known) if known.generation >= at.generation => {
                     known.generation == at.generation && has_newer_members
                 }
-                // A group without a newer shard may have left.
-                Some(_) | None => !newer.is_empty(),
+                // A group without a newer shard may have left. But no table has a move whose end the shardmaster has missed.
+                Some(_) | None => !newer.is_empty() || named.has(at),
             };
             if is_newer {
                 let members =
@@ -472,6 +472,16 @@ mod tests {
         directory.learn_from_node(&other.routing(&[]));
         assert_eq!(directory.owners(), other.owners);
         assert_eq!(directory.table().groups[&GroupId(2)], other.groups[&GroupId(2)]);
+    }
+
+    #[test]
+    fn another_nodes_table_adds_a_group_that_a_refusal_has_named() {
+        let directory = Directory::with(NodeId(1), table(5, 2));
+        let other = Table::configured(2, 2, [(NodeId(4), NodeEntry::default())]);
+        let owner = Owner { epoch: Epoch(2), ..other.owners[1] };
+        assert!(!directory.on_refusal(ShardId(1), GroupId(1), Some(owner)));
+        directory.learn_from_node(&other.routing(&[]));
+        assert_eq!(directory.owner(ShardId(1)), Some(owner));
     }
 
     #[test]

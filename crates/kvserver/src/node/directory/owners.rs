@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use kvstore::command::ShardId;
 use paxos::ids::GroupId;
-use shardmaster::ids::Owner;
+use shardmaster::ids::{GroupRef, Owner};
 
 use super::Table;
 
@@ -40,6 +40,11 @@ impl NamedOwners {
         table.group(owner.group).is_some()
     }
 
+    /// Whether a shard has this group as its newer owner.
+    pub(super) fn has(&self, group: GroupRef) -> bool {
+        self.0.values().any(|named| named.owner.group == group)
+    }
+
     /// Handles the refusal of a group that names no newer owner.
     pub(super) fn on_refusal(&mut self, shard: ShardId, by: GroupId) {
         if let Some(named) = self.0.get_mut(&shard).filter(|named| named.owner.group.group == by) {
@@ -69,7 +74,7 @@ impl NamedOwners {
 #[cfg(test)]
 mod tests {
     use paxos::ids::Generation;
-    use shardmaster::ids::{Epoch, GroupRef};
+    use shardmaster::ids::Epoch;
 
     use super::*;
 
