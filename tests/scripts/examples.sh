@@ -32,6 +32,9 @@ ann can't pay 40
 ann has 30
 max has 120"
 
+check run "doctors on call: 1
+seats taken: 2"
+
 check watch "online/ann = laptop
 online/ann was deleted
 online/ann = phone

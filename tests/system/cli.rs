@@ -42,6 +42,14 @@ fn data_verbs_and_their_exit_codes() {
     assert_eq!(scanned.lines().collect::<Vec<_>>(), keys.iter().map(String::as_str).collect::<Vec<_>>());
     let first = demo.ok(&["scan", "k", "--keys-only", "--limit", "3"]);
     assert_eq!(first.lines().count(), 3);
+    let bounded = ["scan", "k", "--start", "k010", "--end", "k013"];
+    for mode in [&[][..], &["--paged"]] {
+        let scan = |flags: &[&str]| demo.ok(&[&bounded, flags, mode].concat());
+        assert_eq!(scan(&["--keys-only", "--reverse"]), "k012\nk011\nk010\n");
+        assert_eq!(scan(&["--count"]), "3\n");
+    }
+    let outside = demo.kvctl(&["scan", "k", "--start", "010", "--end", "013"]);
+    assert!(stderr(&outside).contains("no key can lie within these bounds"), "{}", stderr(&outside));
 }
 
 #[test]

@@ -4,9 +4,10 @@
 use std::fs;
 use std::path::Path;
 
-use client::{Access, Client, ClientOptions, Consistency, ErrorKind, Identity, Tls};
+use client::{Access, Client, ClientOptions, Consistency, ErrorKind, Identity, ScanOptions, Tls};
 use kvstore::command::{Op, Request, ShardId};
-use kvstore::query::{Answer, Query, ShardCursor};
+use kvstore::query::{Answer, ChangeQuery, Query, RangeQuery, ShardCursor, Source, Subject};
+use kvstore::range::KeyRange;
 use kvstore::txn::{Compare, Condition, Txn, TxnOp};
 use paxos::codec;
 use paxos::ids::{ClientId, LogTime, Sequence};
@@ -114,7 +115,15 @@ fn calls_with(key: &str) -> (Vec<Kind>, Vec<Kind>) {
     let when = |condition| {
         Op::Txn(Txn { compares: vec![Compare { key: key(), condition }], ..Txn::default() }.into())
     };
+    let range = || KeyRange::of_prefix(&key());
+    let changed = |subject| Query::Changed(ChangeQuery { revisions: vec![(SHARD, 0)], subject }.into());
     let reads = vec![
+        read(&Query::Range(
+            RangeQuery { source: Source::Shards(vec![SHARD]), range: range(), page: None }.into(),
+        )),
+        read(&changed(Subject::Keys(vec![key()]))),
+        read(&changed(Subject::Pairs(range()))),
+        read(&changed(Subject::Count(range(), 0))),
         read(&Query::Keys(vec![(SHARD, "cart/1".into()), (SHARD, key())])),
         read(&Query::KeysAndRevisions(
             vec![(SHARD, "cart/1".into()), (SHARD, key())],
@@ -168,6 +177,35 @@ async fn direct_and_relayed_streams_check_every_key_and_end_with_their_user() {
     for Stream(_open, responses) in streams {
         assert_eq!(end_of(responses).await, Code::Unauthenticated);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_scan_and_a_function_need_only_the_rights_of_their_keys() {
+    let demo = Demo::start(&["--tls", "--groups", "2", "--shards", "4", "--nodes", "1"]);
+    let admin = Client::connect(options(&demo, "admin")).await.unwrap();
+    admin.multi_put(&Vec::from_iter((0..3000).map(|at| (format!("catalog/{at}"), "1")))).await.unwrap();
+    admin.put(b"secret", b"1").await.unwrap();
+    let shop = Client::connect(options(&demo, "shop")).await.unwrap();
+    let scan = |prefix: &str| shop.scan(prefix.as_bytes(), ScanOptions::default());
+    assert_eq!(scan("catalog/").all().await.unwrap().len(), 3000);
+    assert_eq!(scan("").from("catalog/").count().await.unwrap_err().kind, ErrorKind::NotAllowed);
+    let copy_first = async |prefix: &str| {
+        shop.run(async |tx| {
+            let first = tx.scan(prefix).limit(1).all().await?;
+            tx.put("cart/1", &first[0].key);
+            Ok::<_, client::Error>(())
+        })
+        .await
+    };
+    copy_first("catalog/").await.unwrap();
+    assert_eq!(copy_first("s").await.unwrap_err().kind, ErrorKind::NotAllowed);
+
+    // A snapshot gives nothing to a caller who may read other keys.
+    let isolation = v1::Isolation::WholeScan.into();
+    let request = v1::ScanRequest { isolation, needs_snapshot: true, ..Default::default() };
+    let snapshot = unary(&demo, "admin").await.scan(request.clone()).await.unwrap().into_inner().snapshot;
+    let stolen = unary(&demo, "shop").await.scan(v1::ScanRequest { snapshot, ..request }).await;
+    assert_eq!(stolen.unwrap_err().code(), Code::PermissionDenied);
 }
 
 #[tokio::test(flavor = "multi_thread")]

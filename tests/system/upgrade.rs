@@ -116,7 +116,7 @@ async fn write_everything(client: &Client, round: u32) {
             .get(&n);
         assert!(client.transact(transfer).await.unwrap().held);
     }
-    assert!(client.scan(b"", ScanOptions::default()).next_page().await.unwrap().is_some());
+    assert!(client.scan(b"", ScanOptions::default()).paged().next_page().await.unwrap().is_some());
     client.put_for(&key("short"), b"1", Duration::from_millis(100)).await.unwrap();
     assert!(client.expire(&a, Duration::from_secs(3600)).await.unwrap());
     assert!(
@@ -311,7 +311,7 @@ fn a_released_mirror_switches_over_while_its_clusters_are_upgraded() {
     let mut clusters = [3, 1].map(|nodes| released_cluster(Plan::new(nodes).with_long_leases()));
     let [source, target] = clusters.each_ref().map(Nodes::endpoints);
     for endpoints in [&source, &target] {
-        kvctl(endpoints, &["scan", ""]);
+        kvctl(endpoints, &["scan", "--paged"]);
         limit_tenant(endpoints);
     }
     let mirrors = [Mirror::new(&source, &target).with_programs(programs), Mirror::new(&source, &target)];
@@ -359,7 +359,7 @@ fn a_held_mirror_uses_every_released_feature_and_goes_back_node_by_node_under_lo
     let mut clusters = [3, 1].map(|nodes| released_cluster(Plan::new(nodes).with_long_leases()));
     let [source, target] = clusters.each_ref().map(Nodes::endpoints);
     for endpoints in [&source, &target] {
-        kvctl(endpoints, &["scan", ""]);
+        kvctl(endpoints, &["scan", "--paged"]);
         // The release itself would begin formats 12 under this load.
         kvctl(endpoints, &["upgrade", "hold"]);
         limit_tenant(endpoints);

@@ -172,7 +172,7 @@ pub(crate) enum Command {
     Import(ImportArgs),
     /// Write all records in key order to stdout; `import` reads this format
     #[command(
-        after_help = "Examples:\n  kvctl export > all.jsonl\n  kvctl export --snapshot > all.jsonl\n  kvctl export users/ --format csv > users.csv"
+        after_help = "Examples:\n  kvctl export > all.jsonl\n  kvctl export users/ --format csv > users.csv"
     )]
     Export(ExportArgs),
     /// Create, verify and restore backups of the whole cluster

@@ -5,7 +5,7 @@
 //! once, like any write (P9), so no later moment gets the same id.
 //!
 //! Every replica makes the clones, and they stay in their group when a shard moves. They aren't part of the replicated state:
-//! a replica loses them when it restarts or lacks memory, and `apply` never depends on them.
+//! a replica can lose them when it restarts or lacks memory, and `apply` never depends on them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -148,6 +148,7 @@ impl From<client::Error> for Abort {
             ErrorKind::NotAuthenticated => (Cause::Other, "NOAUTH"),
             ErrorKind::DiskFull => (Cause::StoreFull, "OOM"),
             _ if error.is_quota_exceeded() || error.is_state_full() => (Cause::StoreFull, "OOM"),
+            _ if error.is_snapshot_gone() => return Abort::TryAgain(format!("{error}, as SCAN does")),
             // The gateway doesn't wait for an upgrade.
             _ if error.is_old_release() => {
                 return Cause::UpgradeUnfinished.refuse(&Abort::TryAgain(error.message).text());

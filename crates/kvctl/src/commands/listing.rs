@@ -7,6 +7,7 @@ use client::{ErrorKind, Scan, ScanOptions, SnapshotEntry, SnapshotOptions, Snaps
 use connections::context::Context;
 use connections::shutdown::{self, ShutdownSignals};
 use connections::tally::{Tally, Work};
+use kvstore::range::KeyRange;
 
 use crate::commands::values::Key;
 use crate::commands::{watch, wildcard};
@@ -52,6 +53,15 @@ impl Bounds {
     pub(crate) fn is_any_set(&self) -> bool {
         self.start.is_some() || self.end.is_some() || self.reverse
     }
+
+    fn warn_if_empty(&self, prefix: &[u8]) {
+        let range = KeyRange::of_prefix(prefix).from(self.start.as_ref().map_or(&[], |start| &start.0));
+        if self.end.iter().fold(range, |range, end| range.before(&end.0)).is_empty() {
+            output::message(
+                "warning: no key can lie within these bounds; they include the prefix, and --start is the lower one",
+            );
+        }
+    }
 }
 
 /// The keys to read.
@@ -84,6 +94,7 @@ impl Selection<'_> {
         let Selection { prefix, bounds, limit, keys_only, ttls } = *self;
         let options =
             ScanOptions { limit, keys_only, consistency: context.consistency(), ..ScanOptions::default() };
+        bounds.warn_if_empty(prefix);
         let mut scan = context.client().await?.scan(prefix, options);
         if let Some(Key(start)) = &bounds.start {
             scan = scan.from(start);
@@ -104,7 +115,7 @@ impl Selection<'_> {
 /// The failure of a scan, with the way out if only its moment is the problem.
 pub(crate) fn failure_of(error: client::Error) -> Failure {
     let hint = if error.is_snapshot_gone() {
-        "the output is incomplete; run the command again, or add --paged, which reads each page at its own time"
+        "--paged reads each page at its own time"
     } else if error.is_old_release() {
         "until the upgrade is finished, --snapshot reads one moment, and --paged reads each page at its own time"
     } else if error.kind == ErrorKind::DiskFull {

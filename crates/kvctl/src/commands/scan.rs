@@ -58,7 +58,8 @@ pub(crate) async fn run(args: &ScanArgs, context: &Context) -> Result<(), Failur
 pub(crate) async fn with_prefix(prefix: &[u8], flags: &ScanFlags, context: &Context) -> Result<(), Failure> {
     let keys_only = flags.keys_only || flags.count;
     let selection = Selection { prefix, bounds: &flags.bounds, limit: flags.limit, keys_only, ttls: false };
-    if flags.count && !flags.source.snapshot {
+    // Nodes of the previous release can't count, but they list pages.
+    if flags.count && !flags.source.snapshot && !flags.source.paged {
         let counted =
             async || selection.scan(&flags.source, context).await?.count().await.map_err(failure_of);
         let count = patiently(counted).await?;

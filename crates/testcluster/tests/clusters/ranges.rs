@@ -5,6 +5,8 @@ use std::time::Duration;
 use client::{Cause, Client, ErrorKind, Pair, Scan, ScanOptions, Transaction};
 use testcluster::{Builder, Mode, TestCluster};
 use tokio::time::{Instant, sleep};
+use wire::v1;
+use wire::v1::kv_client::KvClient;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// More than a page for each group.
@@ -109,6 +111,26 @@ async fn a_scan_whose_snapshot_is_lost_fails() {
     cut.heal().await.unwrap();
     let error = scan.all().await.unwrap_err();
     assert_eq!(error.cause, Some(Cause::SnapshotGone), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn too_many_open_scans_are_refused_at_once_until_abandoned_ones_expire() {
+    let cluster = two_groups().groups(1).replicas(1).nodes(1).start().await.unwrap();
+    let client = cluster.client().await.unwrap();
+    client.multi_put(&[("a", Vec::new()), ("b", vec![0; 1 << 20])]).await.unwrap();
+    let mut node = KvClient::new(cluster.access().channel(&cluster.endpoints()[0], SECOND).await.unwrap());
+    // The first response has no room for the second pair.
+    let isolation = v1::Isolation::WholeScan.into();
+    let request = v1::ScanRequest { isolation, max_response_bytes: 1 << 20, ..Default::default() };
+    for _ in 0..1024 {
+        assert!(!node.scan(request.clone()).await.unwrap().get_ref().snapshot.is_empty());
+    }
+    let began = Instant::now();
+    let refusal = node.scan(request.clone()).await.unwrap_err();
+    assert!(refusal.message().contains("too many long scans"), "{refusal}");
+    assert!(began.elapsed() < SECOND);
+    sleep(75 * SECOND).await;
+    node.scan(request).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

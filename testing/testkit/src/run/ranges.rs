@@ -137,7 +137,8 @@ impl Ranges {
                 Ok(()) => return,
                 Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
                 Err(error) => {
-                    return cluster.violated("P10", format!("a scan or a run fails without a fault: {error}"));
+                    return cluster
+                        .violated("P10", format!("a scan or a run fails without a fault: {error}"));
                 }
             }
         }

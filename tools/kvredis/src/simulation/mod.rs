@@ -6,6 +6,7 @@ mod costs;
 mod dates;
 mod faults;
 mod full;
+mod listings;
 mod pauses;
 mod shortcuts;
 mod strangers;

@@ -204,8 +204,7 @@ impl Scan<'_> {
             }
             Token::Unchanged(revisions) => {
                 let found = self.read(&self.range, Isolation::Since(revisions.clone())).await?;
-                let reason =
-                    "keys have changed, and the cluster couldn't keep them, because of a hold or a full disk";
+                let reason = "its keys may have changed, and a hold or a full disk prevents a copy of them";
                 found.ok_or_else(|| status_gone(reason))?.0
             }
         };
