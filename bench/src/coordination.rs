@@ -1,4 +1,4 @@
-//! Compares short listings, contended locks and watches with etcd. In every round, each store gets new clusters, and the
+//! Compares short listings, counts, updates, contended locks and watches with etcd. In every round, each store gets new clusters, and the
 //! stores take turns.
 
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::load::{self, Measured, Measurement, Operation};
 use crate::report::{Figures, Report};
 use crate::spread::Spread;
-use crate::store::coordinating::{self, Locker, Unary, Watcher};
+use crate::store::coordinating::{self, Locker, Unary, Updater, Watcher};
 use crate::store::{Cluster, Kind, Place};
 
 /// Number of directories with a tag, and of those without one.
@@ -27,6 +27,8 @@ const VALUE_BYTES: usize = 100;
 /// Number of callers that list, and of their connections to each node.
 const LISTERS: usize = 64;
 const CONNECTIONS: usize = 3;
+/// Number of callers that update keys.
+const UPDATERS: usize = 256;
 const WARM_UP: Duration = Duration::from_millis(500);
 /// Duration for which a client holds the lock.
 const HOLD: Duration = Duration::from_millis(5);
@@ -57,6 +59,8 @@ pub(crate) struct CoordinationArgs {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cell {
     List(Naming),
+    Count,
+    Update,
     LongestWait,
     Handovers,
     Watch(Role),
@@ -78,9 +82,11 @@ enum Role {
     Outsider,
 }
 
-const CELLS: [(&str, Cell); 7] = [
+const CELLS: [(&str, Cell); 9] = [
     ("list 10 of 100,000 keys", Cell::List(Naming::Plain)),
     ("list 10 of 100,000 keys, with a tag", Cell::List(Naming::Tagged)),
+    ("count 100,000 keys", Cell::Count),
+    ("read, modify and write, 256 callers", Cell::Update),
     ("lock, longest wait among 4 clients", Cell::LongestWait),
     ("lock, handovers among 32 clients", Cell::Handovers),
     ("put to watcher, at the leader", Cell::Watch(Role::Leader)),
@@ -127,7 +133,7 @@ async fn measure(side: &Side, cells: &[(&str, Cell)], time: Duration, report: &m
         Kind::Synod { .. } => Cluster::start_two_groups(&side.place).await?,
         Kind::Etcd | Kind::EtcdTuned | Kind::ZooKeeper => Cluster::start(side.kind, &side.place, &[]).await?,
     };
-    if matches!(cells[0].1, Cell::List(_)) {
+    if matches!(cells[0].1, Cell::List(_) | Cell::Count | Cell::Update) {
         coordinating::fill(&cluster, &all_keys(), &load::value(VALUE_BYTES)).await?;
     }
     for (name, cell) in cells {
@@ -147,6 +153,8 @@ impl Cell {
     async fn measure(self, cluster: &Cluster, time: Duration) -> Result<Figures> {
         match self {
             Cell::List(naming) => Figures::of(list(cluster, naming, time).await?),
+            Cell::Count => Ok(Figures::of_time(count_ms(cluster, time).await?)),
+            Cell::Update => Figures::of(update(cluster, time).await?),
             Cell::LongestWait => Ok(Figures::of_time(longest_wait_ms(cluster, time).await?)),
             Cell::Handovers => Figures::of(hand_over(cluster, time).await?),
             Cell::Watch(role) => Ok(Figures::of_time(watch_delay_ms(cluster, role, time).await?)),
@@ -190,6 +198,36 @@ async fn list(cluster: &Cluster, naming: Naming, time: Duration) -> Result<Measu
     let mut measurement = Measurement::begin(WARM_UP, time)?;
     for caller in callers.iter().cycle().take(LISTERS) {
         measurement.repeat(Listing(caller.clone(), naming));
+    }
+    measurement.finish(cluster).await
+}
+
+/// The median time for a count of all keys.
+async fn count_ms(cluster: &Cluster, time: Duration) -> Result<f64> {
+    let caller = Unary::connect(cluster, &cluster.nodes).await?;
+    let end = Instant::now() + time;
+    let mut times_ms = Vec::new();
+    while Instant::now() < end {
+        let began = Instant::now();
+        let keys = caller.count("service/".into()).await?;
+        times_ms.push(began.elapsed().as_secs_f64() * 1e3);
+        ensure!(keys == 100_000, "the count is {keys}");
+    }
+    Ok(Spread::of(times_ms).context("no count ended in time")?.median)
+}
+
+impl Operation for Updater {
+    async fn once(&self, random: &mut SmallRng) -> Result<()> {
+        let prefix = Naming::Plain.prefix(random.random_range(0..DIRECTORIES));
+        self.reverse(format!("{prefix}{}", random.random_range(0..KEYS_PER_DIRECTORY)).into()).await
+    }
+}
+
+async fn update(cluster: &Cluster, time: Duration) -> Result<Measured> {
+    let callers = try_join_all((0..CONNECTIONS).map(|_| Updater::connect(cluster))).await?;
+    let mut measurement = Measurement::begin(WARM_UP, time)?;
+    for caller in callers.iter().cycle().take(UPDATERS) {
+        measurement.repeat(caller.clone());
     }
     measurement.finish(cluster).await
 }

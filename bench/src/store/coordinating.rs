@@ -1,10 +1,10 @@
-//! Listings, watches and locks of Synod and etcd, behind one interface.
+//! Listings, counts, updates, watches and locks of Synod and etcd, behind one interface.
 
 use std::slice;
 
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
-use client::{ClaimOptions, Client};
+use client::{ClaimOptions, Client, Tx};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, stream};
 use tonic::Streaming;
@@ -33,6 +33,13 @@ const LEASE_S: i64 = 86_400;
 pub(crate) enum Unary {
     Synod(v1::kv_client::KvClient<Plain>),
     Etcd(Plain, Uri),
+}
+
+/// Reads a key, and writes a value that depends on it, in the way that the store recommends.
+#[derive(Clone)]
+pub(crate) enum Updater {
+    Synod(Client),
+    Etcd(etcd::kv_client::KvClient<Plain>),
 }
 
 /// A stream of events from one node.
@@ -78,8 +85,24 @@ impl Unary {
             }
             Unary::Etcd(connection, origin) => {
                 let mut kv = etcd::kv_client::KvClient::with_origin(connection, origin);
-                let range = kv.range(etcd::RangeRequest { range_end: end_of(&prefix), key: prefix }).await?;
-                Ok(range.get_ref().kvs.len())
+                let range = etcd::RangeRequest { range_end: end_of(&prefix), key: prefix, count_only: false };
+                Ok(kv.range(range).await?.get_ref().kvs.len())
+            }
+        }
+    }
+
+    /// Counts the keys with a prefix, confirmed by a quorum.
+    pub(crate) async fn count(&self, prefix: Bytes) -> Result<u64> {
+        match self.clone() {
+            Unary::Synod(mut kv) => Ok(kv
+                .scan(v1::ScanRequest { prefix, count: true, ..Default::default() })
+                .await?
+                .get_ref()
+                .count),
+            Unary::Etcd(connection, origin) => {
+                let mut kv = etcd::kv_client::KvClient::with_origin(connection, origin);
+                let range = etcd::RangeRequest { range_end: end_of(&prefix), key: prefix, count_only: true };
+                Ok(kv.range(range).await?.get_ref().count.try_into()?)
             }
         }
     }
@@ -100,6 +123,43 @@ impl Unary {
         };
         watcher.next_keys().await?;
         Ok(watcher)
+    }
+}
+
+impl Updater {
+    pub(crate) async fn connect(cluster: &Cluster) -> Result<Updater> {
+        Ok(match Unary::connect(cluster, &cluster.nodes).await? {
+            Unary::Synod(_) => Updater::Synod(cluster.client().await?),
+            Unary::Etcd(connection, origin) => {
+                Updater::Etcd(etcd::kv_client::KvClient::with_origin(connection, origin))
+            }
+        })
+    }
+
+    /// Reverses the value of a key that exists.
+    pub(crate) async fn reverse(&self, key: Bytes) -> Result<()> {
+        const ABSENT: &str = "the key is absent";
+        let reversed = |value: &[u8]| value.iter().rev().copied().collect::<Bytes>();
+        match self.clone() {
+            Updater::Synod(client) => {
+                let update = async move |tx: &mut Tx| {
+                    let found = tx.get(key.clone()).await?.context(ABSENT)?;
+                    tx.put(&key, reversed(&found.value));
+                    Ok(())
+                };
+                client.run(update).await
+            }
+            Updater::Etcd(mut kv) => loop {
+                let read = kv.range(etcd::RangeRequest { key: key.clone(), ..Default::default() }).await?;
+                let found = read.into_inner().kvs.pop().context(ABSENT)?;
+                let compare = vec![etcd::Compare { key: key.clone(), version: found.version }];
+                let put = etcd::PutRequest { key: key.clone(), value: reversed(&found.value) };
+                let success = vec![etcd::RequestOp { request_put: Some(put) }];
+                if kv.txn(etcd::TxnRequest { compare, success }).await?.get_ref().succeeded {
+                    return Ok(());
+                }
+            },
+        }
     }
 }
 

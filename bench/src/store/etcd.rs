@@ -107,14 +107,14 @@ impl Calls for Caller {
     }
 
     async fn get(&self, key: [u8; KEY_BYTES], _: Read) -> Result<bool> {
-        let request = proto::RangeRequest { key: Bytes::copy_from_slice(&key), range_end: Bytes::new() };
+        let request = proto::RangeRequest { key: Bytes::copy_from_slice(&key), ..Default::default() };
         Ok(!self.0.clone().range(request).await?.into_inner().kvs.is_empty())
     }
 }
 
 impl Transacts for Caller {
     async fn read(&self, key: [u8; KEY_BYTES]) -> Result<(i64, u64)> {
-        let request = proto::RangeRequest { key: Bytes::copy_from_slice(&key), range_end: Bytes::new() };
+        let request = proto::RangeRequest { key: Bytes::copy_from_slice(&key), ..Default::default() };
         let found = self.0.clone().range(request).await?.into_inner().kvs.pop().context("a key is gone")?;
         Ok((str::from_utf8(&found.value)?.parse()?, found.version.try_into()?))
     }
