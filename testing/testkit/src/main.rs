@@ -34,6 +34,8 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(300);
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Number of seeds between two lines of progress, where no progress bar can be drawn.
 const SEEDS_PER_LINE: u64 = 100;
+/// Stack size of a job, as on the main thread. The calls of a mirror need more than the default in an unoptimized build.
+const STACK_BYTES: usize = 8 << 20;
 
 /// Simulates whole clusters in virtual time and checks the properties P0 to P25. Exits with 0 if all
 /// properties hold, 1 after a violation, and 2 for wrong usage.
@@ -225,14 +227,15 @@ fn many(arguments: &Arguments, seeds: Range<u64>) -> Result<u8> {
             let next = &next;
             let running = &running;
             let end = seeds.end;
-            scope.spawn(move || {
+            let work = move || {
                 while arguments.budget.is_none_or(|budget| began.elapsed() < budget) {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     if seed >= end || sender.send(run_seed(arguments, seed, running)).is_err() {
                         break;
                     }
                 }
-            });
+            };
+            std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, work).expect("a thread can start");
         }
         drop(sender);
         loop {

@@ -51,7 +51,7 @@ async fn contended_keys_are_read_apart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn multi_get_needs_a_transaction_only_if_one_query_cannot_answer() {
+async fn multi_get_needs_a_transaction_only_under_contention() {
     let fake = Fake::in_memory(2);
     let client = filled(&fake).await;
     let transactions = async |shards: [u16; 2]| {
@@ -60,9 +60,9 @@ async fn multi_get_needs_a_transaction_only_if_one_query_cannot_answer() {
         assert_eq!(Vec::from_iter(found.into_iter().map(|found| found.unwrap().value)), shards.map(key_of));
         fake.writes().len()
     };
-    assert_eq!((transactions([0, 1]).await, transactions([0, 7]).await), (0, 1));
+    assert_eq!((transactions([0, 1]).await, transactions([0, 7]).await), (0, 0));
     fake.give(2, 2);
-    assert_eq!(transactions([0, 2]).await, 1);
+    assert_eq!(transactions([0, 2]).await, 0);
     fake.world.is_contended.store(true, Relaxed);
     assert_eq!(transactions([0, 1]).await, 1);
 }
