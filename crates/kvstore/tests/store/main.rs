@@ -22,6 +22,7 @@ mod operations;
 mod quotas;
 mod ranges;
 mod read_keys;
+mod read_only;
 mod room;
 mod salvage;
 mod scan;
