@@ -101,6 +101,13 @@ pub enum Bug {
     /// Transactions: a written key gets only a read lock.
     WritersShare,
 
+    /// Ranges: a reader confirms each part as soon as it has it, without waiting for the others.
+    RoundsOverlap,
+    /// Ranges: a later read of a function doesn't confirm the earlier ones.
+    EarlierReadsUnchecked,
+    /// Ranges: a commit compares the versions of the scanned keys, but not their number.
+    CountNotCompared,
+
     /// Primary and backup: a primary acknowledges its view before its backup has the data.
     AcknowledgesEarly,
 }

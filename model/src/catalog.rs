@@ -17,6 +17,7 @@ pub mod deep;
 pub mod members;
 pub mod mirrors;
 pub mod quotas;
+pub mod ranges;
 pub mod wide;
 
 /// The names of removed models, each with the name of its successor.
@@ -55,6 +56,7 @@ pub fn all() -> Vec<Named> {
         cluster_snapshots::all(),
         mirrors::all(),
         quotas::all(),
+        ranges::all(),
     ]
     .concat()
 }

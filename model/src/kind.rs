@@ -14,6 +14,7 @@ use crate::mirror::{self, Mirror};
 use crate::once::{self, Once};
 use crate::pair::{self, backup::Backup, naive::Naive};
 use crate::quota::{self, Quota};
+use crate::ranges::{self, Ranges};
 use crate::reduced::{self, Reductions};
 use crate::replicas::{self, Replicas};
 use crate::txn::{self, Commit};
@@ -51,6 +52,8 @@ pub enum Kind {
     Mirror(mirror::bounds::Bounds),
     /// Two groups, and the quota of a tenant.
     Quota(quota::bounds::Bounds),
+    /// Two groups, and a client that reads a range at one moment.
+    Ranges(ranges::bounds::Bounds),
     /// Naive replication.
     Naive(pair::Bounds),
     /// Primary and backup.
@@ -75,6 +78,7 @@ impl Kind {
             Kind::Mirror(bounds) => check::run::<Mirror>(bounds, options),
             Kind::Bundles(bounds) => check::run::<Bundles>(bounds, options),
             Kind::Quota(bounds) => check::run::<Quota>(bounds, options),
+            Kind::Ranges(bounds) => check::run::<Ranges>(bounds, options),
             Kind::Naive(bounds) => check::run::<Naive>(bounds, options),
             Kind::Backup(bounds) => check::run::<Backup>(bounds, options),
         }
@@ -96,6 +100,7 @@ impl Kind {
             Kind::Mirror(bounds) => explore::<Mirror>(bounds, address),
             Kind::Bundles(bounds) => explore::<Bundles>(bounds, address),
             Kind::Quota(bounds) => explore::<Quota>(bounds, address),
+            Kind::Ranges(bounds) => explore::<Ranges>(bounds, address),
             Kind::Naive(bounds) => explore::<Naive>(bounds, address),
             Kind::Backup(bounds) => explore::<Backup>(bounds, address),
         }
@@ -117,6 +122,7 @@ impl Kind {
             | Kind::Mirror(_)
             | Kind::Bundles(_)
             | Kind::Quota(_)
+            | Kind::Ranges(_)
             | Kind::Naive(_)
             | Kind::Backup(_) => None,
         }

@@ -11,6 +11,7 @@
 //! - [`cluster_snapshot`] has two groups, of which a cluster snapshot is taken (the models named `cut`);
 //! - [`mirror`] has two clusters, and the processes that mirror one to the other;
 //! - [`quota`] has two groups, a tenant, and the coordinators that grant its room;
+//! - [`ranges`] has two groups, and a client that reads, pins or locks a range of both;
 //! - [`pair`] has the two small protocols of the crate `replication`, which aren't shipped.
 //!
 //! Each is a [`search::World`], which says what a state is and what can happen in it, and has a file with its
@@ -45,6 +46,7 @@ pub mod network;
 pub mod once;
 pub mod pair;
 pub mod quota;
+pub mod ranges;
 pub mod reduced;
 pub mod reference;
 pub mod replicas;

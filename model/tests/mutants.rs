@@ -55,7 +55,7 @@ fn every_bug_is_caught() {
         .filter(|row| row["name"].is_null() != row["caught"].as_array().is_none_or(Vec::is_empty))
         .collect();
     assert!(missed.is_empty(), "false alarms, or not caught: {missed:#?}");
-    assert_eq!((output["caught"].as_u64(), output["of"].as_u64(), code), (Some(138), Some(138), Some(0)));
+    assert_eq!((output["caught"].as_u64(), output["of"].as_u64(), code), (Some(148), Some(148), Some(0)));
 
     let recorded = std::fs::read_to_string(table::PATH).expect("model/mutants.md");
     let (head, rest) = recorded.split_once(BEGIN).expect("where the table begins");
@@ -158,6 +158,37 @@ fn the_large_models_of_two_phase_commit_find_the_bugs_of_its_rules() {
         if bounds.strays() {
             found(Mutant::StrangerAcknowledges, model.name, SERIAL);
         }
+    }
+}
+
+#[test]
+fn the_models_of_ranges_show_the_harm_of_each_weakened_rule() {
+    use model::ranges::properties::{LOCKED, MOMENT, PHANTOM};
+
+    let cases = [
+        (Mutant::OneRound, "range", MOMENT),
+        (Mutant::OneRound, "range-count", MOMENT),
+        (Mutant::OneRound, "range-keys", MOMENT),
+        (Mutant::RemovalsIgnored, "range", MOMENT),
+        (Mutant::RemovalsIgnored, "range-count", MOMENT),
+        (Mutant::RemovalsIgnored, "range-keys", MOMENT),
+        (Mutant::WritersIgnored, "range", MOMENT),
+        (Mutant::WritersIgnored, "range-count", MOMENT),
+        (Mutant::WritersIgnored, "range-keys", MOMENT),
+        (Mutant::FloorForgotten, "range", MOMENT),
+        (Mutant::FloorForgotten, "range-pages", MOMENT),
+        (Mutant::OverflowForgotten, "range-overflow", MOMENT),
+        (Mutant::RangeNotLocked, "pin", MOMENT),
+        (Mutant::RangeNotLocked, "run", PHANTOM),
+        (Mutant::LockedRangeExpires, "pin-expiry", LOCKED),
+        (Mutant::LockedRangeExpires, "pin-expiry", MOMENT),
+        (Mutant::PinAfterLapse, "pin-lapse", MOMENT),
+        (Mutant::PinRepeated, "pin-lapse", MOMENT),
+        (Mutant::RangeInBundle, "run-bundle", PHANTOM),
+    ];
+    let _alone = alone();
+    for (mutant, name, property) in cases {
+        found(mutant, name, property);
     }
 }
 

@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::convert::identity;
 use std::ops::Bound;
 
+use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
 use crate::btree::{Pairs, Value, first_keys};
@@ -235,13 +236,14 @@ fn has_key_changed(shard: &Shard, revision: u64, key: &[u8]) -> bool {
         Some(value) => value.version() > revision,
         None => shard.data().removals.may_have(key, revision),
     };
-    is_newer || shard.txns().locks().writer(key).is_some()
+    is_newer || (shard.txns().locks().writer(key).is_some() && !mutants::is_on(Mutant::WritersIgnored))
 }
 
 /// Whether a key of the range may have been removed after a revision, or a transaction is about to change one.
 fn may_shrink(shard: &Shard, revision: u64, range: &KeyRange) -> bool {
     shard.data().removals.may_overlap(range, revision)
-        || shard.txns().locks().written_in(range).next().is_some()
+        || (shard.txns().locks().written_in(range).next().is_some()
+            && !mutants::is_on(Mutant::WritersIgnored))
 }
 
 fn has_later_version(shard: &Shard, revision: u64, range: &KeyRange, pairs_left: &mut u32) -> bool {

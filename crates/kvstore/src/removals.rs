@@ -8,6 +8,8 @@
 
 use std::collections::VecDeque;
 
+use paxos::mutants::{self, Mutant};
+
 use crate::key::Key;
 use crate::range::KeyRange;
 
@@ -28,12 +30,20 @@ pub(crate) struct Removals {
 impl Removals {
     /// The list of a shard that has reached a revision without its own writes: by a restart, a move, a restore or a mirror.
     pub(crate) fn unknown_through(revision: u64) -> Removals {
-        Removals { floor: revision, recent: VecDeque::new() }
+        let floor = if mutants::is_on(Mutant::FloorForgotten) { 0 } else { revision };
+        Removals { floor, recent: VecDeque::new() }
+    }
+
+    /// Identifies the contents of the list, which equality ignores.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        let recent: Vec<_> = self.recent.iter().map(|(key, made)| (key.as_bytes(), made)).collect();
+        xxhash_rust::xxh3::xxh3_64(&paxos::codec::encode(&(self.floor, recent)))
     }
 
     pub(crate) fn push(&mut self, key: &[u8], revision: u64) {
         if self.recent.len() == REMOVALS_MAX
             && let Some((_, oldest)) = self.recent.pop_front()
+            && !mutants::is_on(Mutant::OverflowForgotten)
         {
             self.floor = oldest;
         }
@@ -58,7 +68,8 @@ impl Removals {
 
     fn any_after(&self, revision: u64, matches: impl Fn(&[u8]) -> bool) -> bool {
         let mut later = self.recent.iter().rev().take_while(|(_, made)| *made > revision);
-        revision < self.floor || later.any(|(key, _)| matches(key.as_bytes()))
+        (revision < self.floor || later.any(|(key, _)| matches(key.as_bytes())))
+            && !mutants::is_on(Mutant::RemovalsIgnored)
     }
 }
 

@@ -418,6 +418,12 @@ impl Store {
         self.pins.len()
     }
 
+    /// Identifies the removed keys that this replica remembers of a served shard. The state hash leaves them out, so a model
+    /// checker needs this to tell two replicas apart.
+    pub fn removals_hash(&self, shard: ShardId) -> Option<u64> {
+        Some(self.shard(shard).ok()?.data().removals.fingerprint())
+    }
+
     /// Whether the group accepts no shards any more.
     pub fn is_retired(&self) -> bool {
         self.retired

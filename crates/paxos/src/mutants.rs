@@ -330,6 +330,26 @@ seeded! {
         "A node ignores the new owner that a refusal names." against "P24: keys don't need the shardmaster";
     138 FullLeaderStays "full-leader-stays" in "crates/runtime/src/node/succession.rs":
         "A leader whose disk is full keeps leading." against "P24: a majority with space accepts writes";
+    139 OneRound "one-round" in "crates/kvstore/src/reader/mod.rs":
+        "A read of several groups asks each of them only once." against "P7: a read shows one moment";
+    140 RemovalsIgnored "removals-ignored" in "crates/kvstore/src/removals.rs":
+        "The second round of a read ignores removed keys." against "P7: a read shows one moment";
+    141 WritersIgnored "writers-ignored" in "crates/kvstore/src/read_range.rs":
+        "The second round of a read ignores locks." against "P7: a read shows all of a transaction or nothing";
+    142 FloorForgotten "floor-forgotten" in "crates/kvstore/src/removals.rs":
+        "After a move or a restart, a shard claims that it has removed no key." against "P7: a read shows one moment";
+    143 OverflowForgotten "overflow-forgotten" in "crates/kvstore/src/removals.rs":
+        "A full list of removed keys drops the oldest one without a trace." against "P7: a read shows one moment";
+    144 RangeNotLocked "range-not-locked" in "crates/kvstore/src/txn/locks.rs":
+        "The lock of a range stops no write." against "P7: a transaction admits no phantom";
+    145 LockedRangeExpires "locked-range-expires" in "crates/kvstore/src/extensions/expiry.rs":
+        "Keys expire in a locked range." against "P7, P12: nothing changes under a lock";
+    146 PinAfterLapse "pin-after-lapse" in "crates/kvstore/src/txn/commit/participant.rs":
+        "After a lapse, a commit makes its pin under the lock of a late Prepare." against "P7: a pin shows one moment";
+    147 PinRepeated "pin-repeated" in "crates/kvstore/src/txn/run.rs":
+        "The retry of a pin runs again, like that of a read." against "P7, P9: a pin shows one moment";
+    148 RangeInBundle "range-in-bundle" in "crates/kvstore/src/txn/bundle.rs":
+        "A transaction with a range shares a bundle with others." against "P7: a transaction admits no phantom";
     0 Canary "canary" in "crates/paxos/src/replica.rs":
         "Every step of a replica fails." against "whoever runs the suite notices failures";
 }
@@ -412,7 +432,7 @@ mod tests {
         assert_eq!(numbers.pop(), Some(0));
         assert!(numbers.is_sorted());
         numbers.dedup();
-        assert_eq!(numbers, (1..=138).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=148).collect::<Vec<_>>());
         for mutant in Mutant::ALL {
             assert_eq!(Mutant::named(mutant.name()), Some(*mutant), "names are unique");
         }

@@ -63,6 +63,7 @@ pub const LAYERS: &[Layer] = &[
     Layer { name: "mirror", unit: "states", about: "small models of a mirror, exhausted", run: mirrors },
     Layer { name: "quota", unit: "states", about: "small models of quotas, exhausted", run: quotas },
     Layer { name: "bundles", unit: "states", about: "small models of bundles, exhausted", run: bundles },
+    Layer { name: "ranges", unit: "states", about: "small models of ranges, exhausted", run: ranges },
     Layer { name: "deep", unit: "states", about: "excerpts of the deep models, exhausted", run: deep },
     Layer {
         name: "log",
@@ -389,6 +390,14 @@ fn quotas(at: At<'_>) -> Result<u64, Found> {
 fn bundles(at: At<'_>) -> Result<u64, Found> {
     let mut states = 0;
     for model in catalog::bundles::small() {
+        search(model.name, model.kind, &mut states, at)?;
+    }
+    Ok(states)
+}
+
+fn ranges(at: At<'_>) -> Result<u64, Found> {
+    let mut states = 0;
+    for model in catalog::ranges::small() {
         search(model.name, model.kind, &mut states, at)?;
     }
     Ok(states)

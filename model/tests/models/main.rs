@@ -13,6 +13,7 @@ mod handoff;
 mod lease;
 mod once;
 mod program;
+mod ranges;
 mod reductions;
 mod replication;
 mod small;

@@ -87,7 +87,12 @@ fn remove(store: &mut Store, shard: ShardId, led_ms: u64, max: usize) -> usize {
 /// have read them, and would otherwise be decided on a state that never was.
 fn removable(shard: &Shard, led_ms: u64, max: usize) -> Vec<Vec<u8>> {
     let locks = shard.txns().locks();
-    let may_go = |key: &[u8]| !locks.blocks_write(key) || mutants::is_on(Mutant::LockedKeysExpire);
+    let may_go = |key: &[u8]| {
+        !locks.blocks_write(key)
+            || mutants::is_on(Mutant::LockedKeysExpire)
+            || (mutants::is_on(Mutant::LockedRangeExpires)
+                && locks.holders_of(key).all(|lock| lock.single_keys().is_empty()))
+    };
     shard.data().pairs.expired(shard.time_ms(led_ms), max, may_go)
 }
 

@@ -19,6 +19,7 @@ mod paged;
 use std::collections::BTreeMap;
 
 use paxos::ids::GroupId;
+use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
 use crate::key::shard_of;
@@ -133,7 +134,7 @@ impl Reader {
     pub fn new(request: Request, owners: &[Option<GroupId>]) -> Result<Reader, Failure> {
         let parts = split(&request, owners).ok_or(Failure::Moved)?;
         let needs_second_round = match request.isolation {
-            Isolation::Whole | Isolation::Page => parts.len() > 1,
+            Isolation::Whole | Isolation::Page => parts.len() > 1 && !mutants::is_on(Mutant::OneRound),
             Isolation::Since(_) => true,
             Isolation::Group => false,
         };

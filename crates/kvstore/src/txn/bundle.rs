@@ -68,6 +68,7 @@
 use std::collections::BTreeMap;
 use std::slice;
 
+use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
 use crate::command::{BusyReason, Reply};
@@ -206,6 +207,11 @@ fn offer<'a>(
     Ok(offered)
 }
 
+/// Such a transaction joins no bundle, because the writes of the others would change the count of a range after its votes.
+fn has_ranges(candidate: &Bundled) -> bool {
+    candidate.txn.has_ranges() && !mutants::is_on(Mutant::RangeInBundle)
+}
+
 /// A bundle that hasn't begun yet.
 struct Bundle<'a> {
     /// The transactions, oldest first.
@@ -230,14 +236,13 @@ impl<'a> Bundle<'a> {
     /// the same client and sequence, because a shard has at most one undecided attempt for them.
     fn excludes(&self, candidate: &Bundled) -> bool {
         let has_same_id = self.txns.first().is_some_and(|oldest| oldest.head.id() == candidate.head.id());
-        (candidate.wait.runs_alone || candidate.txn.has_ranges()) && !has_same_id
+        (candidate.wait.runs_alone || has_ranges(candidate)) && !has_same_id
     }
 
     /// Adds a transaction with these keys, if it fits. The first one always fits, so that a large one can't block the
     /// queue.
     fn add(&mut self, candidate: &Bundled, keys: &[KeyUse<'a>], limits: &Limits) -> Offered {
-        // The writes of the other transactions would change the count of a range after its votes.
-        if candidate.txn.has_ranges() || (candidate.wait.returns >= RETURNS_MAX && self.may_write_any(keys)) {
+        if has_ranges(candidate) || (candidate.wait.returns >= RETURNS_MAX && self.may_write_any(keys)) {
             return Offered::Stays;
         }
         if !self.txns.is_empty() && !self.has_room(candidate, keys, limits) {

@@ -29,6 +29,7 @@ use std::slice;
 
 use bincode::{Decode, Encode};
 use paxos::ids::LogTime;
+use paxos::mutants::{self, Mutant};
 
 use crate::digest::{StateDigest, Table};
 use crate::key::first_after;
@@ -248,6 +249,7 @@ impl Locks {
         containing
             .map(|(number, _)| *number)
             .filter(|number| self.get(*number).is_some_and(|lock| lock.granted))
+            .filter(|_| !mutants::is_on(Mutant::RangeNotLocked))
     }
 
     /// The granted locks that conflict with these keys and ranges.

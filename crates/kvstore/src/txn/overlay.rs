@@ -68,7 +68,10 @@ impl<'a> Overlay<'a> {
             for (&KeyUse { key, access, .. }, voted) in keys.iter().zip(voted_keys) {
                 let (found, voted_length) = match voted.value {
                     VotedValue::Read { version: count, .. } if access.is_range => {
-                        debug_assert!(!undecided.is_bundle(), "other transactions would change the count");
+                        debug_assert!(
+                            !undecided.is_bundle() || mutants::is_on(Mutant::RangeInBundle),
+                            "other transactions would change the count"
+                        );
                         let total: &mut u64 = counts.entry(key).or_default();
                         *total = total.saturating_add(count);
                         continue;

@@ -449,7 +449,9 @@ pub(super) fn install<'a>(
 fn remember(store: &mut Store, home: ShardId, bundled: &Bundled, reply: &Reply) -> Result<(), NotServing> {
     let limits = store.limits.clone();
     let context = store.context(&limits);
-    let outcome = (!bundled.txn.is_read_only()).then_some(reply);
+    let is_repeatable =
+        bundled.txn.is_read_only() || (mutants::is_on(Mutant::PinRepeated) && bundled.txn.is_pin());
+    let outcome = (!is_repeatable).then_some(reply);
     store.open(home, |open| open.record(&bundled.head, &context, outcome))
 }
 

@@ -84,7 +84,8 @@ pub(super) fn apply_decision(
     if let Some(named) = decision.lock() {
         // The decision was already applied under the lock that it names. The present lock was made by a late
         // Prepare.
-        if named != lock && !seeded::ignores_lock_number(decision) {
+        let pins_anyway = mutants::is_on(Mutant::PinAfterLapse) && decision.writes().next().is_none();
+        if named != lock && !seeded::ignores_lock_number(decision) && !pins_anyway {
             return TxnAnswer::Done;
         }
         let installed = install(store, shard, decision.changes());
