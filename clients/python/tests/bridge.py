@@ -4,6 +4,7 @@ import asyncio
 import functools
 import inspect
 import threading
+from collections.abc import AsyncGenerator, Callable, Iterator
 from typing import Any
 
 import synod.aio
@@ -17,7 +18,7 @@ def start_loop() -> asyncio.AbstractEventLoop:
 
 
 class Bridge:
-    """Runs the methods of a client, lock or watch on an event loop in another thread."""
+    """Runs the methods of a client, lock, watch or transaction on an event loop in another thread."""
 
     def __init__(self, inner: Any) -> None:
         self.inner = inner
@@ -32,9 +33,25 @@ class Bridge:
             result = found(*args, **kwargs)
             if inspect.isawaitable(result):
                 result = await result
+            if inspect.isasyncgen(result):
+                return self._iterate(result)
             return Bridge(result) if isinstance(result, synod.aio.Lock | synod.aio.Watch) else result
 
         return lambda *args, **kwargs: asyncio.run_coroutine_threadsafe(call(*args, **kwargs), self.loop).result()
+
+    def run(self, function: Callable[[Any], object], **kwargs: Any) -> Any:
+        """The plain function runs on a thread of its own."""
+        return self.__getattr__("run")(lambda tx: asyncio.to_thread(function, Bridge(tx)), **kwargs)
+
+    def _iterate(self, items: AsyncGenerator[Any, None]) -> Iterator[Any]:
+        async def take() -> Any:
+            return await anext(items, None)
+
+        try:
+            while item := asyncio.run_coroutine_threadsafe(take(), self.loop).result():
+                yield item
+        finally:
+            asyncio.run_coroutine_threadsafe(items.aclose(), self.loop)
 
     def __enter__(self) -> "Bridge":
         return self

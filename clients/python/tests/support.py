@@ -82,6 +82,7 @@ class Relay(grpc.GenericRpcHandler):
         self.broken: dict[str, Fault] = {}
         self.writes: list[bytes] = []
         self.change_greeting: Callable[[pb.ServerFrame], object] = lambda _: None
+        self.change_page: Callable[[pb.ScanResponse], object] = lambda _: None
         # The method and the client's address of each call.
         self.calls: list[tuple[str, str]] = []
         self.channel = grpc.insecure_channel(node, [("grpc.enable_http_proxy", 0)])
@@ -120,6 +121,10 @@ class Relay(grpc.GenericRpcHandler):
                     frame = pb.ServerFrame.FromString(next(passed))
                     self.change_greeting(frame)
                     passed = [frame.SerializeToString()]
+                if method == "Scan":
+                    page = pb.ScanResponse.FromString(b"".join(passed))
+                    self.change_page(page)
+                    passed = [page.SerializeToString()]
                 yield from passed
             except grpc.RpcError as error:
                 details: Any = error.trailing_metadata()

@@ -117,11 +117,11 @@ def test_an_expired_write_that_never_ran_gets_the_time_of_the_refusal(
     assert list_stamps(relay) == [1, LATER_MS]
 
 
-def test_an_expired_transaction_that_only_reads_gets_a_new_time(relay: Relay, relayed: Any, key: bytes) -> None:
+def test_a_transaction_that_only_reads_is_retried_without_a_time(relay: Relay, relayed: Any, key: bytes) -> None:
     report(relay, 1, LATER_MS)
     relay.faults.append(EXPIRED)
     assert relayed.mget(key) == [None]
-    assert list_stamps(relay) == [1, LATER_MS]
+    assert list_stamps(relay) == [0, 0]
 
 
 def test_a_write_from_the_future_gets_a_lower_time(relay: Relay, relayed: Any, key: bytes) -> None:

@@ -144,12 +144,13 @@ def test_a_deadline_is_compared_and_kept(client: Client, key: bytes) -> None:
 
 
 def test_a_scan_ends_at_its_limit(client: Client, key: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("synod._operations._PAGE_ENTRIES_MAX", 2)
+    monkeypatch.setattr("synod._scan._PAGE_ENTRIES_MAX", 2)
     keys = [key + bytes([letter]) for letter in b"abcde"]
     for name in keys:
         client.put(name, "")
     for limit in (0, 1, 3, 9):
         assert [entry.key for entry in client.scan(key, limit=limit)] == keys[:limit]
+        assert [entry.key for entry in client.scan(key, limit=limit, paged=True)] == keys[:limit]
     with pytest.raises(ValueError, match="limit"):
         list(client.scan(key, limit=-1))
 

@@ -71,7 +71,6 @@ def pop(key: bytes) -> Txn:
     "call",
     [
         pytest.param(lambda client, key: client.incr(key), id="incr"),
-        pytest.param(lambda client, key: client.mget(key), id="mget"),
         pytest.param(lambda client, key: client.txn(pop(key)), id="txn"),
         pytest.param(lambda client, key: client.batch(Batch().incr(key).get(key)), id="batch"),
         pytest.param(lambda client, key: client.lock(key, ttl=3600), id="lock"),

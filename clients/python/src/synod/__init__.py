@@ -9,6 +9,7 @@ from ._errors import (
     AccessError,
     BatchError,
     ClosedError,
+    ConflictError,
     Error,
     InvalidError,
     LimitError,
@@ -16,11 +17,13 @@ from ._errors import (
     LockLostError,
     Outcome,
     PreconditionError,
+    SnapshotGoneError,
     UnavailableError,
 )
 from ._lock import Lock
 from ._read_keys import KeysRead, KeyState
 from ._tls import Tls
+from ._transaction import Transaction
 from ._txn import Txn, TxnResult
 from ._values import Consistency, Entry
 from ._watch import Event, EventKind, Watch
@@ -33,6 +36,7 @@ __all__ = [
     "BatchError",
     "Client",
     "ClosedError",
+    "ConflictError",
     "Consistency",
     "Entry",
     "Error",
@@ -47,7 +51,9 @@ __all__ = [
     "LockLostError",
     "Outcome",
     "PreconditionError",
+    "SnapshotGoneError",
     "Tls",
+    "Transaction",
     "Txn",
     "TxnResult",
     "UnavailableError",

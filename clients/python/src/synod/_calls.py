@@ -228,15 +228,16 @@ class Caller:
     ) -> Response:
         """`ms` is the time for the stamp, if it isn't the client's."""
         log_time = self.transport.log_time
-        if ms is not None and isinstance(request, Write | pb.TxnRequest):
+        write = request if isinstance(request, Write | pb.TxnRequest) and request.HasField("session") else None
+        if write is not None and ms is not None:
             assert may_stamp, "P9: a write that may have run keeps its stamp"
-            stamp_exactly(request.session, ms)
-        elif may_stamp and isinstance(request, Write | pb.TxnRequest):
-            failure = await self.learn_time(route, request, timeout, deadline)
+            stamp_exactly(write.session, ms)
+        elif write is not None and may_stamp:
+            failure = await self.learn_time(route, write, timeout, deadline)
             # A node that denies the question also denies the write, and then names the right that the write lacks.
             if failure and may_pass_elsewhere(failure) and not isinstance(failure, AccessError):
                 raise failure
-            log_time.stamp(request.session)
+            log_time.stamp(write.session)
         result = await self._attempt(route, method, request, response, timeout, deadline)
         log_time.hear_response(route.node.address, result)
         return result
@@ -265,7 +266,7 @@ class Caller:
         return len(newest) == _GATHERED_CALLS_MIN and newest[0] > began - _CONCURRENT_S
 
     def _may_gather(self, method: str, size: int) -> bool:
-        fits = size <= _gather.REQUEST_BYTES_MAX and method not in ("Scan", "ReadKeys")
+        fits = size <= _gather.REQUEST_BYTES_MAX and method not in ("Scan", "ReleaseScan", "ReadKeys")
         return fits and not self.lock_token
 
     def _find_gatherer(self, node: Node) -> _gather.Gatherer:

@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from . import _acknowledgements
+from . import _acknowledgements, _snapshots
 from ._batch import Batch
 from ._blocking import run
 from ._calls import Caller
 from ._keeper import Keeper
 from ._lock import Lock, acquire
-from ._operations import Operations, Scan
+from ._operations import Operations
+from ._range import encode_range
 from ._read_keys import KeysRead
+from ._scan import Scan, ScanOptions
+from ._threads import Result
 from ._tls import Tls
+from ._transaction import Transaction, run_function
 from ._transport import Transport
 from ._txn import Txn, TxnResult
 from ._values import Consistency, Data, Entry, Seconds, encode, to_seconds
@@ -103,6 +108,14 @@ class Client:
         """Executes a transaction atomically."""
         return run(self._operations.txn(txn, timeout=timeout))
 
+    def run(self, function: Callable[[Transaction], Result], *, timeout: Seconds | None = None) -> Result:
+        """Calls `function` with a `Transaction`, commits its writes atomically, and returns its result.
+
+        If another client changes what the function has read, it runs again, so it should have no other effects. No
+        run begins after `timeout`: then `ConflictError` is raised. If the function raises, nothing is written.
+        """
+        return run_function(self._operations._within(timeout), None, function)
+
     def batch(
         self, batch: Batch, *, timeout: Seconds | None = None, consistency: Consistency | None = None
     ) -> list[Any]:
@@ -116,17 +129,57 @@ class Client:
         self,
         prefix: Data = "",
         *,
+        start: Data = "",
+        end: Data | None = None,
         after: Data = "",
-        keys_only: bool = False,
+        reverse: bool = False,
         limit: int | None = None,
+        keys_only: bool = False,
+        paged: bool = False,
         timeout: Seconds | None = None,
         consistency: Consistency | None = None,
-    ) -> Iterator[Entry]:
-        """Yields the entries with a prefix in key order, at most `limit`. It reads page by page, not a snapshot."""
-        operations = self._operations
-        scan = Scan(operations._within(timeout), operations._choose(consistency), prefix, after, keys_only, limit)
-        while scan.left:
-            yield from run(scan.read_page())
+    ) -> Generator[Entry, None, None]:
+        """Yields at most `limit` entries with a prefix in key order, from `start` on and below `end`.
+
+        `after` continues behind that key, which is downwards with `reverse`. `timeout` applies to each page.
+
+        All entries show one moment. If the cluster loses it, the scan raises `SnapshotGoneError`. A scan that is
+        `paged` or stale reads each page at its own time instead, and may show half of a transaction.
+        """
+        options = ScanOptions(
+            after=encode(after),
+            reverse=reverse,
+            limit=limit,
+            keys_only=keys_only,
+            paged=paged,
+            consistency=self._operations._choose(consistency),
+        )
+        scan = Scan(self._operations._within(timeout), encode_range(prefix, start, end), options)
+        with closing(scan):
+            while page := run(scan.read_page()):
+                for entry in page:
+                    if scan.needs_renewal():
+                        run(scan.renew())
+                    yield entry
+
+    def count(
+        self,
+        prefix: Data = "",
+        *,
+        start: Data = "",
+        end: Data | None = None,
+        paged: bool = False,
+        timeout: Seconds | None = None,
+        consistency: Consistency | None = None,
+    ) -> int:
+        """Counts the keys that `scan` would yield, without reading them."""
+        return run(
+            self._operations.count(prefix, start=start, end=end, paged=paged, timeout=timeout, consistency=consistency)
+        )
+
+    def delete_prefix(self, prefix: Data, *, timeout: Seconds | None = None) -> int:
+        """Removes the keys with a prefix, which must not be empty, and returns their number. It isn't atomic."""
+        return run(self._operations.delete_prefix(prefix, timeout=timeout))
 
     def watch(
         self,
@@ -156,6 +209,7 @@ class Client:
     def close(self) -> None:
         """Cancels all calls, and ends all watches. Its locks are lost, and expire unless they are released."""
         _acknowledgements.close(self._caller.transport)
+        _snapshots.release_all(self._caller.transport)
 
     def __enter__(self) -> Client:
         return self

@@ -20,9 +20,9 @@ def now() -> float:
     return time.monotonic()
 
 
-def backoff() -> Iterator[float]:
-    """Yields random pauses that grow from 10 ms to 500 ms."""
-    pause = 0.01
+def backoff(first_s: float = 0.01, longest_s: float = 0.5) -> Iterator[float]:
+    """Yields random pauses that grow exponentially."""
+    pause = first_s
     while True:
         yield _RANDOM.uniform(pause / 2, pause)
-        pause = min(pause * 2, 0.5)
+        pause = min(pause * 2, longest_s)

@@ -48,8 +48,16 @@ class UnavailableError(Error):
     """No attempt succeeded before the timeout. A later call may."""
 
 
+class ConflictError(UnavailableError):
+    """Other writes kept changing or locking the keys of a transaction until the timeout."""
+
+
 class PreconditionError(Error):
     """The request doesn't fit the state, such as an increment of text."""
+
+
+class SnapshotGoneError(PreconditionError):
+    """The cluster has lost the moment of a scan. Scan again, or with `paged=True`."""
 
 
 class InvalidError(Error):
@@ -88,6 +96,8 @@ _BY_CODE: dict[str, type[Error]] = {
     **dict.fromkeys(["ALREADY_ACKNOWLEDGED", "MISMATCHED_REPLY"], Error),
     # A later call has a better stamp.
     **dict.fromkeys(["SESSION_EXPIRED", "FROM_THE_FUTURE"], UnavailableError),
+    "CONFLICT": ConflictError,
+    "SNAPSHOT_GONE": SnapshotGoneError,
 }
 _BY_STATUS: dict[grpc.StatusCode, type[Error]] = {
     grpc.StatusCode.FAILED_PRECONDITION: PreconditionError,

@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from ._calls import Caller
 from ._clock import backoff, now
-from ._errors import LockLostError, UnavailableError
+from ._errors import ConflictError, LockLostError
 from ._read_keys import read_keys
 from ._txn import Txn, TxnResult, decode, send
 from .generated import synod_pb2 as pb
@@ -103,7 +103,7 @@ class _Guarded:
             self._is_first = False
             return self._caller
         if (left := self.deadline - now()) <= 0:
-            raise UnavailableError("CONFLICT", "the time ran out before `otherwise` could run: the keys may be busy")
+            raise ConflictError("CONFLICT", "the time ran out before `otherwise` could run: the keys may be busy")
         return replace(self._caller, timeout=min(left, self._caller.timeout))
 
 

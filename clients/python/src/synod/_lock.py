@@ -20,8 +20,10 @@ from ._blocking import run
 from ._calls import ATTEMPT_S, Caller
 from ._clock import backoff, now
 from ._errors import ClosedError, Error, LockHeldError, LockLostError, Outcome, UnavailableError
+from ._read_set import Guard
 from ._sessions import Pin
-from ._threads import Flag, is_exiting
+from ._threads import Flag, Result, is_exiting
+from ._transaction import Transaction, run_function
 from ._txn import Txn, execute
 from ._values import Seconds, to_ms, to_seconds
 from ._waiter import Waiter, held_error
@@ -84,6 +86,11 @@ class BaseLock:
     def _when_held(self) -> Txn:
         return Txn().when_version(self.name, "==", self.token)
 
+    def _make_plain_caller(self, timeout: Seconds | None) -> Caller:
+        """The holder's own transactions don't use the lock's session, and count towards its tenant's rate."""
+        seconds = self._caller.timeout if timeout is None else to_seconds(timeout, "timeout")
+        return replace(self._caller, timeout=seconds, pin=None, lock_token=None)
+
     async def _release(self) -> bool:
         if self._was_held is None:
             self._was_held = self.is_held
@@ -141,6 +148,10 @@ class BaseLock:
 
 class Lock(BaseLock):
     """A lock that this process has acquired. `token` is its fencing token: each later holder has a higher one."""
+
+    def run(self, function: Callable[[Transaction], Result], *, timeout: Seconds | None = None) -> Result:
+        """Like `Client.run`. Once the lock is lost, it raises `LockLostError`, and writes nothing."""
+        return run_function(self._make_plain_caller(timeout), Guard(self.name, self.token), function)
 
     def wait_lost(self, timeout: Seconds = math.inf) -> bool:
         """Waits until the lock is lost or released. Returns false if it is still held after `timeout` seconds."""

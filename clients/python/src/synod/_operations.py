@@ -1,22 +1,21 @@
 """The operations of the store. The client for asyncio inherits them, and the blocking client wraps them."""
 
 import math
-import sys
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
-from . import _batch, _guard
+from . import _batch, _guard, _prefix, _scan
 from ._batch import Batch
 from ._calls import Caller
 from ._errors import PreconditionError
+from ._range import encode_range
 from ._read_keys import KeysRead, read_keys
+from ._scan import ScanOptions
 from ._txn import Txn, TxnResult, execute
-from ._values import Consistency, Data, Entry, Seconds, encode, to_ms, to_seconds
+from ._values import Consistency, Data, Entry, Seconds, encode, encode_keys, to_ms, to_seconds
 from .generated import synod_pb2 as pb
 
-# Maximum number of entries that a node returns at once.
-_PAGE_ENTRIES_MAX = 1000
 _CONSISTENCIES = {"linearizable": pb.LINEARIZABLE, "lease": pb.LEASE, "stale": pb.STALE}
 
 
@@ -47,7 +46,7 @@ class Operations:
     ) -> list[bytes | None]:
         """Reads up to 4,096 keys atomically, given as a list or one by one. An absent key has `None` as its value."""
         txn = Txn()
-        names = [encode(keys), *more] if isinstance(keys, str | bytes | bytearray) else [*keys, *more]
+        names = encode_keys(keys, *more)
         for key in names:
             txn.get(key)
         results = (await self.txn(txn, timeout=timeout)).results if names else []
@@ -57,8 +56,7 @@ class Operations:
         self, keys: Data | Iterable[Data], *, timeout: Seconds | None = None, consistency: Consistency | None = None
     ) -> KeysRead:
         """Reads up to 4,096 keys with their versions and deadlines. It makes one call for each of their groups."""
-        names = [keys] if isinstance(keys, str | bytes | bytearray) else keys
-        return await read_keys(self._within(timeout), [encode(key) for key in names], self._choose(consistency))
+        return await read_keys(self._within(timeout), encode_keys(keys), self._choose(consistency))
 
     async def put(self, key: Data, value: Data, *, ttl: Seconds | None = None, timeout: Seconds | None = None) -> int:
         """Sets a key, and returns its version. Without `ttl`, the key becomes permanent."""
@@ -134,35 +132,29 @@ class Operations:
         """
         return await _batch.execute(self._within(timeout), batch, self._choose(consistency))
 
+    async def count(
+        self,
+        prefix: Data = "",
+        *,
+        start: Data = "",
+        end: Data | None = None,
+        paged: bool = False,
+        timeout: Seconds | None = None,
+        consistency: Consistency | None = None,
+    ) -> int:
+        """Counts the keys that `scan` would yield, without reading them."""
+        options = ScanOptions(paged=paged, consistency=self._choose(consistency))
+        return await _scan.count(self._within(timeout), encode_range(prefix, start, end), options)
+
+    async def delete_prefix(self, prefix: Data, *, timeout: Seconds | None = None) -> int:
+        """Removes the keys with a prefix, which must not be empty, and returns their number. It isn't atomic."""
+        return await _prefix.delete_prefix(self._within(timeout), encode(prefix))
+
     def _within(self, timeout: Seconds | None) -> Caller:
         return self._caller if timeout is None else replace(self._caller, timeout=to_seconds(timeout, "timeout"))
 
     def _choose(self, consistency: Consistency | None) -> pb.Consistency:
         return self._consistency if consistency is None else _parse(consistency)
-
-
-class Scan:
-    """Reads entries page by page."""
-
-    def __init__(
-        self, caller: Caller, consistency: pb.Consistency, prefix: Data, after: Data, keys_only: bool, limit: int | None
-    ) -> None:
-        if limit is not None and (not isinstance(limit, int) or limit < 0):
-            raise ValueError(f"limit is a whole number of at least 0, not {limit!r}")
-        self.left = sys.maxsize if limit is None else limit
-        self._caller = caller
-        self._request = pb.ScanRequest(
-            prefix=encode(prefix), after=encode(after), keys_only=keys_only, consistency=consistency
-        )
-
-    async def read_page(self) -> list[Entry]:
-        self._request.limit = min(self.left, _PAGE_ENTRIES_MAX)
-        page = await self._caller.read("Scan", self._request, pb.ScanResponse)
-        entries = [Entry(pair.key, pair.value, pair.version) for pair in page.pairs[: self.left]]
-        if entries:
-            self._request.after = entries[-1].key
-        self.left = 0 if page.done else self.left - len(entries)
-        return entries
 
 
 def _parse(consistency: Consistency) -> pb.Consistency:

@@ -65,6 +65,8 @@ class Transport:
         self._authorization = (("authorization", f"Bearer {token.strip()}"),) if token else ()
         addresses = frozenset(node.address for node in self.nodes.all)
         self.replies = _replies.find((addresses, self._pems, self._authorization))
+        # The tokens of the scans' snapshots that aren't released yet.
+        self.snapshots: set[bytes] = set()
         self.identity = Identity()
         self.log_time = LogTime()
         self._survey: Survey | None = None

@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from typing import Any, Literal
 
 from ._calls import Caller
-from ._errors import Error, Outcome
 from ._replies import is_stored
 from ._values import Data, Entry, Seconds, encode, to_ms
 from .generated import synod_pb2 as pb
@@ -122,12 +121,10 @@ async def execute(caller: Caller, txn: Txn) -> TxnResult:
 
 
 async def send(caller: Caller, request: pb.TxnRequest) -> pb.TxnResponse:
-    try:
+    """A transaction that only reads has no session, so the node needs no log entry for it."""
+    if is_stored(request):
         return await caller.write("Txn", request, pb.TxnResponse)
-    except Error as error:
-        if error.outcome is Outcome.UNKNOWN and not is_stored(request):
-            error.outcome = Outcome.NOT_EXECUTED
-        raise
+    return await caller.read("Txn", request, pb.TxnResponse)
 
 
 def decode(request: pb.TxnRequest, response: pb.TxnResponse) -> TxnResult:

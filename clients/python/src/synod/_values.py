@@ -1,6 +1,7 @@
 """Keys, values and times to live."""
 
 import math
+from collections.abc import Iterable
 from datetime import timedelta
 from typing import Literal, NamedTuple
 
@@ -24,6 +25,12 @@ def encode(data: Data) -> bytes:
     if not isinstance(data, bytes | bytearray | memoryview):
         raise TypeError(f"keys and values are str or bytes, not {type(data).__name__}")
     return bytes(data)
+
+
+def encode_keys(keys: Data | Iterable[Data], *more: Data) -> list[bytes]:
+    """Takes a list of keys, or the keys one by one."""
+    first = [keys] if isinstance(keys, str | bytes | bytearray) else keys
+    return [encode(key) for key in (*first, *more)]
 
 
 def to_seconds(time: Seconds, name: str) -> float:

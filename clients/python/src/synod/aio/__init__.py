@@ -1,7 +1,8 @@
-"""The client for asyncio. Transactions, batches, events and errors are those of the package `synod`."""
+"""The client for asyncio. `Txn`, `Batch`, the events and the errors are those of the package `synod`."""
 
 from ._client import Client
 from ._lock import Lock
+from ._transaction import Transaction
 from ._watch import Watch
 
-__all__ = ["Client", "Lock", "Watch"]
+__all__ = ["Client", "Lock", "Transaction", "Watch"]

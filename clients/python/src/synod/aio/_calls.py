@@ -10,7 +10,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from .. import _acknowledgements
+from .. import _acknowledgements, _snapshots
 from .._calls import Caller, Response, Write
 from .._clock import now
 from .._errors import Error, UnavailableError
@@ -127,7 +127,11 @@ class AsyncCaller(Caller):
                 await asyncio.wait(cleanups)
         finally:
             self.transport.closed.set()
-            await in_thread(lambda: _acknowledgements.close(self.transport))
+            await in_thread(self._close_transport)
+
+    def _close_transport(self) -> None:
+        _acknowledgements.close(self.transport)
+        _snapshots.release_all(self.transport)
 
     async def _in_turn(self, call: Callable[[Caller], Coroutine[Any, Any, Result]]) -> Result:
         admission = self._find_state().admission

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
+from contextlib import closing
 from pathlib import Path
 
 from .._keeper import Keeper
 from .._lock import acquire
-from .._operations import Operations, Scan
+from .._operations import Operations
+from .._range import encode_range
+from .._scan import Scan, ScanOptions
+from .._threads import Result
 from .._tls import Tls
 from .._transport import Transport
 from .._values import Consistency, Data, Entry, Seconds, encode, to_seconds
@@ -16,6 +20,7 @@ from .._watch import build_request
 from ._calls import AsyncCaller
 from ._lock import Lock
 from ._opening import Opening, OpeningWatch
+from ._transaction import Transaction, run_function
 
 
 class Client(Operations):
@@ -35,21 +40,42 @@ class Client(Operations):
         super().__init__(AsyncCaller(Transport(endpoints, tls, token), to_seconds(timeout, "timeout")), consistency)
         self._keeper = Keeper()
 
+    async def run(
+        self, function: Callable[[Transaction], Awaitable[Result]], *, timeout: Seconds | None = None
+    ) -> Result:
+        """Like `synod.Client.run`, for a coroutine function."""
+        return await run_function(self._within(timeout), None, function)
+
     async def scan(
         self,
         prefix: Data = "",
         *,
+        start: Data = "",
+        end: Data | None = None,
         after: Data = "",
-        keys_only: bool = False,
+        reverse: bool = False,
         limit: int | None = None,
+        keys_only: bool = False,
+        paged: bool = False,
         timeout: Seconds | None = None,
         consistency: Consistency | None = None,
-    ) -> AsyncIterator[Entry]:
+    ) -> AsyncGenerator[Entry, None]:
         """Like `synod.Client.scan`, for `async for`."""
-        scan = Scan(self._within(timeout), self._choose(consistency), prefix, after, keys_only, limit)
-        while scan.left:
-            for entry in await scan.read_page():
-                yield entry
+        options = ScanOptions(
+            after=encode(after),
+            reverse=reverse,
+            limit=limit,
+            keys_only=keys_only,
+            paged=paged,
+            consistency=self._choose(consistency),
+        )
+        scan = Scan(self._within(timeout), encode_range(prefix, start, end), options)
+        with closing(scan):
+            while page := await scan.read_page():
+                for entry in page:
+                    if scan.needs_renewal():
+                        await scan.renew()
+                    yield entry
 
     def watch(
         self,

@@ -4,14 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Awaitable, Callable
 
 from .._clock import now
 from .._lock import TICK_S, BaseLock
+from .._read_set import Guard
+from .._threads import Result
 from .._values import Seconds, to_seconds
+from ._transaction import Transaction, run_function
 
 
 class Lock(BaseLock):
     """Like `synod.Lock`, for `async with`."""
+
+    async def run(
+        self, function: Callable[[Transaction], Awaitable[Result]], *, timeout: Seconds | None = None
+    ) -> Result:
+        """Like `synod.Lock.run`, for a coroutine function."""
+        return await run_function(self._make_plain_caller(timeout), Guard(self.name, self.token), function)
 
     async def wait_lost(self, timeout: Seconds = math.inf) -> bool:
         """Waits until the lock is lost or released. Returns false if it is still held after `timeout` seconds."""

@@ -40,6 +40,13 @@ class Outcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     UNKNOWN: _ClassVar[Outcome]
     EXECUTED: _ClassVar[Outcome]
 
+class Isolation(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    ISOLATION_UNSPECIFIED: _ClassVar[Isolation]
+    WHOLE_SCAN: _ClassVar[Isolation]
+    EACH_PAGE: _ClassVar[Isolation]
+    EACH_GROUP: _ClassVar[Isolation]
+
 class WatchKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     PUT: _ClassVar[WatchKind]
@@ -99,6 +106,10 @@ NOT_ALLOWED: Code
 NOT_EXECUTED: Outcome
 UNKNOWN: Outcome
 EXECUTED: Outcome
+ISOLATION_UNSPECIFIED: Isolation
+WHOLE_SCAN: Isolation
+EACH_PAGE: Isolation
+EACH_GROUP: Isolation
 PUT: WatchKind
 DELETED: WatchKind
 EXPIRED: WatchKind
@@ -580,30 +591,62 @@ class IncrResponse(_message.Message):
     def __init__(self, value: _Optional[int] = ..., version: _Optional[int] = ..., log_time: _Optional[int] = ...) -> None: ...
 
 class ScanRequest(_message.Message):
-    __slots__ = ("prefix", "after", "limit", "keys_only", "consistency", "max_response_bytes")
+    __slots__ = ("prefix", "after", "limit", "keys_only", "consistency", "max_response_bytes", "start", "end", "reverse", "isolation", "snapshot", "count", "with_ttls", "needs_snapshot")
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     MAX_RESPONSE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    REVERSE_FIELD_NUMBER: _ClassVar[int]
+    ISOLATION_FIELD_NUMBER: _ClassVar[int]
+    SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    WITH_TTLS_FIELD_NUMBER: _ClassVar[int]
+    NEEDS_SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
     prefix: bytes
     after: bytes
     limit: int
     keys_only: bool
     consistency: Consistency
     max_response_bytes: int
-    def __init__(self, prefix: _Optional[bytes] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., keys_only: bool = ..., consistency: _Optional[_Union[Consistency, str]] = ..., max_response_bytes: _Optional[int] = ...) -> None: ...
+    start: bytes
+    end: bytes
+    reverse: bool
+    isolation: Isolation
+    snapshot: bytes
+    count: bool
+    with_ttls: bool
+    needs_snapshot: bool
+    def __init__(self, prefix: _Optional[bytes] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., keys_only: bool = ..., consistency: _Optional[_Union[Consistency, str]] = ..., max_response_bytes: _Optional[int] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., reverse: bool = ..., isolation: _Optional[_Union[Isolation, str]] = ..., snapshot: _Optional[bytes] = ..., count: bool = ..., with_ttls: bool = ..., needs_snapshot: bool = ...) -> None: ...
 
 class ScanResponse(_message.Message):
-    __slots__ = ("pairs", "done", "max_response_bytes")
+    __slots__ = ("pairs", "done", "max_response_bytes", "isolation", "snapshot", "count")
     PAIRS_FIELD_NUMBER: _ClassVar[int]
     DONE_FIELD_NUMBER: _ClassVar[int]
     MAX_RESPONSE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    ISOLATION_FIELD_NUMBER: _ClassVar[int]
+    SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
     pairs: _containers.RepeatedCompositeFieldContainer[Pair]
     done: bool
     max_response_bytes: int
-    def __init__(self, pairs: _Optional[_Iterable[_Union[Pair, _Mapping]]] = ..., done: bool = ..., max_response_bytes: _Optional[int] = ...) -> None: ...
+    isolation: Isolation
+    snapshot: bytes
+    count: int
+    def __init__(self, pairs: _Optional[_Iterable[_Union[Pair, _Mapping]]] = ..., done: bool = ..., max_response_bytes: _Optional[int] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., snapshot: _Optional[bytes] = ..., count: _Optional[int] = ...) -> None: ...
+
+class ReleaseScanRequest(_message.Message):
+    __slots__ = ("snapshot",)
+    SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
+    snapshot: bytes
+    def __init__(self, snapshot: _Optional[bytes] = ...) -> None: ...
+
+class ReleaseScanResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
 
 class WatchRequest(_message.Message):
     __slots__ = ("key", "prefix", "cursor", "with_state", "previous", "max_response_bytes")
@@ -686,7 +729,7 @@ class TxnExpiry(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., otherwise: bool = ...) -> None: ...
 
 class TxnCompare(_message.Message):
-    __slots__ = ("key", "present", "value", "version", "number", "deadline", "keep_deadline")
+    __slots__ = ("key", "present", "value", "version", "number", "deadline", "keep_deadline", "count")
     KEY_FIELD_NUMBER: _ClassVar[int]
     PRESENT_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
@@ -694,6 +737,7 @@ class TxnCompare(_message.Message):
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     DEADLINE_FIELD_NUMBER: _ClassVar[int]
     KEEP_DEADLINE_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     present: bool
     value: ValueCondition
@@ -701,7 +745,18 @@ class TxnCompare(_message.Message):
     number: NumberCondition
     deadline: DeadlineCondition
     keep_deadline: KeepDeadline
-    def __init__(self, key: _Optional[bytes] = ..., present: bool = ..., value: _Optional[_Union[ValueCondition, _Mapping]] = ..., version: _Optional[_Union[VersionCondition, _Mapping]] = ..., number: _Optional[_Union[NumberCondition, _Mapping]] = ..., deadline: _Optional[_Union[DeadlineCondition, _Mapping]] = ..., keep_deadline: _Optional[_Union[KeepDeadline, _Mapping]] = ...) -> None: ...
+    count: CountCondition
+    def __init__(self, key: _Optional[bytes] = ..., present: bool = ..., value: _Optional[_Union[ValueCondition, _Mapping]] = ..., version: _Optional[_Union[VersionCondition, _Mapping]] = ..., number: _Optional[_Union[NumberCondition, _Mapping]] = ..., deadline: _Optional[_Union[DeadlineCondition, _Mapping]] = ..., keep_deadline: _Optional[_Union[KeepDeadline, _Mapping]] = ..., count: _Optional[_Union[CountCondition, _Mapping]] = ...) -> None: ...
+
+class CountCondition(_message.Message):
+    __slots__ = ("start", "end", "count")
+    START_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    start: bytes
+    end: bytes
+    count: int
+    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., count: _Optional[int] = ...) -> None: ...
 
 class DeadlineCondition(_message.Message):
     __slots__ = ("deadline",)
@@ -819,16 +874,18 @@ class TxnResult(_message.Message):
     def __init__(self, value: _Optional[_Union[GetResponse, _Mapping]] = ..., length: _Optional[int] = ..., existed: bool = ..., number: _Optional[int] = ...) -> None: ...
 
 class Pair(_message.Message):
-    __slots__ = ("key", "value", "version", "omitted")
+    __slots__ = ("key", "value", "version", "omitted", "ttl_ms")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     OMITTED_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     value: bytes
     version: int
     omitted: bool
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., omitted: bool = ...) -> None: ...
+    ttl_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., omitted: bool = ..., ttl_ms: _Optional[int] = ...) -> None: ...
 
 class WhoAmIRequest(_message.Message):
     __slots__ = ()
