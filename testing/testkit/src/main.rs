@@ -235,7 +235,10 @@ fn many(arguments: &Arguments, seeds: Range<u64>) -> Result<u8> {
                     }
                 }
             };
-            std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, work).expect("a thread can start");
+            std::thread::Builder::new()
+                .stack_size(STACK_BYTES)
+                .spawn_scoped(scope, work)
+                .expect("a thread can start");
         }
         drop(sender);
         loop {

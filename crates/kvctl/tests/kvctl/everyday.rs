@@ -184,7 +184,7 @@ fn export_and_import_round_trip() {
     run_with(&cluster, &["put", "binary", "-"], &[0, 255, 9, 10, 13, 92]);
     run(&cluster, &["put", "", ""]);
     for format in ["jsonl", "tsv"] {
-        let exported = kvctl(&cluster, &["export", "--format", format]).output().unwrap();
+        let exported = kvctl(&cluster, &["export", "--paged", "--format", format]).output().unwrap();
         assert!(String::from_utf8_lossy(&exported.stderr).starts_with("exported 3 records in "));
         let other = Fake::start(1);
         let (code, _, stderr) = run_with(&other, &["import", "-", "--format", format], &exported.stdout);

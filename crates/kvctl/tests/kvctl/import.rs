@@ -64,7 +64,7 @@ impl Job {
 
 /// Every key is there, and its shard was written to once for each: a version counts the writes of its shard.
 fn assert_each_once(cluster: &Fake, records: usize) {
-    let (code, stdout, stderr) = run(cluster, &["-o", "json", "scan", "--keys-only"]);
+    let (code, stdout, stderr) = run(cluster, &["-o", "json", "scan", "--paged", "--keys-only"]);
     assert_eq!(code, 0, "{stderr}");
     let json: Value = serde_json::from_str(&stdout).unwrap();
     let mut shards: BTreeMap<u16, (u64, u64)> = BTreeMap::new();

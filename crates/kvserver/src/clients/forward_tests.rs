@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvstore::command::{Op, Reply, Request as Write};
-use kvstore::machine;
-use kvstore::query::Answer;
+use kvstore::machine::{self, Machine};
+use kvstore::query::{Answer, Query, RangeAnswer};
 use paxos::codec;
 use runtime::api::{Call, CallResult};
 use tonic::Request;
@@ -108,14 +108,23 @@ async fn small_calls_that_arrive_together_share_messages() {
 async fn short_scans_of_all_groups_share_a_message_and_long_ones_go_alone() {
     let _clock = hold_clock();
     let pair = Pair::start();
-    let page = |_: &_| CallResult::Found(machine::Answer::Store(Answer::Page(Vec::new())));
+    let page = |call: &Call<Machine>| {
+        let answer = match call {
+            Call::Read { query: machine::Query::Store(Query::Range(query)), .. } => {
+                let revisions = vec![0; query.source.shards().len()];
+                Answer::Range(RangeAnswer { revisions, ..RangeAnswer::default() })
+            }
+            _ => Answer::Changed(false),
+        };
+        CallResult::Found(machine::Answer::Store(answer))
+    };
     *pair.leader.respond.lock() = Some(Box::new(page));
-    for (after, messages) in [("", 1), ("a full page ended here", 20)] {
+    for (after, messages) in [("", 2), ("a full page ended here", 21)] {
         let scan = |_| {
             pair.follower.scan(Request::new(v1::ScanRequest { after: after.into(), ..Default::default() }))
         };
         assert!(join_all((0..10).map(scan)).await.iter().all(Result::is_ok));
-        assert_eq!(pair.take_counts(), [20, messages], "each scan reads two groups");
+        assert_eq!(pair.take_counts(), [40, messages], "each scan asks two groups twice");
     }
 }
 

@@ -9,7 +9,7 @@ use daemon::refusal::{Rejected, refusal, refusal_of};
 use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::limits::{TXN_BYTES_MAX, TXN_KEYS_MAX};
 use kvstore::machine::{self, Machine};
-use kvstore::query::{Answer, Query};
+use kvstore::query::{Answer, Query, Source};
 use kvstore::txn::TxnCommand;
 use paxos::ids::{Generation, GroupId};
 use paxos::rsm::formats::Formats;
@@ -170,8 +170,11 @@ fn admit(context: &NodeContext, call: v1::GroupCall) -> Result<(GroupId, Call<Ma
 /// query may use the lease only if an outdated answer does no lasting harm.
 fn consistency_of(query: &machine::Query) -> ReadConsistency {
     match query {
-        // A cluster snapshot never changes, so any replica may answer.
+        // A cluster snapshot and a pin never change, so any replica may answer.
         machine::Query::Store(Query::InClusterSnapshot(..)) => ReadConsistency::Stale,
+        machine::Query::Store(Query::Range(query)) if matches!(query.source, Source::Pin { .. }) => {
+            ReadConsistency::Stale
+        }
         // An outdated answer could leave a group out of a backup, grant a tenant's room twice, or hide lost writes.
         machine::Query::Master(master::Query::Routing { newer_than: 0 } | master::Query::Tenants)
         | machine::Query::Store(

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use client::{Cause, Client, ErrorKind, Pair, Scan, ScanOptions, Transaction};
+use client::{Cause, Channel, Client, ErrorKind, Pair, Scan, ScanOptions, Transaction};
 use testcluster::{Builder, Mode, TestCluster};
 use tokio::time::{Instant, sleep};
 use wire::v1;
+use wire::v1::admin_client::AdminClient;
 use wire::v1::kv_client::KvClient;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -18,6 +19,10 @@ pub(crate) fn two_groups() -> Builder {
 
 pub(crate) fn scan(client: &Client, prefix: &str) -> Scan {
     client.scan(prefix.as_bytes(), ScanOptions::default())
+}
+
+async fn channel(cluster: &TestCluster, node: u32) -> Channel {
+    cluster.access().channel(&cluster.endpoints()[node as usize - 1], 10 * SECOND).await.unwrap()
 }
 
 fn name(number: usize) -> String {
@@ -114,11 +119,36 @@ async fn a_scan_whose_snapshot_is_lost_fails() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn followers_serve_a_snapshot_that_their_leader_has_lost() {
+    let cluster =
+        two_groups().configure(|config| config.bounds.checkpoint_log_bytes = 4096).start().await.unwrap();
+    let client = cluster.client().await.unwrap();
+    fill(&client, MANY, "1").await;
+    let mut scan = scan(&client, "k/");
+    let mut pairs = scan.next_page().await.unwrap().unwrap();
+    fill(&client, MANY, "2").await;
+
+    // After a checkpoint, a restart doesn't replay the entry of the pin.
+    let leader = cluster.wait().leader(1).await.unwrap();
+    sleep(5 * SECOND).await;
+    cluster.restart(leader).await.unwrap();
+    sleep(5 * SECOND).await;
+    let successor = cluster.wait().leader(1).await.unwrap();
+    let request = v1::TransferLeaderRequest { group: 1, to: leader };
+    AdminClient::new(channel(&cluster, successor).await).transfer_leader(request).await.unwrap();
+    sleep(SECOND).await;
+    assert_eq!(cluster.wait().leader(1).await.unwrap(), leader);
+
+    pairs.extend(scan.all().await.unwrap());
+    assert_eq!((pairs.len(), sum(&pairs)), (MANY, MANY as i64));
+}
+
+#[tokio::test(start_paused = true)]
 async fn too_many_open_scans_are_refused_at_once_until_abandoned_ones_expire() {
     let cluster = two_groups().groups(1).replicas(1).nodes(1).start().await.unwrap();
     let client = cluster.client().await.unwrap();
     client.multi_put(&[("a", Vec::new()), ("b", vec![0; 1 << 20])]).await.unwrap();
-    let mut node = KvClient::new(cluster.access().channel(&cluster.endpoints()[0], SECOND).await.unwrap());
+    let mut node = KvClient::new(channel(&cluster, 1).await);
     // The first response has no room for the second pair.
     let isolation = v1::Isolation::WholeScan.into();
     let request = v1::ScanRequest { isolation, max_response_bytes: 1 << 20, ..Default::default() };
