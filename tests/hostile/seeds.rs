@@ -198,6 +198,11 @@ fn kv() -> Vec<Call> {
         ),
         call("/synod.v1.Kv/Ttl", vec![v1::TtlRequest { key: key(), consistency: 1 }.encode_to_vec()]),
         call("/synod.v1.Kv/Scan", vec![scan.encode_to_vec()]),
+        // The token of a pin with one group.
+        call(
+            "/synod.v1.Kv/ReleaseScan",
+            vec![v1::ReleaseScanRequest { snapshot: vec![0, 7, 1, 1, 1, 4].into() }.encode_to_vec()],
+        ),
         call("/synod.v1.Kv/Watch", vec![watch.encode_to_vec()]),
         call("/synod.v1.Kv/Txn", vec![txn()]),
         call("/synod.v1.Kv/BorrowSession", vec![Vec::new()]),

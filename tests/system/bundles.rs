@@ -117,7 +117,10 @@ async fn a_member_that_reads_too_much_fails_alone() {
         bank.client.put(key.as_bytes(), &vec![b'x'; TXN_BYTES_MAX as usize / 2 + 1]).await.unwrap();
     }
     let read = |keys: &[String]| {
-        bank.begin(keys.iter().fold(Transaction::new().when_absent(&bank.home[1]), Transaction::when_present))
+        let compares =
+            keys.iter().fold(Transaction::new().when_absent(&bank.home[1]), Transaction::when_present);
+        // Without a write, it would join no bundle.
+        bank.begin(compares.delete(&bank.home[1]))
     };
     let both = read(&large);
     let one = read(&large[..1]);

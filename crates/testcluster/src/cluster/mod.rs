@@ -453,7 +453,7 @@ impl TestCluster {
     }
 
     /// Executes the writes of one client, but drops their replies. The client retries, and at its timeout reports an unknown
-    /// outcome. Its reads still work, except for transactions, which [`Client::multi_get`] may use.
+    /// outcome. Its reads still work, except for a [`Client::multi_get`] or a transaction that meets contention.
     ///
     /// # Errors
     /// The same as for [`TestCluster::cut_off`].

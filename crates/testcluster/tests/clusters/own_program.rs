@@ -378,14 +378,14 @@ async fn a_write_without_replies_runs_once_and_has_an_unknown_outcome() {
 }
 
 #[tokio::test]
-async fn a_transaction_that_only_reads_loses_its_reply_too() {
+async fn a_transaction_that_only_reads_keeps_its_reply() {
     let cluster = start(Mode::Sim).await;
     let deaf = cluster.client().await.unwrap();
     let _lost = cluster.drop_replies(&deaf).await.unwrap();
     let keys: Vec<String> = (0..16).map(|number| format!("k{number}")).collect();
     deaf.read_keys(&keys, Consistency::Linearizable).await.unwrap();
-    deaf.transact(Transaction::new().get("k")).await.unwrap_err();
-    deaf.multi_get(&keys).await.unwrap_err();
+    deaf.transact(Transaction::new().get("k")).await.unwrap();
+    assert_eq!(deaf.multi_get(&keys).await.unwrap(), vec![None; 16]);
 }
 
 #[tokio::test]

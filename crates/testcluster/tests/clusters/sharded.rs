@@ -213,7 +213,7 @@ async fn list(cluster: &TestCluster, prefix: &'static str) -> (Vec<Vec<u8>>, Dur
 }
 
 #[tokio::test]
-async fn a_listing_of_three_groups_takes_as_long_as_a_get() {
+async fn a_listing_of_three_groups_takes_as_long_as_two_gets() {
     let cluster = start().await;
     let client = cluster.client().await.unwrap();
     let mut keys = Vec::new();
@@ -225,7 +225,8 @@ async fn a_listing_of_three_groups_takes_as_long_as_a_get() {
     keys.sort();
     let (listed, time) = list(&cluster, "key").await;
     assert_eq!(listed, keys);
-    assert_eq!(time, time_of_get(&cluster, OUTSIDER, "key").await);
+    // Both rounds ask all groups at once. Only the first includes the way from the client and back.
+    assert_eq!(time, 2 * time_of_get(&cluster, OUTSIDER, "key").await - 2 * HOP);
 }
 
 #[tokio::test]
