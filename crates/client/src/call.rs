@@ -1,6 +1,8 @@
 //! A call from the caller's side: waits for room, encodes the request, and waits for the answer. A dropped
 //! call is removed from the engine.
 
+mod any_node;
+
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker, ready};
@@ -15,8 +17,8 @@ use paxos::codec;
 use paxos::ids::GroupId;
 use tokio::time::Instant;
 
+pub(crate) use self::any_node::AnyNode;
 use crate::access::probe::Observer;
-use crate::any_node::AnyNode;
 use crate::engine::{Engine, Event, Key, Kind, LockCall, RequestStamp, Response, Signal, Target};
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::link_channels::LinkChannels;
@@ -119,6 +121,14 @@ struct Calling<'a, E> {
 }
 
 impl<'a, E: FnMut(Option<RequestStamp>) -> Bytes> Calling<'a, E> {
+    /// Lets the call fail at this time, instead of after the client's timeout.
+    fn until(self, deadline: Option<Instant>) -> Self {
+        if let Some((key, deadline)) = self.key.zip(deadline) {
+            self.shared.with(|engine| engine.set_deadline(key, deadline));
+        }
+        self
+    }
+
     /// Starts a call. `encode` produces the request once there is room for it.
     fn begin(
         shared: &'a Shared,
@@ -191,11 +201,22 @@ pub(crate) fn write(
 }
 
 /// Like [`write()`], optionally for a lock.
-pub(crate) async fn write_for(
+pub(crate) fn write_for(
     lock: Option<Box<LockCall>>,
     shared: &Shared,
     shard: ShardId,
     op: &Op<&[u8]>,
+) -> impl Future<Output = Result<Reply, Error>> {
+    write_until(lock, shared, shard, op, || None)
+}
+
+/// Like [`write_for`], optionally with an earlier deadline. That is a function, so it takes no room in other writes.
+pub(crate) async fn write_until(
+    lock: Option<Box<LockCall>>,
+    shared: &Shared,
+    shard: ShardId,
+    op: &Op<&[u8]>,
+    deadline: impl FnOnce() -> Option<Instant>,
 ) -> Result<Reply, Error> {
     let cost = OVERHEAD_BYTES + op_bytes(op);
     let mut acknowledged = None;
@@ -211,7 +232,7 @@ pub(crate) async fn write_for(
     // The observer must know the write before another thread can send it.
     let number = shared.observer().and_then(|observer| observer.on_write(op));
     let response = match Calling::begin(shared, Target::Shard(shard), Kind::Write, cost, lock, encode) {
-        Ok(calling) => calling.await,
+        Ok(calling) => calling.until(deadline()).await,
         Err(error) => Err(error),
     };
     let result = response.and_then(reply_in);
@@ -259,11 +280,7 @@ pub(crate) async fn ask_until(
     consistency: Consistency,
     deadline: Instant,
 ) -> Result<Response, Error> {
-    let calling = ask(shared, Target::Group(group), query, consistency, None)?;
-    if let Some(key) = calling.key {
-        shared.with(|engine| engine.set_deadline(key, deadline));
-    }
-    calling.await
+    ask(shared, Target::Group(group), query, consistency, None)?.until(Some(deadline)).await
 }
 
 /// Reads a key. Returns its value and version, or `None` if it is absent.

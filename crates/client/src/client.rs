@@ -2,10 +2,12 @@
 //! share.
 
 mod claim;
+mod groups;
 mod guard;
 mod lock_key;
 mod prefix;
 mod run;
+mod scan;
 mod start;
 mod waiter;
 
@@ -26,6 +28,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use self::groups::CallGroups;
 use crate::access::probe::{self, Probe};
 use crate::attempt::Attempt;
 use crate::background::Connection;
@@ -35,12 +38,10 @@ use crate::contention::Contention;
 use crate::engine::Engine;
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::expiry::{KeyExpiry, Ttl, millis};
-use crate::groups::CallGroups;
 use crate::options::{ClientOptions, Consistency, ScanOptions};
 use crate::read_keys::{KeysRead, KeysReader};
 use crate::results::{Number, Versioned, Written};
 use crate::routing::Routing;
-use crate::scan::Scan;
 use crate::shardmaster::Shardmaster;
 use crate::snapshot::{MirrorCalls, Restore, Snapshot, SnapshotOptions};
 use crate::transaction::{self, NumberCompare, Transaction, Txn};
@@ -48,6 +49,7 @@ use crate::watch::{Watch, WatchOptions};
 pub use claim::{Claim, ClaimOptions};
 use guard::Limits;
 pub use run::{Tx, TxScan};
+pub use scan::{Pair, Scan};
 
 /// A connection to a cluster. Cheap to clone; all clones share the streams, the session and the routing
 /// table.
@@ -575,7 +577,7 @@ impl Client {
         let Op::Txn(txn) = op else { return Err(call::unexpected()) };
         if !txn.is_read_only() || (!txn.has_ranges() && self.shared().with(|engine| engine.session.is_manual))
         {
-            return self.run_op(op).await;
+            return self.run_op(op, None).await;
         }
         Box::pin(self.read_only(op, txn)).await
     }
@@ -593,11 +595,11 @@ impl Client {
     /// The home shard of a transaction is the shard of the first key that it names, and is chosen once. All
     /// attempts therefore have the same bytes and use the same session entry, however many conflicts there
     /// are.
-    pub(crate) async fn run_op(&self, op: &Op<&[u8]>) -> Result<TxnReply, Error> {
+    pub(crate) async fn run_op(&self, op: &Op<&[u8]>, deadline: Option<Instant>) -> Result<TxnReply, Error> {
         let Op::Txn(txn) = op else { return Err(call::unexpected()) };
         transaction::check(txn, self.shards())?;
         let home = self.shard(txn.first_key().unwrap_or_default(), &[])?;
-        let reply = call::write(self.shared(), home, op).await;
+        let reply = call::write_until(None, self.shared(), home, op, || deadline).await;
         // A client that is never idle would leave one such reply in every shard.
         if reply.as_ref().is_ok_and(Reply::is_large)
             && !txn.is_read_only()

@@ -114,7 +114,6 @@
 
 mod access;
 mod admin;
-mod any_node;
 mod attempt;
 mod background;
 mod backoff;
@@ -127,7 +126,6 @@ mod engine;
 mod error;
 mod expiry;
 mod extra_time;
-mod groups;
 mod link_channels;
 mod metadata;
 mod monitor;
@@ -136,7 +134,6 @@ mod read_keys;
 mod results;
 mod retry_budget;
 mod routing;
-mod scan;
 mod shardmaster;
 mod snapshot;
 mod stream;
@@ -155,7 +152,7 @@ pub use attempt::Attempt;
 #[doc(hidden)]
 pub use boot_time::BootTime;
 pub use borrowed::BorrowedSession;
-pub use client::{Claim, ClaimOptions, Client, Tx, TxScan};
+pub use client::{Claim, ClaimOptions, Client, Pair, Scan, Tx, TxScan};
 pub use contention::Contention;
 pub use error::{Cause, Error, ErrorKind, Outcome, StorageLimit};
 pub use expiry::{Deadline, KeyExpiry, Ttl};
@@ -175,7 +172,6 @@ pub use results::{Number, Versioned, Written};
 #[doc(hidden)]
 pub use retry_budget::RetryBudget;
 pub use routing::{Group, Location, Member, Routing};
-pub use scan::{Pair, Scan};
 #[doc(hidden)]
 pub use shardmaster::FirstLayout;
 pub use shardmaster::Shardmaster;

@@ -240,7 +240,7 @@ fn too_large() -> Error {
 }
 
 /// The error of a read whose calls together have used up the timeout.
-pub(crate) fn timed_out() -> Error {
+fn timed_out() -> Error {
     Error::not_executed(
         ErrorKind::Unavailable,
         "the keys couldn't be read in time: they are locked, or their shards aren't served",

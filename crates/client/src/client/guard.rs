@@ -55,7 +55,7 @@ pub(super) async fn send(client: &Client, txn: Txn, limits: Limits) -> Result<Tx
         }
         result => return result,
     }
-    client.run_op(&op).await
+    client.run_op(&op, None).await
 }
 
 /// A guarded transaction, divided into its requests.

@@ -3,9 +3,9 @@
 use kvstore::txn::TxnResult;
 
 use super::Client;
+use super::scan::Pair;
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::options::ScanOptions;
-use crate::scan::Pair;
 use crate::transaction::Transaction;
 
 /// Deletes the keys, and returns their number.

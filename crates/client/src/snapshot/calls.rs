@@ -17,8 +17,7 @@ use wire::v1::snapshot_call_request::Kind;
 use wire::v1::snapshots_client::SnapshotsClient;
 
 use crate::access::Authorized;
-use crate::any_node::AnyNode;
-use crate::call::{Shared, unexpected};
+use crate::call::{AnyNode, Shared, unexpected};
 use crate::error::{Cause, Error};
 
 /// How long groups may stay closed in the first attempt, in ms. The time doubles if it wasn't enough.

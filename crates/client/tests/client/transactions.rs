@@ -169,7 +169,7 @@ async fn a_conflict_after_a_lost_write_is_unknown() {
     fake.script(1, &[Act::RefuseUnknown(Code::Busy)]);
     fake.script(1, &[Act::GiveWay(Conflict::Older); 300]);
     fake.world.is_contended.store(true, std::sync::atomic::Ordering::Relaxed);
-    let error = client.transact(Transaction::new().get("k")).await.unwrap_err();
+    let error = client.transact(Transaction::new().get("k").get("l")).await.unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::Conflict, Outcome::NotExecuted), "it only reads");
 }
 

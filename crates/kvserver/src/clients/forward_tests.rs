@@ -108,7 +108,7 @@ async fn small_calls_that_arrive_together_share_messages() {
 async fn short_scans_of_all_groups_share_a_message_and_long_ones_go_alone() {
     let _clock = hold_clock();
     let pair = Pair::start();
-    let page = |call: &Call<Machine>| {
+    let page = |(_, call, _): &(_, Call<Machine>, _)| {
         let answer = match call {
             Call::Read { query: machine::Query::Store(Query::Range(query)), .. } => {
                 let revisions = vec![0; query.source.shards().len()];

@@ -28,16 +28,20 @@ async fn a_renamed_key_is_listed_exactly_once() {
 #[tokio::test]
 async fn under_a_hold_a_long_listing_of_changing_keys_is_refused_and_scan_works() {
     let cluster = cluster_builder(1).configure(|config| config.holds_upgrade = true).start().await.unwrap();
-    let mut gateways = [(); 2].map(|()| TestGateway::start(&cluster, ""));
+    let mut gateways = [(); 2].map(|()| TestGateway::start(&cluster, "--reply-timeout 500ms"));
     let [mut writer, mut reader] = gateways.each_mut().map(TestGateway::connect);
     writer.call(&(0..3000).fold("MSET".to_owned(), |command, at| format!("{command} k{at} v"))).await;
     assert_eq!(reader.call("DBSIZE").await, Some(Reply::Integer(3000)));
     let write = async {
-        for _ in 0..40 {
+        for _ in 0..1000 {
             writer.call("INCR z").await;
         }
     };
-    let ((), size) = tokio::join!(write, reader.call("DBSIZE"));
+    let size = tokio::select! {
+        biased;
+        () = write => None,
+        size = reader.call("DBSIZE") => size,
+    };
     assert!(is_error(&size, "TRYAGAIN"), "{size:?}");
     assert!(matches!(reader.call("SCAN 0").await, Some(Reply::Array(_))));
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use kvstore::range::KeyRange;
 use kvstore::txn::{Compare, Condition, Relation, Txn};
 
+use crate::client::scan::Pair;
 use crate::results::Versioned;
-use crate::scan::Pair;
 
 /// The reads of one run.
 #[derive(Default)]

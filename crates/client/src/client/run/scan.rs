@@ -6,10 +6,10 @@ use kvstore::limits::TXN_KEYS_MAX;
 use kvstore::range::{KeyRange, Order};
 
 use super::Tx;
+use crate::client::scan::{Pair, Scan};
 use crate::error::{Error, ErrorKind};
 use crate::options::ScanOptions;
 use crate::results::Versioned;
-use crate::scan::{Pair, Scan};
 
 /// A scan of [`Tx::scan`]. Its options are those of a [`Scan`].
 #[must_use = "a scan reads nothing until `all` is awaited"]

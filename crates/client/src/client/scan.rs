@@ -14,10 +14,10 @@ use kvstore::range::{KeyRange, Order};
 use kvstore::reader::{Groups as _, Isolation, Page, RangeRead};
 
 use self::snapshot::ScanSnapshot;
+use super::Client;
+use super::groups::CallGroups;
 use crate::call;
-use crate::client::Client;
 use crate::error::{Error, ErrorKind};
-use crate::groups::CallGroups;
 use crate::options::{Consistency, Cursors, ScanOptions};
 
 /// A key with its value.

@@ -7,13 +7,13 @@ use kvstore::query::{Answer, Query};
 use kvstore::reader::{Failure, Groups};
 use kvstore::txn::{Txn, TxnReply};
 use paxos::ids::GroupId;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
-use crate::client::Client;
+use super::Client;
 use crate::engine::Response;
 use crate::error::{Error, ErrorKind};
 use crate::options::Consistency;
-use crate::{backoff, call, read_keys};
+use crate::{backoff, call};
 
 /// Maximum number of consecutive redirects that are followed without a pause.
 const REDIRECTS: u32 = 4;
@@ -110,8 +110,7 @@ impl Groups for CallGroups<'_> {
 
     async fn run_logged(&self, txn: &Txn) -> Result<TxnReply, Error> {
         let op = Op::Txn(Box::new(txn.clone()));
-        let reply = timeout_at(self.deadline, Box::pin(self.client.run_op(&op))).await;
-        reply.map_err(|_| read_keys::timed_out())?
+        Box::pin(self.client.run_op(&op, Some(self.deadline))).await
     }
 
     /// This client has checked its queries, so a node that calls one invalid can't decode it.

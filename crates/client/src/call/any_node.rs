@@ -6,9 +6,9 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Response, Status};
 
+use super::Shared;
 use crate::access::{Access, Authorized};
 use crate::backoff;
-use crate::call::Shared;
 use crate::error::{Cause, Error, ErrorKind};
 use crate::metadata::{self, Reason};
 
