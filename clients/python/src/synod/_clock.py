@@ -20,6 +20,11 @@ def now() -> float:
     return time.monotonic()
 
 
+def jitter(longest_s: float) -> float:
+    """Returns a random pause, which may be none."""
+    return _RANDOM.uniform(0, longest_s)
+
+
 def backoff(first_s: float = 0.01, longest_s: float = 0.5) -> Iterator[float]:
     """Yields random pauses that grow exponentially."""
     pause = first_s

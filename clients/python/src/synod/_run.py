@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
 from ._calls import Caller
-from ._clock import backoff, now
+from ._clock import backoff, jitter, now
 from ._errors import ConflictError, Error, LimitError, LockLostError
 from ._range import KeyRange
 from ._read_set import Guard, ReadSet
@@ -129,6 +129,7 @@ async def run_until_committed(
     while True:
         runs += 1
         run = Run(caller, guard)
+        queued_s = 0.0
         # The function may turn the error of an outdated read into any result or exception.
         try:
             try:
@@ -139,11 +140,14 @@ async def run_until_committed(
             if not run.is_outdated:
                 raise
         else:
+            sent_at = now()
             if not run.is_outdated and await run.commit():
                 return result
+            queued_s = now() - sent_at
         if guard and (await _get(caller, guard.name)).version != guard.token:
             raise LockLostError("LOCK_LOST", f"the lock {guard.name!r} is lost, so the function has written nothing")
-        pause = next(pauses)
+        # A slow commit has waited for its rivals. Their next runs need about as long, or they would queue again.
+        pause = next(pauses) + jitter(min(2 * queued_s, max(deadline - now(), 0.0) / 2))
         if now() + pause >= deadline:
             raise ConflictError("CONFLICT", f"other writes changed what the function had read in all its {runs} runs")
         await caller.sleep(pause)

@@ -20,11 +20,12 @@ pub use self::scan::TxScan;
 use self::writes::Writes;
 use super::Client;
 use super::guard::{Limits, lock_lost, send};
+use crate::backoff::{self, Backoff};
+use crate::call;
 use crate::error::{Error, ErrorKind};
 use crate::expiry::millis;
 use crate::options::Consistency;
 use crate::results::Versioned;
-use crate::{backoff, call};
 
 /// The transaction of one run of a function, see [`Client::run`].
 ///
@@ -60,7 +61,9 @@ pub(super) async fn run<T, E: From<Error>>(
             invalid: None,
         };
         // The function may have turned the error of an outdated read into any result.
-        match function.clone()(&mut tx).await {
+        let returned = function.clone()(&mut tx).await;
+        let sent_at = Instant::now();
+        match returned {
             _ if tx.is_outdated => {}
             Ok(result) if tx.commit().await? => return Ok(result),
             Ok(_) => {}
@@ -71,7 +74,12 @@ pub(super) async fn run<T, E: From<Error>>(
         {
             return Err(lock_lost(name).into());
         }
-        let pause = client.shared().with(|engine| engine.pause_after(backoff::CONFLICT, &mut conflicts));
+        // A slow commit has waited for its rivals. Their next runs need about as long, or they would queue again.
+        let spread = (2 * sent_at.elapsed()).min(deadline.saturating_duration_since(Instant::now()) / 2);
+        let pause = client.shared().with(|engine| {
+            engine.pause_after(backoff::CONFLICT, &mut conflicts)
+                + engine.pause(Backoff { first: spread, most: spread })
+        });
         if Instant::now() + pause >= deadline {
             let message =
                 format!("other writes changed what the function had read in all of its {conflicts} runs");
