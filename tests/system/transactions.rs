@@ -290,7 +290,7 @@ async fn transactions_end_soon_after_a_crash_at_any_step() {
     crashes_at_each_step(simulated()).await;
 }
 
-/// In each round of the cut, each client that needs both groups gets an error.
+/// In each round of the cut, each client that writes to both groups gets an error.
 async fn cut_between_leaders(builder: Builder, rounds: u64) {
     const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
     let cluster = builder.replicas(1).nodes(2).start().await.unwrap();
@@ -306,7 +306,9 @@ async fn cut_between_leaders(builder: Builder, rounds: u64) {
 
     let cut = cluster.partition(&[1], &[2]).await.unwrap();
     let cut_at = across.now();
-    let is_during_cut = |op: &Operation| op.invoked > cut_at && op.returned != u64::MAX;
+    // A read needs no link between the leaders.
+    let is_during_cut =
+        |op: &Operation| !op.txn.is_read_only() && op.invoked > cut_at && op.returned != u64::MAX;
     for _ in 0..rounds {
         across.await_answers(1).await;
     }
