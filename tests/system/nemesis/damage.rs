@@ -52,18 +52,17 @@ fn files(below: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns the recovered state of a node, as the node reports it: promises, end of the log, state hashes, and
-/// the newest votes.
+/// the newest votes. The checkpoint is left out, because a node may write one as soon as it has started.
 fn memory(nodes: &Nodes, id: u32) -> Option<Vec<String>> {
     let describe = |replica: ReplicaStatus| {
         let slots = nodes.slots(id, replica.group)?;
         let slots = slots.iter().filter(|slot| slot.state != "EMPTY");
         let slots = slots.map(|slot| format!("{} {} {}", slot.slot, slot.state, slot.entry));
         Some(format!(
-            "g{} b{}.n{} checkpoint {} applied {} {} {:?}",
+            "g{} b{}.n{} applied {} {} {:?}",
             replica.group,
             replica.promised_round,
             replica.promised_node,
-            replica.durable_end,
             replica.applied_end,
             replica.state_hash,
             slots.collect::<Vec<_>>()
