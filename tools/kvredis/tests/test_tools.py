@@ -74,7 +74,7 @@ def test_an_import_refuses_a_collection_without_all_its_pages(kvctl, start, clie
     fill(client, b"new")
     del lines[10]
     (tmp_path / "torn").write_bytes(b"".join(lines))
-    assert b"--snapshot" in kvctl("import", "torn", "--dry-run", code=1)
+    assert b"without --paged" in kvctl("import", "torn", "--dry-run", code=1)
     assert b"/0/large" in kvctl("import", "torn", code=1)
     assert read_all(start) == {name: elements(name, b"new" if name == "large" else b"old") for name in SIZES}
     (tmp_path / "whole").write_bytes(kvctl("export", "--snapshot", f"{root}/"))
