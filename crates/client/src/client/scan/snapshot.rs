@@ -22,7 +22,7 @@ use crate::options::Consistency;
 
 /// Interval between two renewals. A node keeps a snapshot for a minute after each.
 const RENEW_EVERY: Duration = Duration::from_secs(15);
-/// How long the release may delay the end of a scan. Without it, the snapshot ends after a minute.
+/// Timeout of the call that releases a snapshot. If the call fails, the snapshot expires after a minute.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A snapshot that the cluster keeps for a scan. It is renewed for as long as this value exists.
