@@ -57,8 +57,9 @@ use search::Search;
 /// Number of failures after which the client tries a relay for a node that it has reached directly before. Such a
 /// node is more likely down than out of reach. The first pauses between connections are short, so the relay comes soon.
 const RELAY_AFTER_FAILURES: u32 = 3;
-/// Maximum number of relays that are tried side by side. One cut link can't affect both.
-const RELAYS_MAX: usize = 2;
+/// Maximum number of relays that are tried side by side. An idle link doesn't notice that its path is silent, so a client that
+/// is cut off from a whole group may try the other members first.
+const RELAYS_MAX: usize = 4;
 /// Number of members to which even an idle client stays connected. They send each new routing table. One isn't
 /// enough, since a node that was replaced may not learn of it.
 const MEMBERS_CONNECTED: usize = 2;
@@ -226,7 +227,10 @@ impl Cluster {
         let relays = self.links.iter().filter(|relay| relay.is_direct() && relay.node != Some(node));
         let mut relays: Vec<&Link> = relays.collect();
         // Each failure moves on to other relays.
-        let first = (link.failures as usize).wrapping_add(round).checked_rem(relays.len())?;
+        let first = (link.failures as usize)
+            .wrapping_add(round)
+            .wrapping_mul(RELAYS_MAX)
+            .checked_rem(relays.len())?;
         relays.rotate_left(first);
         relays.sort_by_key(|relay| !relay.is_usable());
         Some((relays.iter().take(RELAYS_MAX).map(|relay| relay.address.clone()).collect(), node))
