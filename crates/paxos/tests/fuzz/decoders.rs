@@ -9,7 +9,9 @@ use paxos::ids::{Ballot, Incarnation, LogTime, MonotonicTime, NodeId, Slot};
 use paxos::message::{CaughtUpEntry, Entry, Known, Message, Payload};
 use paxos::quorum::{Members, MembershipChange, Voters};
 use paxos::rsm::assembled::BatchedStateMachine;
-use paxos::rsm::batch::{BatchBuilder, BatchError, BatchView, Piece};
+use paxos::rsm::batch::{BatchBuilder, BatchError, BatchView, Piece, is_slow};
+use paxos::rsm::formats::Formats;
+use paxos::rsm::room::Room;
 
 fn ballot(round: u64) -> Ballot {
     Ballot { round, node: NodeId(2) }
@@ -92,7 +94,11 @@ fn fuzz_batches() {
         }
         batch.finish(LogTime(77_000))
     };
-    let seeds = vec![batch(&[]), batch(&[b"one"]), batch(&[b"one", b"", b"three"])];
+    let mut limited = BatchBuilder::default();
+    limited.limit(Room::default());
+    limited.push(b"one");
+    let seeds =
+        vec![limited.finish(LogTime(1)), batch(&[]), batch(&[b"one"]), batch(&[b"one", b"", b"three"])];
     Target::new("paxos_batch", seeds).memory(|bytes| 1024 + 16 * bytes).run(|bytes| {
         let requests = read(bytes);
         if let Ok((batch, requests)) = &requests {
@@ -101,10 +107,26 @@ fn fuzz_batches() {
             if let Some(tick) = &batch.tick {
                 again.tick(*tick);
             }
+            if let Some(room) = batch.room {
+                again.limit(room);
+            }
+            if is_slow(bytes) {
+                again.mark_slow();
+            }
             for request in requests.iter() {
                 again.push(request);
             }
-            assert_eq!(again.finish(batch.time), bytes, "a batch is written in one way");
+            let again = again.finish(batch.time);
+            // Unknown marks and tags mean the same as 0. They follow the requests, and precede the tick.
+            let mut plain = bytes.to_vec();
+            if batch.formats >= Formats::ROOM {
+                let at = 9 + requests.iter().map(|request| 4 + request.len()).sum::<usize>();
+                plain[at] = u8::from(is_slow(bytes));
+                if batch.room.is_none() {
+                    plain[at + 1..][..Room::encode(None).len()].fill(0);
+                }
+            }
+            assert_eq!(again, plain, "a batch is written in one way");
         }
         Verdict::of(&requests)
     });
