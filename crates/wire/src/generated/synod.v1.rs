@@ -204,7 +204,7 @@ pub struct Member {
 /// The simplest way is to give each session one write at a time, and concurrent writes different sessions. Generate
 /// 16 random bytes for a session, count its writes from 1, and for write number n send
 ///
-///    Session { client: <the 16 bytes>, sequence: n, ack_through: n - 1, sent_at: <a recent log time> }
+///    Session { client: the 16 bytes, sequence: n, ack_through: n - 1, sent_at: a recent log time }
 ///
 /// If there is no answer, or the answer is UNAVAILABLE, send the same request again, unchanged.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
