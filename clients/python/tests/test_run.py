@@ -126,7 +126,7 @@ def test_a_function_reads_its_own_writes(db: Any, other: Client, key: bytes) -> 
         tx.append(c, "!")
         tx.incr(e, -1)
         assert [entry[:2] for entry in tx.scan(key, limit=1)] == expected[:1]
-        assert [entry[:2] for entry in tx.scan(key, after=e, reverse=True, limit=2)] == expected[2:0:-1]
+        assert [entry[:2] for entry in tx.scan(key, end=e, reverse=True, limit=2)] == expected[2:0:-1]
         assert tx.mget([a, b, c, e, b]) == [None, b"12", b"new!", b"-1", b"12"]
         assert [entry[:2] for entry in tx.scan(key)] == expected
         assert [entry.version > 0 for entry in tx.scan(key, after=b, end=e)] == [False, True]

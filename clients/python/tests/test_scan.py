@@ -52,7 +52,7 @@ def test_bounds_order_and_limits_combine(db: Any, other: Client, key: bytes, pag
         ({"after": b}, [c, d]),
         ({"after": a, "start": c}, [c, d]),
         ({"reverse": True}, [d, c, b, a]),
-        ({"reverse": True, "after": c}, [b, a]),
+        ({"reverse": True, "after": a, "end": d}, [c, b]),
         ({"reverse": True, "start": b, "end": d}, [c, b]),
         ({"reverse": True, "limit": 1}, [d]),
         ({"limit": 0}, []),

@@ -141,7 +141,7 @@ class Client:
     ) -> Generator[Entry, None, None]:
         """Yields at most `limit` entries with a prefix in key order, from `start` on and below `end`.
 
-        `after` continues behind that key, which is downwards with `reverse`. `timeout` applies to each page.
+        `after` leaves out that key and all below it, also with `reverse`. `timeout` applies to each page.
 
         All entries show one moment. If the cluster loses it, the scan raises `SnapshotGoneError`. A scan that is
         `paged` or stale reads each page at its own time instead, and may show half of a transaction.

@@ -21,6 +21,9 @@ class KeyRange:
     def is_whole_prefix(self) -> bool:
         return not self.start and self.end is None
 
+    def after(self, key: bytes) -> KeyRange:
+        return self.split_at(key, reverse=False)[1]
+
     def split_at(self, last: bytes, *, reverse: bool) -> tuple[KeyRange, KeyRange]:
         """Returns the part that a scan has covered when it has returned the key `last`, and the rest."""
         bound = last if reverse else last + b"\0"

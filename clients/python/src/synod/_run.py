@@ -61,7 +61,7 @@ class Run:
         if not limit:
             return []
         if options.after:
-            _, keys = keys.split_at(options.after, reverse=reverse)
+            keys = keys.after(options.after)
 
         # Each own write may hide a stored entry. After an earlier read, the confirmation finds the moment.
         writes = self.writes.copy_range(keys)

@@ -52,6 +52,9 @@ class Scan:
         self._keys = keys
         self._options = options
         self._after = options.after
+        # In a reverse request, `after` would be the upper bound.
+        if options.reverse and options.after:
+            self._keys, self._after = keys.after(options.after), b""
         self._left = sys.maxsize if options.limit is None else options.limit
         # The token of the snapshot, while further pages need it.
         self._snapshot = b""
