@@ -64,6 +64,29 @@ async fn bounds_order_and_limit_select_the_keys() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_highest_keys_inverted_bounds_and_small_limits_are_no_special_cases() {
+    let cluster = two_groups().start().await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let keys = [&b"a"[..], b"a\xff", b"a\xff\xff", b"b", b"\xff", b"\xff\xff\0"];
+    client.multi_put(&keys.map(|key| (key, ""))).await.unwrap();
+    for mode in [std::convert::identity, Scan::paged] {
+        // Each page has one key, so that every key is a bound once.
+        let scan =
+            |prefix| mode(client.scan(prefix, ScanOptions { page: 1, ..ScanOptions::default() }).reverse());
+        let found = async |scan: Scan| {
+            Vec::from_iter(scan.all().await.unwrap().into_iter().rev().map(|pair| pair.key))
+        };
+        assert_eq!(found(scan(b"")).await, keys);
+        assert_eq!(found(scan(b"\xff")).await, keys[4..]);
+        assert_eq!(found(scan(b"a\xff")).await, keys[1..3]);
+        assert_eq!(found(scan(b"").after("a").before(b"\xff\xff").limit(2)).await, keys[3..5]);
+        assert_eq!(found(scan(b"").from("b").before("a")).await, keys[..0]);
+        assert_eq!(found(scan(b"").limit(0)).await, keys[..0]);
+        assert_eq!(scan(b"").limit(4).count().await.unwrap(), 4);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn scans_beside_steady_transfers_finish_and_show_whole_transactions() {
     let cluster = two_groups().start().await.unwrap();
     let client = cluster.client().await.unwrap();
@@ -101,6 +124,31 @@ async fn a_long_scan_keeps_its_moment_through_writes_a_restart_a_move_and_a_long
     pairs.extend(scan.all().await.unwrap());
     assert_eq!(keys_of(&pairs), (0..MANY).rev().map(name).collect::<Vec<_>>());
     assert_eq!(sum(&pairs), MANY as i64);
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow: simulates six nodes"]
+async fn a_scan_of_five_voters_outlasts_a_lost_leader_and_a_silent_link() {
+    let cluster = two_groups().replicas(5).nodes(5).spares(1).start().await.unwrap();
+    let client = cluster.client().await.unwrap();
+    fill(&client, MANY, "1").await;
+    let mut outsider = KvClient::new(channel(&cluster, 6).await);
+    let request = v1::ScanRequest { isolation: v1::Isolation::WholeScan.into(), ..Default::default() };
+    let mut page = outsider.scan(request.clone()).await.unwrap().into_inner();
+    fill(&client, MANY, "2").await;
+
+    cluster.crash(cluster.wait().leader(1).await.unwrap()).await.unwrap().keep();
+    sleep(3 * SECOND).await;
+    cluster.clog(6, cluster.wait().leader(2).await.unwrap()).await.unwrap().keep();
+    let mut pairs = page.pairs.clone();
+    while !page.done {
+        let after = pairs.last().unwrap().key.clone();
+        let request = v1::ScanRequest { after, snapshot: page.snapshot, ..request.clone() };
+        page = outsider.scan(request).await.unwrap().into_inner();
+        pairs.extend(page.pairs.iter().cloned());
+    }
+    assert_eq!(pairs.len(), MANY);
+    assert!(pairs.iter().all(|pair| pair.value == "1"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use client::{ClaimOptions, Client, Consistency, Error, ErrorKind, Transaction, Ttl, Tx};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::ranges::{keys_of, scan, two_groups};
 
@@ -47,6 +47,27 @@ async fn concurrent_functions_admit_no_phantom() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_function_pauses_in_proportion_to_a_slow_commit_that_has_failed() {
+    const DELAY: Duration = Duration::from_secs(1);
+    let cluster = two_groups().start().await.unwrap();
+    let [client, rival] = [cluster.client().await.unwrap(), cluster.client().await.unwrap()];
+    let slow_since = Cell::new(None::<Instant>);
+    let function = async |tx: &mut Tx| {
+        if let Some(since) = slow_since.get() {
+            return Ok(since.elapsed());
+        }
+        tx.get("seat").await?;
+        rival.put(b"seat", b"taken").await?;
+        tx.put("seat", "mine");
+        cluster.delay_requests(&client, DELAY).await.unwrap().keep();
+        slow_since.set(Some(Instant::now()));
+        Ok::<_, Error>(Duration::ZERO)
+    };
+    let until_next_run = client.run(function).await.unwrap();
+    assert!((DELAY * 3 / 2..DELAY * 4).contains(&until_next_run), "{until_next_run:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn concurrent_functions_admit_no_write_skew() {
     let cluster = two_groups().start().await.unwrap();
     let client = cluster.client().await.unwrap();
@@ -72,7 +93,10 @@ async fn a_function_reads_its_own_writes() {
     let client = cluster.client().await.unwrap();
     client.multi_put(&[("k/1", "1"), ("k/2", "2"), ("k/3", "3"), ("k/5", "5")]).await.unwrap();
     let function = async |tx: &mut Tx| {
+        tx.put("empty/1", "");
+        assert_eq!(keys_of(&tx.scan("empty/").all().await?), ["empty/1"]);
         tx.delete("k/1");
+        assert_eq!(tx.get("k/1").await?, None);
         tx.incr("k/2", 40);
         tx.append("k/4", "x");
         tx.put("k/6", "6");
@@ -127,7 +151,9 @@ async fn a_change_beyond_the_limit_of_a_scan_causes_no_second_run() {
 async fn an_error_of_the_function_or_of_a_write_leaves_nothing() {
     let cluster = two_groups().start().await.unwrap();
     let client = cluster.client().await.unwrap();
+    client.put(b"stock", b"0").await.unwrap();
     let sold_out = async |tx: &mut Tx| {
+        tx.delete("stock");
         tx.put("order", "1");
         Err::<(), Box<dyn std::error::Error>>("sold out".into())
     };
@@ -137,7 +163,7 @@ async fn an_error_of_the_function_or_of_a_write_leaves_nothing() {
         Ok::<(), Error>(())
     };
     assert_eq!(client.run(invalid).await.unwrap_err().kind, ErrorKind::Invalid);
-    assert_eq!(text(&client, "order").await, None);
+    assert_eq!(keys_of(&scan(&client, "").all().await.unwrap()), ["stock"]);
 }
 
 #[tokio::test(start_paused = true)]
