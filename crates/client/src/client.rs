@@ -787,7 +787,8 @@ impl Client {
 
     /// Sets the session and the sequence number of the next write, for a program that must give a write the same number
     /// after a crash. As with [`ClientOptions::session`], lower numbers that aren't in flight count as answered. From now
-    /// on only [`Client::close`] takes numbers for acknowledgements.
+    /// on only [`Client::close`] takes numbers for acknowledgements. How many numbers [`Client::run`] takes depends on other
+    /// clients, so don't use it in such a session.
     ///
     /// # Errors
     /// [`ErrorKind::Invalid`] for the number 0, for the last 2^40 numbers, and for a lower number or another session while

@@ -117,6 +117,18 @@ def test_the_dates_of_keys_survive_an_export_and_an_import(kvctl, client, root, 
     assert client("DBSIZE") == len(strings) + len(SIZES)
 
 
+def test_an_export_revives_no_cancelled_date_of_a_key_that_vanishes_meanwhile(kvctl, shared, client, root):
+    # The keys between "k" and its date fill the pipe.
+    client.multi(*(("SET", f"k{number}", "v" * 1000) for number in range(1200)))
+    client("SET k v EX 3600")
+    with Client(shared.endpoints, timeout=TIMEOUT_S) as store:
+        assert store.expire(f"{root}/0/k", 7200)
+        with kvctl.start("export", f"{root}/0/k") as export:
+            export.stdout.readline()
+            store.delete_prefix(f"{root}/0/k")
+            assert len(export.stdout.readlines()) == 1200
+
+
 def test_an_edited_page_is_noticed(shared, start, client, root):
     fill(client, b"old")
     with Client(shared.endpoints, timeout=TIMEOUT_S) as store:

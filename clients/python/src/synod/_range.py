@@ -18,6 +18,9 @@ class KeyRange:
     def __contains__(self, key: bytes) -> bool:
         return key.startswith(self.prefix) and self.start <= key and (self.end is None or key < self.end)
 
+    def is_empty(self) -> bool:
+        return max(self.prefix, self.start) not in self
+
     def is_whole_prefix(self) -> bool:
         return not self.start and self.end is None
 

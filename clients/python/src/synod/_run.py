@@ -58,10 +58,10 @@ class Run:
         self._check_readable()
         reverse = options.reverse
         limit = sys.maxsize if options.limit is None else options.limit
-        if not limit:
-            return []
         if options.after:
             keys = keys.after(options.after)
+        if not limit or keys.is_empty():
+            return []
 
         # Each own write may hide a stored entry. After an earlier read, the confirmation finds the moment.
         writes = self.writes.copy_range(keys)

@@ -13,7 +13,7 @@ use kvstore::query::{Entry, PageOptions, SCAN_PAIRS_MAX};
 use kvstore::range::{KeyRange, Order};
 use kvstore::reader::{Groups as _, Isolation, Page, RangeRead};
 
-use self::snapshot::ScanSnapshot;
+use self::snapshot::{Answered, ScanSnapshot};
 use super::Client;
 use super::groups::CallGroups;
 use crate::call;
@@ -46,6 +46,8 @@ pub struct Scan {
     is_paged: bool,
     /// The times to live of the fetched keys, if the scan reads them.
     ttls: Option<BTreeMap<Vec<u8>, Duration>>,
+    /// Whether the cluster could make no snapshot.
+    has_later_ttls: bool,
     progress: Progress,
     /// The pairs that were fetched but not returned yet.
     fetched: VecDeque<Pair>,
@@ -77,6 +79,7 @@ impl Scan {
             order: Order::Ascending,
             is_paged: options.consistency == Consistency::Stale,
             ttls: None,
+            has_later_ttls: false,
             progress: if end { Progress::Nothing } else { Progress::All },
             fetched: VecDeque::new(),
             left: options.limit.unwrap_or(u64::MAX),
@@ -139,6 +142,12 @@ impl Scan {
     /// the scan doesn't read that, or at the second call.
     pub fn take_ttl(&mut self, key: &[u8]) -> Option<Duration> {
         self.ttls.as_mut()?.remove(key)
+    }
+
+    /// Whether the times to live so far are of one moment. They aren't in a paged scan, or if the cluster could make no
+    /// snapshot.
+    pub fn has_ttls_of_one_moment(&self) -> bool {
+        !self.is_paged && !self.has_later_ttls
     }
 
     /// Returns the next pairs in order, at least one. Returns `None` at the end of the scan or when the
@@ -284,7 +293,9 @@ impl Scan {
         }
         let shared = self.client.shared();
         let known = self.snapshot.as_ref().map(|snapshot| &snapshot.token);
-        let (page, token) = Box::pin(snapshot::read(shared, known, range, options, consistency)).await?;
+        let Answered { page, token, has_later_ttls } =
+            Box::pin(snapshot::read(shared, known, range, options, consistency)).await?;
+        self.has_later_ttls |= has_later_ttls;
         if self.snapshot.is_none() && !token.is_empty() {
             self.snapshot = Some(ScanSnapshot::new(shared.clone(), token, range));
         }

@@ -57,7 +57,8 @@ async fn print(mut scan: Listing<'_>, args: &ExportArgs, context: &Context) -> R
                 Role::Owner | Role::Page => {}
                 Role::Date { owner, ttl_ms: Some(ttl_ms) }
                     if record.ttl_ms == Some(ttl_ms)
-                        || !args.source.snapshot && expire_together(owner, &record.key, context).await? =>
+                        || !scan.has_ttls_of_one_moment()
+                            && expire_together(owner, &record.key, context).await? =>
                 {
                     // `import` recognizes a valid date by the equal times to live.
                     record.ttl_ms = Some(ttl_ms);
@@ -98,7 +99,7 @@ async fn print(mut scan: Listing<'_>, args: &ExportArgs, context: &Context) -> R
     Ok(())
 }
 
-/// Whether a key and its date record have the same deadline. Their times to live differ if two pages of a scan had them.
+/// Whether a key and its date record have the same deadline. Their times to live differ if they were read at two moments.
 async fn expire_together(key: &[u8], date: &[u8], context: &Context) -> Result<bool, Failure> {
     let client = context.client().await?;
     let keys = [key, date];

@@ -180,6 +180,14 @@ impl Listing<'_> {
         Ok(page)
     }
 
+    /// Whether keys with the same deadline have the same time to live.
+    pub(crate) fn has_ttls_of_one_moment(&self) -> bool {
+        match &self.pages {
+            Pages::Live(scan) => scan.has_ttls_of_one_moment(),
+            Pages::Snapshot { .. } => true,
+        }
+    }
+
     /// Writes the keys that were read with `write`, and empties `page`. While a pager blocks the output, signals must be
     /// handled, and a snapshot must be kept alive.
     pub(crate) async fn write(

@@ -603,6 +603,9 @@ pub struct ScanResponse {
     pub snapshot: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "6")]
     pub count: u64,
+    /// the cluster could make no snapshot, so a `ttl_ms` may be of a later moment than its pair
+    #[prost(bool, tag = "7")]
+    pub has_later_ttls: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleaseScanRequest {

@@ -623,20 +623,22 @@ class ScanRequest(_message.Message):
     def __init__(self, prefix: _Optional[bytes] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., keys_only: bool = ..., consistency: _Optional[_Union[Consistency, str]] = ..., max_response_bytes: _Optional[int] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., reverse: bool = ..., isolation: _Optional[_Union[Isolation, str]] = ..., snapshot: _Optional[bytes] = ..., count: bool = ..., with_ttls: bool = ..., needs_snapshot: bool = ...) -> None: ...
 
 class ScanResponse(_message.Message):
-    __slots__ = ("pairs", "done", "max_response_bytes", "isolation", "snapshot", "count")
+    __slots__ = ("pairs", "done", "max_response_bytes", "isolation", "snapshot", "count", "has_later_ttls")
     PAIRS_FIELD_NUMBER: _ClassVar[int]
     DONE_FIELD_NUMBER: _ClassVar[int]
     MAX_RESPONSE_BYTES_FIELD_NUMBER: _ClassVar[int]
     ISOLATION_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
+    HAS_LATER_TTLS_FIELD_NUMBER: _ClassVar[int]
     pairs: _containers.RepeatedCompositeFieldContainer[Pair]
     done: bool
     max_response_bytes: int
     isolation: Isolation
     snapshot: bytes
     count: int
-    def __init__(self, pairs: _Optional[_Iterable[_Union[Pair, _Mapping]]] = ..., done: bool = ..., max_response_bytes: _Optional[int] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., snapshot: _Optional[bytes] = ..., count: _Optional[int] = ...) -> None: ...
+    has_later_ttls: bool
+    def __init__(self, pairs: _Optional[_Iterable[_Union[Pair, _Mapping]]] = ..., done: bool = ..., max_response_bytes: _Optional[int] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., snapshot: _Optional[bytes] = ..., count: _Optional[int] = ..., has_later_ttls: bool = ...) -> None: ...
 
 class ReleaseScanRequest(_message.Message):
     __slots__ = ("snapshot",)

@@ -50,14 +50,22 @@ impl ScanSnapshot {
     }
 }
 
-/// Reads a page or a count. Without a token, it begins a snapshot, and returns its token if more pages follow.
+/// The answer of a node.
+pub(super) struct Answered {
+    pub(super) page: Page,
+    /// The token of the snapshot, if more pages follow.
+    pub(super) token: Bytes,
+    pub(super) has_later_ttls: bool,
+}
+
+/// Reads a page or a count. Without a token, it begins a snapshot.
 pub(super) async fn read(
     shared: &Shared,
     token: Option<&Bytes>,
     range: &KeyRange,
     options: Option<PageOptions>,
     consistency: Consistency,
-) -> Result<(Page, Bytes), Error> {
+) -> Result<Answered, Error> {
     let request = v1::ScanRequest {
         snapshot: token.cloned().unwrap_or_default(),
         ..request_of(range, options, consistency)
@@ -78,7 +86,7 @@ pub(super) async fn read(
     if let Some((last, options)) = page.entries.last().zip(options).filter(|_| !response.done) {
         page.rest = Some(range.split_at(&last.key, options.order).1);
     }
-    Ok((page, response.snapshot))
+    Ok(Answered { page, token: response.snapshot, has_later_ttls: response.has_later_ttls })
 }
 
 /// Releases a snapshot, if a node answers soon.

@@ -37,7 +37,7 @@ const PAIRS_MAX: u64 = 4096;
 #[derive(Clone, Debug, Encode, Decode)]
 pub(super) struct PinnedScan {
     id: PinId,
-    /// The groups, each with the number of its shards in the pin.
+    /// The groups in ascending order, each with the number of its shards in the pin.
     pub(super) groups: Vec<(GroupRef, u16)>,
 }
 
@@ -122,6 +122,8 @@ impl PinnedScan {
                 Err(status) if !is_removed => return Err(status),
                 // The leader may have restarted, while other replicas still have the pin.
                 Ok(_) | Err(_) => {
+                    // The time of a replica that lags says too little.
+                    is_due = true;
                     let lacks = |answer: &Answer| matches!(answer, Answer::Pin(_)) && !is_whole(answer);
                     let found =
                         groups.unary.forwarder.groups().read_any_replica(*at, query.clone(), lacks).await;
@@ -160,19 +162,26 @@ impl PinnedScan {
 
     /// Keeps the pin for another minute, in the background. If that fails, the next page tries again.
     pub(super) fn renew(&self, client: &Arc<GroupClient>) {
-        self.send(client, PinCommand::Keep(self.id));
+        self.send_in_background(client, PinCommand::Keep(self.id));
     }
 
     /// Drops the pin in the background. A group that doesn't get the command drops it by itself later.
     pub(super) fn release(&self, client: &Arc<GroupClient>) {
-        self.send(client, PinCommand::Release(self.id));
+        self.send_in_background(client, PinCommand::Release(self.id));
     }
 
-    fn send(&self, client: &Arc<GroupClient>, command: PinCommand) {
-        let (own, groups) = (client.clone(), self.groups.clone());
-        client.context.env.spawn(async move {
-            join_all(groups.iter().map(|(at, _)| own.command(*at, GroupCommand::Pin(command)))).await;
-        });
+    /// Like [`PinnedScan::release`], but returns when the groups have answered.
+    pub(super) async fn release_and_wait(&self, client: &GroupClient) {
+        self.send(client, PinCommand::Release(self.id)).await;
+    }
+
+    fn send_in_background(&self, client: &Arc<GroupClient>, command: PinCommand) {
+        let (own, scan) = (client.clone(), self.clone());
+        client.context.env.spawn(async move { scan.send(&own, command).await });
+    }
+
+    async fn send(&self, client: &GroupClient, command: PinCommand) {
+        join_all(self.groups.iter().map(|(at, _)| client.command(*at, GroupCommand::Pin(command)))).await;
     }
 }
 

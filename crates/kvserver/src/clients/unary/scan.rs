@@ -39,6 +39,13 @@ enum Token {
     Unchanged(Revisions),
 }
 
+impl Token {
+    /// Only a pin keeps deadlines. They change without a new revision.
+    fn has_later_ttls(&self) -> bool {
+        matches!(self, Token::Unchanged(_))
+    }
+}
+
 /// One call.
 struct Scan<'a> {
     groups: CallGroups<'a>,
@@ -53,6 +60,7 @@ struct Scanned {
     page: Page,
     isolation: v1::Isolation,
     token: Option<Token>,
+    has_later_ttls: bool,
 }
 
 /// Returns a page or a count.
@@ -79,10 +87,16 @@ pub(super) async fn answer(
 }
 
 /// Releases the pin of a scan, if it has one.
-pub(super) fn release(unary: &Unary, head: &Head, request: &v1::ReleaseScanRequest) -> Result<(), Status> {
+pub(super) async fn release(
+    unary: &Unary,
+    head: &Head,
+    request: &v1::ReleaseScanRequest,
+) -> Result<(), Status> {
     require(&head.extensions, Right::SomeKeys, "scan")?;
+    // The call keeps its place until the groups have answered, which bounds the commands of invented tokens.
+    let (_place, _) = unary.enter(head)?;
     if let Token::Pinned(pinned) = token_of(&request.snapshot)? {
-        pinned.release(unary.forwarder.groups());
+        pinned.release_and_wait(unary.forwarder.groups()).await;
     }
     Ok(())
 }
@@ -122,7 +136,11 @@ fn options_of(request: &v1::ScanRequest) -> Option<PageOptions> {
 fn token_of(bytes: &[u8]) -> Result<Token, Status> {
     let token = (bytes.len() <= TOKEN_BYTES_MAX).then(|| codec::decode(bytes).ok()).flatten();
     let is_valid = |token: &Token| match token {
-        Token::Pinned(pinned) => (1..=usize::from(GROUPS_MAX)).contains(&pinned.groups.len()),
+        // A repeated group would multiply the memory of a page.
+        Token::Pinned(PinnedScan { groups, .. }) => {
+            (1..=usize::from(GROUPS_MAX)).contains(&groups.len())
+                && groups.is_sorted_by(|a, b| a.0.group < b.0.group)
+        }
         Token::Unchanged(revisions) => !revisions.is_empty(),
     };
     token.filter(is_valid).ok_or_else(|| status_invalid("`snapshot` isn't from the response of a scan"))
@@ -141,7 +159,13 @@ impl Scan<'_> {
 
     async fn read_each_group(&self) -> Result<Scanned, Status> {
         let (page, _) = self.read(&self.range, Isolation::Group).await?.ok_or_else(mismatched)?;
-        self.pass_empty_key(Scanned { page, isolation: v1::Isolation::EachGroup, token: None }).await
+        self.pass_empty_key(Scanned {
+            page,
+            isolation: v1::Isolation::EachGroup,
+            token: None,
+            has_later_ttls: false,
+        })
+        .await
     }
 
     /// A client that names no isolation may be unable to choose another one, so it never gets an error instead of its data.
@@ -173,7 +197,7 @@ impl Scan<'_> {
             && let Some((page, _)) = self.read(&self.range, needed).await?
             && !goes_on(&page)
         {
-            return Ok(Scanned { page, isolation, token: None });
+            return Ok(Scanned { page, isolation, token: None, has_later_ttls: false });
         }
         let (page, token) = match Box::pin(PinnedScan::begin(&self.groups, &self.range, self.options)).await {
             Ok((pinned, page)) => (self.fitted(page), Token::Pinned(pinned)),
@@ -188,7 +212,12 @@ impl Scan<'_> {
             let client = self.groups.unary.forwarder.groups();
             if goes_on(&page) { pinned.renew(client) } else { pinned.release(client) }
         }
-        Ok(Scanned { token: goes_on(&page).then_some(token), page, isolation })
+        Ok(Scanned {
+            has_later_ttls: token.has_later_ttls(),
+            token: goes_on(&page).then_some(token),
+            page,
+            isolation,
+        })
     }
 
     /// Reads a later page at the moment of the first. The last one doesn't release the pin, because its response may be lost.
@@ -208,7 +237,12 @@ impl Scan<'_> {
                 found.ok_or_else(|| status_gone(reason))?.0
             }
         };
-        Ok(Scanned { page, isolation: v1::Isolation::WholeScan, token: Some(token) })
+        Ok(Scanned {
+            page,
+            isolation: v1::Isolation::WholeScan,
+            has_later_ttls: token.has_later_ttls(),
+            token: Some(token),
+        })
     }
 
     fn fitted(&self, mut page: Page) -> Page {
@@ -244,7 +278,10 @@ fn fitting(entries: &[Entry], max_response_bytes: u32) -> usize {
 }
 
 /// Encodes a page. Values are left out only if the client has set a limit, since others wouldn't notice.
-fn response_of(Scanned { page, isolation, token }: Scanned, max_response_bytes: u32) -> v1::ScanResponse {
+fn response_of(
+    Scanned { page, isolation, token, has_later_ttls }: Scanned,
+    max_response_bytes: u32,
+) -> v1::ScanResponse {
     let pair = |Entry { key, value, version, ttl_ms }| v1::Pair {
         key: key.into(),
         value: value.into(),
@@ -259,6 +296,7 @@ fn response_of(Scanned { page, isolation, token }: Scanned, max_response_bytes: 
         isolation: isolation.into(),
         snapshot: token.map(|token| codec::encode(&token).into()).unwrap_or_default(),
         count: page.count,
+        has_later_ttls,
     };
     let limit = requested_limit(max_response_bytes).unwrap_or(usize::MAX);
     while message_bytes(&response) > limit
@@ -282,6 +320,13 @@ mod tests {
     }
 
     #[test]
+    fn a_token_may_name_each_group_once() {
+        // The variant, the id of the pin, and two groups, each with its generation and number of shards.
+        let token = |second| [0, 7, 2, 1, 1, 4, second, 1, 4];
+        assert_eq!([1, 2].map(|second| token_of(&token(second)).is_ok()), [false, true]);
+    }
+
+    #[test]
     fn the_pages_of_many_groups_end_before_the_limit_of_the_client() {
         assert_eq!(fitting(&sized(&[1; 6]), 0), 3);
         assert_eq!(fitting(&sized(&[1; 6]), 8 << 20), 6);
@@ -294,7 +339,8 @@ mod tests {
         let first = |max_response_bytes| {
             let mut page = Page::default();
             page.entries = sized(&[8]);
-            let scanned = Scanned { page, isolation: v1::Isolation::EachPage, token: None };
+            let scanned =
+                Scanned { page, isolation: v1::Isolation::EachPage, token: None, has_later_ttls: false };
             let response = response_of(scanned, max_response_bytes);
             assert_eq!(response.max_response_bytes, max_response_bytes);
             (response.pairs[0].value.len(), response.pairs[0].omitted)
