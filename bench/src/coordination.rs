@@ -51,6 +51,9 @@ pub(crate) struct CoordinationArgs {
     /// Duration of a cell, in seconds
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
+    /// Give Synod one group instead of two
+    #[arg(long)]
+    one_group: bool,
     /// Only run cells whose name contains one of these texts, separated by semicolons
     #[arg(long, value_delimiter = ';')]
     cells: Vec<String>,
@@ -111,13 +114,12 @@ pub(crate) async fn run(args: &CoordinationArgs, place: &Place, out: &Path) -> R
     }
     sides.push(Side { name: "etcd", kind: Kind::Etcd, place: place.clone() });
     let mut report = Report::new(sides.iter().map(|side| side.name.to_owned()).collect());
-    let time = Duration::from_secs(args.seconds);
     for round in 1..=args.rounds {
         eprintln!("round {round} of {}", args.rounds);
         // Listings and locks share a cluster, and so do watches.
         for cells in cells.chunk_by(|(_, one), (_, other)| one.is_watch() == other.is_watch()) {
             for side in &sides {
-                measure(side, cells, time, &mut report).await?;
+                measure(side, cells, args, &mut report).await?;
             }
         }
         sides.rotate_left(1);
@@ -126,12 +128,20 @@ pub(crate) async fn run(args: &CoordinationArgs, place: &Place, out: &Path) -> R
 }
 
 /// Runs cells on one new cluster.
-async fn measure(side: &Side, cells: &[(&str, Cell)], time: Duration, report: &mut Report) -> Result<()> {
+async fn measure(
+    side: &Side,
+    cells: &[(&str, Cell)],
+    args: &CoordinationArgs,
+    report: &mut Report,
+) -> Result<()> {
+    let time = Duration::from_secs(args.seconds);
     eprintln!("{}", side.name);
     let cluster = match side.kind {
         Kind::Synod { .. } if cells[0].1.is_watch() => coordinating::start_with_outsider(&side.place).await?,
-        Kind::Synod { .. } => Cluster::start_two_groups(&side.place).await?,
-        Kind::Etcd | Kind::EtcdTuned | Kind::ZooKeeper => Cluster::start(side.kind, &side.place, &[]).await?,
+        Kind::Synod { .. } if !args.one_group => Cluster::start_two_groups(&side.place).await?,
+        Kind::Synod { .. } | Kind::Etcd | Kind::EtcdTuned | Kind::ZooKeeper => {
+            Cluster::start(side.kind, &side.place, &[]).await?
+        }
     };
     if matches!(cells[0].1, Cell::List(_) | Cell::Count | Cell::Update) {
         coordinating::fill(&cluster, &all_keys(), &load::value(VALUE_BYTES)).await?;
