@@ -1,6 +1,6 @@
 //! Carries out administrative requests and transfers of leadership, and stops the node.
 
-use paxos::ids::{GroupId, MonotonicTime, NodeId, Slot};
+use paxos::ids::{Ballot, GroupId, MonotonicTime, NodeId, Slot};
 use paxos::io::{Input, MembersProgress};
 use paxos::quorum::{DesiredMembers, NodeSet};
 use paxos::rsm::state_machine::StateMachine;
@@ -75,12 +75,12 @@ impl<S: StateMachine> Node<S> {
         let index = self.index_of(group).filter(|_| self.stop_reason.is_none());
         let index = index.ok_or(MembersError::NotLeader(None))?;
         let replica = &self.hosted[index].replica;
-        if replica.leading().is_none() {
+        let Some(ballot) = replica.leading() else {
             return Err(MembersError::NotLeader(replica.leader_hint()));
-        }
+        };
         let mut progress = MembersProgress::Done;
         if let Some(desired) = desired {
-            progress = self.step_members(index, desired);
+            progress = self.step_members(index, ballot, desired);
         }
         if let MembersProgress::NotLeader(leader) = progress {
             return Err(MembersError::NotLeader(leader));
@@ -91,7 +91,11 @@ impl<S: StateMachine> Node<S> {
         Ok(MembersReport { membership, progress, dismisses_at })
     }
 
-    fn step_members(&mut self, index: usize, desired: DesiredMembers) -> MembersProgress {
+    fn step_members(&mut self, index: usize, ballot: Ballot, desired: DesiredMembers) -> MembersProgress {
+        let (request, now) = (desired.number(), self.env().now());
+        if let Some(to) = self.hosted[index].succession.failed_successor(request, ballot, now) {
+            return MembersProgress::HandingOver(to);
+        }
         if let Some(standby) = self.doubted_standby(index, &desired) {
             return MembersProgress::Waiting(vec![(standby, Slot::default())]);
         }
@@ -100,7 +104,11 @@ impl<S: StateMachine> Node<S> {
             return MembersProgress::Changing;
         }
         self.step(index, Input::ChangeMembers(desired));
-        self.hosted[index].members_progress.take().unwrap_or(MembersProgress::NotLeader(None))
+        let progress = self.hosted[index].members_progress.take().unwrap_or(MembersProgress::NotLeader(None));
+        if let MembersProgress::HandingOver(to) = progress {
+            self.hosted[index].succession.on_leaving(request, ballot, to, now);
+        }
+        progress
     }
 
     pub(crate) fn save_members(&mut self, group: GroupId) {

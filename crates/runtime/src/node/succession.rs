@@ -4,8 +4,11 @@
 //! A leader stays unless the other voters with space are a quorum, because a successor would refuse the same writes. For that
 //! reason, it also stays if its memory is full: every leader keeps to the limit of the fullest voter (P19). A leader whose
 //! checkpoints fail can serve until its log has filled the disk.
+//!
+//! A leader that leaves its group hands over too. If the successor can't reach a quorum, the same node is elected again, and
+//! must pause before the next attempt. Otherwise the group would hardly ever have a leader (P24).
 
-use paxos::ids::{MonotonicTime, NodeId};
+use paxos::ids::{Ballot, MonotonicTime, NodeId};
 use paxos::mutants::{self, Mutant};
 use paxos::quorum::NodeSet;
 
@@ -17,11 +20,13 @@ const FULL_US: u64 = 1_000_000;
 const PAUSE_FIRST_US: u64 = 2_000_000;
 const PAUSE_MAX_US: u64 = 64_000_000;
 
-/// Decides when a replica on a full disk may hand over.
+/// Decides when a replica may hand over by itself.
 #[derive(Default)]
 pub(crate) struct Succession {
     full_since: Option<MonotonicTime>,
     last: Option<Handover>,
+    /// The last handover for a change of members, with the number of that request and the ballot that it has given up.
+    leaving: Option<(u64, Ballot, Handover)>,
 }
 
 /// An attempt to hand over.
@@ -59,6 +64,27 @@ impl Succession {
         self.last = Some(Handover { to, at: now, pause_us });
         Some(to)
     }
+
+    /// Records that the leader of `ballot` hands over for a change of members.
+    pub(super) fn on_leaving(&mut self, request: u64, ballot: Ballot, to: NodeId, now: MonotonicTime) {
+        let pause_us = match self.leaving {
+            Some((number, given_up, last)) if number == request && given_up == ballot => last.pause_us,
+            Some((number, _, last)) if number == request => (2 * last.pause_us).min(PAUSE_MAX_US),
+            Some(_) | None => PAUSE_FIRST_US,
+        };
+        self.leaving = Some((request, ballot, Handover { to, at: now, pause_us }));
+    }
+
+    /// The successor that has failed to take over for this request, while the next attempt isn't due.
+    pub(super) fn failed_successor(
+        &self,
+        request: u64,
+        ballot: Ballot,
+        now: MonotonicTime,
+    ) -> Option<NodeId> {
+        let (number, given_up, last) = self.leaving?;
+        (number == request && given_up != ballot && now < last.at.plus(last.pause_us)).then_some(last.to)
+    }
 }
 
 #[cfg(test)]
@@ -68,7 +94,7 @@ mod tests {
     #[test]
     fn attempts_become_rarer_and_try_each_candidate() {
         let candidates: NodeSet = [2, 3].map(NodeId).into_iter().collect();
-        let mut succession = Succession { full_since: Some(MonotonicTime(0)), last: None };
+        let mut succession = Succession { full_since: Some(MonotonicTime(0)), ..Succession::default() };
         let mut attempts = Vec::new();
         for second in (0..200).chain(1000..1003) {
             let now = MonotonicTime(second * 1_000_000);
@@ -79,5 +105,22 @@ mod tests {
         let (seconds, nodes): (Vec<u64>, Vec<u32>) = attempts.into_iter().unzip();
         assert_eq!(seconds, [1, 3, 7, 15, 31, 63, 127, 191, 1000, 1002]);
         assert_eq!(nodes, [2, 3, 2, 3, 2, 3, 2, 3, 2, 3]);
+    }
+
+    #[test]
+    fn a_leaving_leader_that_is_elected_again_pauses_longer_each_time() {
+        let ballot = |round| Ballot { round, node: NodeId(1) };
+        let at = |second: u64| MonotonicTime(second * 1_000_000);
+        let mut succession = Succession::default();
+        let mut attempts = Vec::new();
+        for second in 0..20 {
+            if succession.failed_successor(7, ballot(second), at(second)).is_none() {
+                succession.on_leaving(7, ballot(second), NodeId(2), at(second));
+                attempts.push(second);
+            }
+        }
+        assert_eq!(attempts, [0, 2, 6, 14]);
+        assert_eq!(succession.failed_successor(7, ballot(14), at(15)), None, "the transfer was lost");
+        assert_eq!(succession.failed_successor(8, ballot(15), at(15)), None, "another request");
     }
 }
