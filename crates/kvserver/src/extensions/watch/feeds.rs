@@ -51,6 +51,9 @@ const RENEW: Duration = Duration::from_secs(240);
 const RECORD_AGAIN: Duration = Duration::from_secs(1);
 /// How long a group may have no leader before its watchers are sent to another node. This node may be cut off.
 pub(crate) const LEADERLESS: Duration = Duration::from_secs(2);
+/// Time after which a replica must have the changes that its leader had, or its watchers are sent to another node. That is
+/// noticed within twice this time.
+const LAG_MAX: Duration = Duration::from_secs(2);
 /// How long a watcher waits for a shard that can't be read before it is sent to another node.
 pub(crate) const STUCK: Duration = Duration::from_secs(5);
 /// First and longest pause before such a shard is read again. The pause doubles each time.
@@ -243,7 +246,7 @@ impl Feeds {
     async fn find_lagging(&self) {
         let mut targets: Vec<(GroupId, ShardId, u64)> = Vec::new();
         loop {
-            sleep(STUCK).await;
+            sleep(LAG_MAX).await;
             let shards: Vec<(ShardId, Option<u64>)> = {
                 let State { shards, lagging, watchers, .. } = &mut *self.state.lock();
                 let seen = |shard: &ShardId| shards.get(shard).and_then(|feed| feed.seen).unwrap_or(u64::MAX);
