@@ -247,7 +247,9 @@ class World:
             client.put(key, large)
         self.kvctl("tenant set shop --prefix shop/ --read-rate 1 --write-rate 1")
         await_error("THROTTLED", self.endpoints, lambda client: client.put(key, large))
-        await_error("THROTTLED", self.endpoints, lambda client: client.get(key))
+        # A small read may be repaid within two seconds, so an earlier refusal doesn't show that the large one has run.
+        with Client(self.endpoints, timeout=3) as client:
+            until(lambda: "THROTTLED" in describe(lambda: client.get(key)))
 
 
 def await_error(code: str, endpoints: list[str], call: Callable[[Client], object]) -> None:
