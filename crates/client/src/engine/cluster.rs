@@ -629,9 +629,6 @@ impl Cluster {
             return NextFrame::Soon;
         }
         link.yielded = false;
-        if link.open == 0 {
-            link.quiet_since = now;
-        }
         let mut frame = Frame::new(link.outbox.len());
         while frame.has_room()
             && let Some(item) = link.outbox.pop_front()
@@ -643,6 +640,9 @@ impl Cluster {
                 }
                 Item::Call(key) => {
                     let Some(routed) = send(key) else { continue };
+                    if link.open == 0 {
+                        link.quiet_since = now;
+                    }
                     link.open += 1;
                     routed
                 }

@@ -70,8 +70,8 @@ pub(super) struct Link {
     pub(super) outbox: VecDeque<Item>,
     /// Number of unanswered attempts, without probes, since no caller waits for a probe.
     pub(super) open: usize,
-    /// Start of the node's silence: its last frame, or the first call that was sent while no other was
-    /// unanswered.
+    /// Start of the node's silence: its last frame, or the first call or probe that was sent while no other
+    /// was unanswered.
     pub(super) quiet_since: Instant,
     /// The unanswered probes, each with its group and the time at which it was queued.
     pub(super) probes: Vec<(GroupIndex, Instant)>,
@@ -216,7 +216,9 @@ impl Link {
         self.suspect = match self.state {
             State::Down => false,
             State::Connecting(since) => since + SUSPECT_CONNECT_AFTER <= now,
-            State::Up if self.open == 0 || quiet < silence => false,
+            // A node may hold a probe during an election. But if all members are silent, only probes can show that.
+            State::Up if self.open == 0 => !self.probes.is_empty() && quiet >= 2 * silence,
+            State::Up if quiet < silence => false,
             State::Up => {
                 let mebibytes = u32::try_from(unanswered_bytes() >> 20).unwrap_or(u32::MAX);
                 quiet >= silence + SILENCE_PER_MIB.saturating_mul(mebibytes)
@@ -292,6 +294,9 @@ impl Link {
     pub(super) fn probe(&mut self, group: GroupIndex, now: Instant, wakers: &mut Vec<Waker>) {
         if !self.is_up() {
             return self.want(wakers);
+        }
+        if self.open == 0 && self.probes.is_empty() {
+            self.quiet_since = now;
         }
         match self.probes.iter_mut().find(|(of, _)| *of == group) {
             Some((_, asked)) if now.duration_since(*asked) < PROBE_AGAIN => return,
