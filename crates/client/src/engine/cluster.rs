@@ -629,6 +629,7 @@ impl Cluster {
             return NextFrame::Soon;
         }
         link.yielded = false;
+        link.blocked_since = None;
         let mut frame = Frame::new(link.outbox.len());
         while frame.has_room()
             && let Some(item) = link.outbox.pop_front()

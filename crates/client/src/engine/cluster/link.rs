@@ -68,6 +68,8 @@ pub(super) struct Link {
     /// The stream has yielded to callers before this frame.
     pub(super) yielded: bool,
     pub(super) outbox: VecDeque<Item>,
+    /// Since when the stream has taken nothing from a filled outbox, as far as it was noticed.
+    pub(super) blocked_since: Option<Instant>,
     /// Number of unanswered attempts, without probes, since no caller waits for a probe.
     pub(super) open: usize,
     /// Start of the node's silence: its last frame, or the first call or probe that was sent while no other
@@ -148,6 +150,7 @@ impl Link {
             writer: None,
             yielded: false,
             outbox: VecDeque::new(),
+            blocked_since: None,
             open: 0,
             quiet_since: now,
             probes: Vec::new(),
@@ -185,6 +188,7 @@ impl Link {
         self.suspect = false;
         self.draining = false;
         self.quiet_since = now;
+        self.blocked_since = None;
         wakers.extend(self.writer.take());
     }
 
@@ -213,11 +217,12 @@ impl Link {
             return Silence::Unchanged;
         }
         let quiet = now.saturating_duration_since(self.quiet_since);
+        let is_blocked = !self.outbox.is_empty() && *self.blocked_since.get_or_insert(now) + silence <= now;
         self.suspect = match self.state {
             State::Down => false,
             State::Connecting(since) => since + SUSPECT_CONNECT_AFTER <= now,
             // A node may hold a probe during an election. But if all members are silent, only probes can show that.
-            State::Up if self.open == 0 => !self.probes.is_empty() && quiet >= 2 * silence,
+            State::Up if self.open == 0 => (!self.probes.is_empty() || is_blocked) && quiet >= 2 * silence,
             State::Up if quiet < silence => false,
             State::Up => {
                 let mebibytes = u32::try_from(unanswered_bytes() >> 20).unwrap_or(u32::MAX);
