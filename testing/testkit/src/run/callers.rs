@@ -211,8 +211,12 @@ impl Tries<'_> {
             {
                 return None;
             }
+            // Without a session, there is no timestamp to replace, and only the outcome counts.
+            if self.call.caller == Caller::Plain {
+                self.attempts.may_have_run |= detail(&status, "synod-outcome") != Some("not executed");
+                return None;
+            }
             match self.attempts.on_failure(|key| detail(&status, key)) {
-                _ if self.call.caller == Caller::Plain => return None,
                 Next::GiveUp => return None,
                 Next::Stamp => {
                     self.stamped_ms = Some(tried_ms);
