@@ -3,7 +3,8 @@
 //! A node **works** unless it is down or paused, or its disk is full. Two working nodes are **linked** unless messages
 //! between them are cut or dropped. A voter **can lead** if it is linked to a majority of voters that have a state. A
 //! node **reaches** a group if it is linked to the group's leader, or to another node that is. If no voter that can lead does
-//! so, any of them counts as the leader.
+//! so, any of them counts as the leader. But a leader with a full disk hands over only if it hears a majority that works: it
+//! can't tell a voter behind a cut link from one that is down.
 //!
 //! A call through a node must succeed if the clients are linked to the node, the node reaches each group of the call, and
 //! the leaders of a transaction's groups reach each other's groups. These nodes must also be able to **find** the groups.
@@ -31,6 +32,8 @@ const LEARNING_TIME: Duration = Duration::from_secs(3);
 pub(super) struct Damage {
     /// The nodes that don't work.
     broken: Nodes,
+    /// Those of them whose disk is full.
+    full: Nodes,
     /// The links that carry nothing, in both directions.
     cut: BTreeSet<(u32, u32)>,
     /// Whether a fault is in force about which P24 says nothing.
@@ -44,12 +47,17 @@ pub(super) struct Damage {
 impl Damage {
     pub(super) fn set_faults(&mut self, faults: &InForce) {
         self.broken.clear();
+        self.full.clear();
         self.cut.clear();
         self.has_other_fault = false;
         for kind in faults.values() {
             match kind {
-                FaultKind::Crash(node) | FaultKind::Pause(node) | FaultKind::FillDisk(node, _) => {
+                FaultKind::Crash(node) | FaultKind::Pause(node) => {
                     self.broken.insert(*node);
+                }
+                FaultKind::FillDisk(node, _) => {
+                    self.broken.insert(*node);
+                    self.full.insert(*node);
                 }
                 FaultKind::Sever(a, b) => {
                     self.cut.extend(a.iter().flat_map(|a| b.iter().flat_map(|b| [(*a, *b), (*b, *a)])));
@@ -215,6 +223,14 @@ impl Reach {
             group.with_state.contains(node)
                 && group.has_majority(|voter| self.damage.are_linked(*node, voter))
         };
+        let Damage { broken, full, cut, .. } = &self.damage;
+        let stays = |leader: u32| {
+            let hears = |voter| !broken.contains(&voter) && !cut.contains(&(leader, voter));
+            full.contains(&leader) && !group.has_majority(hears)
+        };
+        if group.leader.is_some_and(stays) {
+            return Vec::new();
+        }
         match group.leader.filter(can_lead) {
             Some(leader) => vec![leader],
             None => group.voters.iter().copied().filter(can_lead).collect(),
@@ -264,6 +280,12 @@ mod tests {
         let reach = reach([cut(1, &[3, 4, 5, 6, 7]), cut(4, &[2])]);
         assert!(reach.must_succeed(Some(5), &get()));
         assert!(!reach.must_succeed(Some(5), &transaction()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_leader_must_hand_over_unless_it_is_cut_off_from_a_voter() {
+        assert!(reach([FaultKind::FillDisk(1, 0)]).must_succeed(Some(2), &get()));
+        assert!(!reach([FaultKind::FillDisk(1, 0), cut(1, &[3])]).must_succeed(Some(2), &get()));
     }
 
     #[tokio::test(start_paused = true)]
