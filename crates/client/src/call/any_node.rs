@@ -40,6 +40,8 @@ impl AnyNode {
         loop {
             if untried.len() == 0 {
                 untried = shared.gather_addresses(end).await.into_iter();
+                // Its link may have found the node silent since the last call.
+                self.0.lock().take_if(|(address, _)| !untried.as_slice().contains(address));
             }
             let known = self.0.lock().clone();
             let address = known.as_ref().map(|(address, _)| address.clone()).or_else(|| untried.next());

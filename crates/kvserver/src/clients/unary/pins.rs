@@ -17,6 +17,7 @@ use kvstore::reader::{Failure, Groups as _, Page};
 use kvstore::txn::Txn;
 use rand::RngExt;
 use shardmaster::ids::GroupRef;
+use tokio::time::Instant;
 use tonic::{Code, Status};
 use wire::v1;
 
@@ -24,7 +25,8 @@ use super::groups::CallGroups;
 use super::mismatched;
 use crate::groups::client::GroupClient;
 
-/// Time for which the first attempt may lock the range, in ms. It doubles if it wasn't enough.
+/// Time for which the first attempt may lock the range, in ms. If it wasn't enough, the next attempt gets twice that time, or
+/// twice the duration of the failed one.
 const LAPSE_MS: u64 = 300;
 /// Maximum size of a bound of the pinned range, in bytes. Each shard locks it, so longer ones are shortened.
 const BOUND_BYTES_MAX: usize = 256;
@@ -61,6 +63,7 @@ impl PinnedScan {
         loop {
             let id = PinId(context.env.rng().random());
             let txn = Txn::pin(pinned.clone(), Pin { id, user: user_of(groups), lapse_ms });
+            let began = Instant::now();
             groups.run_logged(&txn).await.map_err(as_read)?;
 
             // The groups say how many shards they have of the pin. Some lack if a lock has lapsed, or a shard has moved.
@@ -92,7 +95,8 @@ impl PinnedScan {
             scan.release(groups.unary.forwarder.groups());
             refusal.map_or(Ok(()), Err)?;
             groups.pause(Failure::Contended).await?;
-            lapse_ms = (2 * lapse_ms).min(PIN_LAPSE_MS_MAX);
+            let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+            lapse_ms = lapse_ms.max(took_ms).saturating_mul(2).min(PIN_LAPSE_MS_MAX);
         }
     }
 
