@@ -92,6 +92,8 @@ impl AnyNode {
                 return Err(shared.with_refusal_of_primary(reason.unwrap_or(error)));
             }
             sleep(pause).await;
+            let time_left = end.saturating_duration_since(Instant::now());
+            shared.link_channels.put_responsive_first(untried.as_mut_slice(), time_left / 2).await;
         }
     }
 }
