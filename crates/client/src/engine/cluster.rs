@@ -636,7 +636,11 @@ impl Cluster {
         {
             let (group, mut call) = match item {
                 Item::Probe(group) => {
-                    let Some(probe) = frame::encode_probe(&self.router, group) else { continue };
+                    let Some(probe) = frame::encode_probe(&self.router, group) else {
+                        // It will get no answer.
+                        link.probes.retain(|(of, _)| *of != group);
+                        continue;
+                    };
                     (group, probe)
                 }
                 Item::Call(key) => {
