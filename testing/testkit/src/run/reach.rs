@@ -226,7 +226,9 @@ impl Reach {
         let Damage { broken, full, cut, .. } = &self.damage;
         let stays = |leader: u32| {
             let hears = |voter| !broken.contains(&voter) && !cut.contains(&(leader, voter));
-            full.contains(&leader) && !group.has_majority(hears)
+            full.contains(&leader)
+                && !group.has_majority(hears)
+                && group.has_majority(|voter| voter == leader || hears(voter))
         };
         if group.leader.is_some_and(stays) {
             return Vec::new();
@@ -286,6 +288,7 @@ mod tests {
     async fn a_full_leader_must_hand_over_unless_it_is_cut_off_from_a_voter() {
         assert!(reach([FaultKind::FillDisk(1, 0)]).must_succeed(Some(2), &get()));
         assert!(!reach([FaultKind::FillDisk(1, 0), cut(1, &[3])]).must_succeed(Some(2), &get()));
+        assert!(reach([FaultKind::FillDisk(1, 0), cut(1, &[2, 3])]).must_succeed(Some(2), &get()));
     }
 
     #[tokio::test(start_paused = true)]
