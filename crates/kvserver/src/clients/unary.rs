@@ -762,7 +762,7 @@ impl Kv for Unary {
         request: Request<v1::ReleaseScanRequest>,
     ) -> Result<Response<v1::ReleaseScanResponse>, Status> {
         let (head, request) = Head::split(request);
-        scan::release(self, &head, &request).await.map(|()| Response::new(v1::ReleaseScanResponse {}))
+        scan::release(self, &head, &request).map(|()| Response::new(v1::ReleaseScanResponse {}))
     }
 
     type WatchStream = Responses;

@@ -17,6 +17,7 @@ use kvstore::reader::{Failure, Groups as _, Page};
 use kvstore::txn::Txn;
 use rand::RngExt;
 use shardmaster::ids::GroupRef;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 use wire::v1;
@@ -166,26 +167,26 @@ impl PinnedScan {
 
     /// Keeps the pin for another minute, in the background. If that fails, the next page tries again.
     pub(super) fn renew(&self, client: &Arc<GroupClient>) {
-        self.send_in_background(client, PinCommand::Keep(self.id));
+        self.send(client, PinCommand::Keep(self.id), None);
     }
 
     /// Drops the pin in the background. A group that doesn't get the command drops it by itself later.
     pub(super) fn release(&self, client: &Arc<GroupClient>) {
-        self.send_in_background(client, PinCommand::Release(self.id));
+        self.send(client, PinCommand::Release(self.id), None);
     }
 
-    /// Like [`PinnedScan::release`], but returns when the groups have answered.
-    pub(super) async fn release_and_wait(&self, client: &GroupClient) {
-        self.send(client, PinCommand::Release(self.id)).await;
+    /// Like [`PinnedScan::release`]. It keeps `place` until the groups have answered, which bounds the commands of invented
+    /// tokens.
+    pub(super) fn release_in(&self, client: &Arc<GroupClient>, place: OwnedSemaphorePermit) {
+        self.send(client, PinCommand::Release(self.id), Some(place));
     }
 
-    fn send_in_background(&self, client: &Arc<GroupClient>, command: PinCommand) {
-        let (own, scan) = (client.clone(), self.clone());
-        client.context.env.spawn(async move { scan.send(&own, command).await });
-    }
-
-    async fn send(&self, client: &GroupClient, command: PinCommand) {
-        join_all(self.groups.iter().map(|(at, _)| client.command(*at, GroupCommand::Pin(command)))).await;
+    fn send(&self, client: &Arc<GroupClient>, command: PinCommand, place: Option<OwnedSemaphorePermit>) {
+        let (own, groups) = (client.clone(), self.groups.clone());
+        client.context.env.spawn(async move {
+            join_all(groups.iter().map(|(at, _)| own.command(*at, GroupCommand::Pin(command)))).await;
+            drop(place);
+        });
     }
 }
 

@@ -87,16 +87,11 @@ pub(super) async fn answer(
 }
 
 /// Releases the pin of a scan, if it has one.
-pub(super) async fn release(
-    unary: &Unary,
-    head: &Head,
-    request: &v1::ReleaseScanRequest,
-) -> Result<(), Status> {
+pub(super) fn release(unary: &Unary, head: &Head, request: &v1::ReleaseScanRequest) -> Result<(), Status> {
     require(&head.extensions, Right::SomeKeys, "scan")?;
-    // The call keeps its place until the groups have answered, which bounds the commands of invented tokens.
-    let (_place, _) = unary.enter(head)?;
+    let place = unary.room.clone().try_acquire_owned().map_err(|_| unary.rejected(&Rejected::Busy))?;
     if let Token::Pinned(pinned) = token_of(&request.snapshot)? {
-        pinned.release_and_wait(unary.forwarder.groups()).await;
+        pinned.release_in(unary.forwarder.groups(), place);
     }
     Ok(())
 }
