@@ -92,6 +92,12 @@ impl AnyNode {
                 return Err(shared.with_refusal_of_primary(reason.unwrap_or(error)));
             }
             sleep(pause).await;
+            if error.kind == ErrorKind::Timeout {
+                // The node may be cut off from the groups, and so may its neighbours. A leader reaches at least its own.
+                shared.with(|engine| {
+                    untried.as_mut_slice().sort_by_key(|address| !engine.cluster.has_leader_at(address))
+                });
+            }
             let time_left = end.saturating_duration_since(Instant::now());
             shared.link_channels.put_responsive_first(untried.as_mut_slice(), time_left / 2).await;
         }

@@ -186,6 +186,12 @@ impl Cluster {
         links.into_iter().map(|link| link.address.clone()).collect()
     }
 
+    /// Whether the node at this address is the known leader of a group.
+    pub(crate) fn has_leader_at(&self, address: &str) -> bool {
+        let mut links = self.router.groups().iter().filter_map(|group| self.link_to(group.leader?));
+        links.any(|link| self.links[link.0].address == address)
+    }
+
     /// Fails if another cluster has replaced this one. [`Cluster::gather_addresses`] omits its nodes, so calls to those
     /// addresses can't find that out by themselves.
     pub(crate) fn check_not_replaced(&self) -> Result<(), Error> {
