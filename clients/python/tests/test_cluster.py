@@ -2,12 +2,14 @@
 
 import json
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from datetime import timedelta
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
 import pytest
-from support import until
+from support import TIMEOUT_S, until
 
 from synod.testing import Cluster
 
@@ -133,9 +135,19 @@ def test_an_impossible_request_raises(three_nodes: Cluster, call: Callable[[Clus
 @pytest.mark.slow
 @pytest.mark.synod(nodes=4, groups=1, replicas=3, shards=4)
 def test_the_restart_of_a_removed_node_names_the_reason(synod_cluster: Cluster) -> None:
+    def knows_removal() -> bool:
+        with closing(HTTPConnection(synod_cluster._demo["nodes"][3]["http"], timeout=TIMEOUT_S)) as connection:
+            connection.request("GET", "/readyz")
+            return b"was removed" in connection.getresponse().read()
+
+    def restart() -> None:
+        until(knows_removal)
+        synod_cluster.restart(4)
+
     synod_cluster.kvctl("node", "remove", 4, "--wait")
+    # The node saves its removal in the background. If it stops before that, it is ready once more.
     with pytest.raises(RuntimeError, match="never becomes ready: it was removed"):
-        until(lambda: synod_cluster.restart(4))
+        until(restart)
 
 
 def test_an_unknown_group_raises(shared: Cluster) -> None:
