@@ -18,12 +18,14 @@ def patient_survey(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slow machine doesn't make a client overlook an endpoint."""
     monkeypatch.setattr("synod._survey.GRACE_S", TIMEOUT_S)
     monkeypatch.setattr("synod._survey.MIRROR_GRACE_S", TIMEOUT_S)
+    monkeypatch.setattr("synod._search.GRACE_S", TIMEOUT_S)
 
 
 @pytest.fixture(autouse=True)
 def patient_with_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slow machine doesn't make a client take a node for silent, or end a short wait for a lock without an answer."""
     monkeypatch.setattr("synod._silence.QUIET_S", 10 * TIMEOUT_S)
+    monkeypatch.setattr("synod._routes.SLOW_S", 10 * TIMEOUT_S)
     monkeypatch.setattr("synod._waiter.READ_S_MIN", TIMEOUT_S)
     monkeypatch.setattr("synod._snapshots.TIMEOUT_S", TIMEOUT_S)
 

@@ -5,14 +5,16 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from typing import Any
 
 import pytest
 from grpc import StatusCode
 from support import PROBES, TIMEOUT_S, Fault, Relay, next_event, until
 
 import synod
-from synod import Batch, Client, Outcome, Txn
+from synod import Batch, Client, Outcome, Txn, _waiter
 from synod._routes import Nodes, Route
+from synod.generated import synod_pb2 as pb
 from synod.testing import Cluster
 
 NO_LEADER = synod.UnavailableError("NO_LEADER", "")
@@ -100,6 +102,90 @@ def test_a_retry_tries_an_unreachable_node_last(
         failing.faults.append(Fault(code="NO_LEADER"))
         client.incr(key)
     assert unreachable.count("Connect") == 1
+
+
+def forget_leaders(frame: pb.ServerFrame) -> None:
+    for group in frame.hello.routing.groups:
+        group.leader = 0
+
+
+@pytest.mark.parametrize(("method", "code"), [("Scan", "NOT_LEADER"), ("Batch", "TIMEOUT"), ("Watch", "NO_LEADER")])
+def test_a_slow_failure_is_retried_at_a_node_that_knows_a_leader(
+    relays: list[Relay], connect_either: Any, key: bytes, method: str, code: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("synod._routes.SLOW_S", 0)
+    for cut_off in relays[:2]:
+        cut_off.broken[method] = Fault(code=code)
+        cut_off.change_greeting = forget_leaders
+    with connect_either([relay.address for relay in relays], timeout=TIMEOUT_S) as client:
+        match method:
+            case "Scan":
+                client.count(key)
+            case "Batch":
+                client.batch(Batch().incr(key))
+            case _:
+                client.watch(key).close()
+    assert [relay.count(method) for relay in relays] == [1, 0, 1]
+
+
+@pytest.mark.parametrize("fault", [Fault(code="NO_LEADER"), Fault(hangs=True)], ids=["refused", "unanswered"])
+def test_a_waiter_that_gets_no_place_skips_nodes_that_are_cut_off(
+    relays: list[Relay], connect_either: Any, key: bytes, fault: Fault, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("synod._routes.SLOW_S", 0)
+    monkeypatch.setattr("synod._waiter.JOIN_S", 0.05 if fault.hangs else TIMEOUT_S)
+    monkeypatch.setattr("synod._waiter.ATTEMPT_S", TIMEOUT_S)
+    for cut_off in relays[:2]:
+        cut_off.broken["Wait"] = fault
+        cut_off.change_greeting = forget_leaders
+    with connect_either([relay.address for relay in relays], timeout=TIMEOUT_S) as client:
+        client.ttl(key)
+        for relay in relays:
+            relay.calls.clear()
+        client.lock(key, ttl=3600).release()
+    assert {method for relay in relays[:2] for method, _ in relay.calls} <= {*PROBES, "Wait"}
+
+
+@pytest.mark.parametrize(("overdue_s", "reads"), [(0, [0, 1, 0]), (math.inf, [1, 0, 0])], ids=["overdue", "in time"])
+def test_a_waiter_moves_only_if_its_queue_ends_after_a_missed_response(
+    relays: list[Relay], client: Client, key: bytes, overdue_s: float, reads: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("synod._routes.SLOW_S", 0)
+    monkeypatch.setattr("synod._search.HEAD_START_S", TIMEOUT_S)
+    monkeypatch.setattr("synod._waiter.OVERDUE_S", overdue_s)
+    for name in ("JOIN_S", "SILENCE_S", "ATTEMPT_S"):
+        monkeypatch.setattr(f"synod._waiter.{name}", TIMEOUT_S)
+    client.put(key, "", ttl=3600)
+    until(lambda: not _waiter._places)
+    with ThreadPoolExecutor() as pool, client:
+        pool.submit(client.lock, key)
+        until(lambda: any(place.is_queued for place in _waiter._places.copy()))
+        (place,) = _waiter._places
+        place.leave()
+        until(lambda: any(relay.count("Get") for relay in relays))
+        assert [relay.count("Get") for relay in relays] == reads
+
+
+def test_a_search_ends_at_the_first_node_that_knows_a_leader(
+    relays: list[Relay], client: Client, key: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("synod._routes.SLOW_S", 0)
+    monkeypatch.setattr("synod._search.HEAD_START_S", TIMEOUT_S)
+    relays[0].broken["Incr"] = Fault(code="NO_LEADER")
+    client.incr(key)
+    assert relays[2].count("Connect") == 1, "only the survey greets it"
+
+
+def test_each_round_reaches_every_node_although_a_search_changes_the_order(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("synod._routes.SLOW_S", 0)
+    route = Route(Nodes(list("abcde")))
+    tried = ""
+    for _ in range(10):
+        tried += route.node.address
+        route.record_failure(NO_LEADER)
+        if route.list_candidates():
+            route.move_to(min(route.list_candidates(), key=lambda node: node.address not in "de"))
+    assert tried == "adebc" * 2
 
 
 def test_calls_with_two_attempts_each_find_the_only_node_that_serves() -> None:

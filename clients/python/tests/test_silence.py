@@ -93,6 +93,20 @@ def test_a_write_leaves_a_silent_node_and_counts_once(
         assert client.get(key) == b"2"
 
 
+def test_a_write_waits_for_no_further_silent_node(shared: Cluster, key: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    with ThreadPoolExecutor() as pool, ExitStack() as stack:
+        paths = [stack.enter_context(closing(Path(shared.endpoints[0]))) for _ in range(4)]
+        client = stack.enter_context(Client([*(it.address for it in paths), *shared.endpoints], timeout=LONG_S))
+        client.incr(key)
+        for node in client._caller.transport.nodes.all[1:]:
+            node.ping_s = LONG_S
+        for path in paths:
+            path.cut()
+        monkeypatch.setattr("synod._routes.SLOW_S", 0)
+        monitor(monkeypatch)
+        assert pool.submit(client.incr, key).result(TIMEOUT_S) == 2
+
+
 def test_a_watch_leaves_a_silent_node_and_misses_nothing(
     path: Path, shared: Cluster, client: Client, key: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -154,6 +154,7 @@ async def run_operations(
         attempts.record_failure(results[index])
         set_session(request.operations[index], request.session, index)
     while pending:
+        await caller.reroute(route, deadline)
         starts = [attempts.next_start for attempts in pending.values()]
         latest = min(starts) + min(_RETRY_SPREAD_S, caller.timeout / 8)
         await caller.sleep(max(start for start in starts if start <= latest) - now())

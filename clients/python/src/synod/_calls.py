@@ -32,6 +32,8 @@ _REFUSED_ATTEMPT_S_MIN = 0.05
 _GATHERED_CALLS_MIN = 8
 # Maximum age of a call that counts as concurrent. Stuck calls must not make a single other thread pay for batches.
 _CONCURRENT_S = 0.1
+# Pause between two looks at a search for a node, which takes a few round trips.
+_SEARCH_POLL_S = 0.01
 
 Response = TypeVar("Response", bound=Message)
 Write = pb.PutRequest | pb.AppendRequest | pb.DeleteRequest | pb.CasRequest | pb.IncrRequest | pb.ExpireRequest
@@ -42,6 +44,7 @@ class Caller:
     """Makes calls of the service `Kv`, each within `timeout` seconds. It blocks, unlike its subclass for asyncio.
 
     The calls for a lock have a `pin` for their session. Its holder's carry `lock_token`, so that no rate refuses them.
+    A caller with a `route` makes one call, which continues the route of a failed wait.
     """
 
     transport: Transport
@@ -49,6 +52,7 @@ class Caller:
     pin: _sessions.Pin | None = None
     lock_token: int | None = None
     retries_throttled: bool = True
+    route: Route | None = None
     _gatherers: dict[Node, _gather.Gatherer] = field(init=False, default_factory=dict)
     # The start of each first attempt in progress. Changes of a list are atomic.
     _running: list[float] = field(init=False, default_factory=list)
@@ -126,6 +130,16 @@ class Caller:
         log_time.hear(address, response.log_time)
         return None
 
+    async def reroute(self, route: Route, deadline: float) -> None:
+        """After a slow failure, moves the route to a node that knows a leader, or else to one that answers."""
+        candidates = route.list_candidates()
+        end = now() + min(ATTEMPT_S, (deadline - now()) / 2)
+        if len(candidates) < 2 or now() >= end or not (search := self.transport.search(candidates, ATTEMPT_S)):
+            return
+        while not search.is_over() and now() < end:
+            await self.sleep(_SEARCH_POLL_S)
+        route.move_to(min(candidates, key=search.rank))
+
     async def _greet(self, node: Node, lane: Lane, timeout: float, deadline: float) -> None:
         self.transport.greet(node, lane, timeout, deadline - now())
 
@@ -169,7 +183,7 @@ class Caller:
             raise LimitError("TOO_LARGE", f"the request has {size} bytes, but a value may have only 8 MiB")
         deadline = now() + self.timeout
         timeout = self.first_attempt_s(size)
-        route = Route(self.transport.nodes)
+        route = self.route or Route(self.transport.nodes)
         try:
             result = await self._stamp_and_attempt(route, method, request, response, timeout, deadline, may_stamp=True)
         except Error as error:
@@ -191,6 +205,7 @@ class Caller:
         movable: _sessions.Ticket | None,
     ) -> Response:
         while True:
+            await self.reroute(route, attempts.deadline)
             if (pause := attempts.next_start - now()) > 0:
                 await self.sleep(pause)
             if attempts.is_over():

@@ -92,8 +92,13 @@ def knows_role(hello: pb.Hello) -> bool:
 
     The shards store the role, so its absence proves nothing unless the node is in a group with shards and a leader.
     """
+    return bool(hello.mirror.pair) or knows_leader(hello)
+
+
+def knows_leader(hello: pb.Hello) -> bool:
+    """Whether the node is in a group with shards and a leader."""
     groups = (group for group in hello.routing.groups if group.leader and group.id in hello.routing.owners)
-    return bool(hello.mirror.pair) or any(it.node == hello.node for group in groups for it in group.members)
+    return any(it.node == hello.node for group in groups for it in group.members)
 
 
 def _foreign_error(address: str) -> Error:

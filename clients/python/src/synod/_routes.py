@@ -31,6 +31,12 @@ _REPLACEMENT_S_MIN = 0.2
 _ENDLESS_CALLS_MAX = 100
 # Minimum timeout of the check whether a node is silent. TCP can repeat a lost packet within it.
 PING_S_MIN = 0.6
+# Time without service after which a call can't afford to try the other nodes in turn. It exceeds most elections.
+SLOW_S = 0.4
+# Time after which a check or a search also asks the next node, since any number of nodes may be silent.
+HEAD_START_S = 0.1
+# The codes of attempts at a node that is cut off from the client, or from the other nodes.
+_NETWORK_CODES = ("UNAVAILABLE", "TIMEOUT", "NO_LEADER", "NOT_LEADER")
 
 
 class Lane(enum.Enum):
@@ -126,8 +132,10 @@ class Route:
         self._nodes = nodes
         self.node = self._first = nodes.choose()
         self._began = now()
-        # It is fixed at the first failure, so that any round of attempts reaches every node.
+        # It begins at the first failure. Only untried nodes change places, so any round of attempts reaches every node.
         self._order: deque[Node] | None = None
+        self._untried_count = 0
+        self._has_slow_failure = False
 
     def choose_lane(self, size: int) -> Lane:
         if size > _SMALL_BYTES_MAX:
@@ -137,8 +145,20 @@ class Route:
     def record_failure(self, error: Error) -> None:
         if may_pass_elsewhere(error):
             self._advance()
+            self._has_slow_failure = error.code in _NETWORK_CODES and now() - self._began >= SLOW_S
         elif not isinstance(error, ClosedError):
             self.record_service()
+
+    def list_candidates(self) -> list[Node]:
+        """Returns the untried nodes after a slow failure, whose cause may hold for them too. Otherwise returns none."""
+        return list(self._order)[: self._untried_count] if self._order and self._has_slow_failure else []
+
+    def move_to(self, candidate: Node) -> None:
+        assert self._order, "only a failed call has candidates"
+        self._order.remove(candidate)
+        self._order.appendleft(candidate)
+        self.node = candidate
+        self._has_slow_failure = False
 
     def record_service(self) -> None:
         node, first, nodes = self.node, self._first, self._nodes
@@ -157,6 +177,8 @@ class Route:
         if not self._order:
             others = sorted((node for node in self._nodes.all if node is not self.node), key=_rank)
             self._order = deque([self.node, *others])
+            self._untried_count = len(self._order)
+        self._untried_count = max(self._untried_count - 1, 0)
         self._order.rotate(-1)
         self.node = self._order[0]
 

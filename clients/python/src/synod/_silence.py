@@ -15,7 +15,7 @@ from operator import attrgetter
 from typing import Protocol
 
 from ._clock import now
-from ._routes import PING_S_MIN, Connection, Node, Nodes
+from ._routes import HEAD_START_S, PING_S_MIN, Connection, Node, Nodes
 from ._threads import Flag, has_eventlet, try_start
 
 # Time without an answer after which a node with calls in progress is checked. It exceeds most elections.
@@ -107,15 +107,25 @@ def _examine(client: Client, node: Node) -> None:
     def is_silent() -> bool:
         return not client.closed.is_set() and _find_quiet_start(client, node) <= began
 
+    def compare_with(other: Node) -> None:
+        while is_silent():
+            if _answers(client, other) and is_silent():
+                client.abandon(node)
+
     try:
         if _answers(client, node):
             return
         # The nodes that have missed checks come last.
         others = sorted((it for it in client.nodes.all if it is not node), key=attrgetter("ping_s"))
         assert others, "a client with one endpoint isn't monitored"
+        for other in others:
+            if not is_silent():
+                return
+            if not try_start("synod-ping", partial(compare_with, other)):
+                compare_with(other)
+            Flag().wait(HEAD_START_S)
         while is_silent():
-            if any(is_silent() and _answers(client, other) for other in others) and is_silent():
-                client.abandon(node)
+            Flag().wait(_TICK_S)
     finally:
         node.is_examined = False
 

@@ -20,8 +20,9 @@ from ._errors import ClosedError, Error, Outcome, UnavailableError, translate
 from ._identity import CLUSTER_KEY, TIMELINE_KEY, Identity
 from ._log_time import LogTime
 from ._routes import ENDLESS_LANES, Connection, Lane, Node, Nodes
+from ._search import Search
 from ._survey import Greeting, Survey
-from ._threads import Flag, Result, shield
+from ._threads import Flag, Result, has_eventlet, shield, try_start
 from ._tls import Tls, read_pems
 from .generated import synod_pb2 as pb
 
@@ -29,6 +30,8 @@ from .generated import synod_pb2 as pb
 MESSAGE_BYTES_MAX = 18 << 20
 # Minimum time that a deadline must leave for a probe, if its timeout is to show that the node is silent.
 _SILENCE_S_MIN = 0.5
+# Time for which calls share a search for a node. It limits the greetings that many failed calls cause.
+_SEARCH_SHARED_S = 1.0
 _HEALTH_SERVICE = "grpc.health.v1.Health"
 # The statuses with which gRPC itself, or a proxy, reports that a node hasn't answered.
 _UNANSWERED = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.CANCELLED)
@@ -70,6 +73,7 @@ class Transport:
         self.identity = Identity()
         self.log_time = LogTime()
         self._survey: Survey | None = None
+        self._search: Search | None = None
         self.retry_budget = RetryBudget()
         self.closed = Flag()
         # Only shielded work takes it. It is reentrant for a signal handler in a process that can start no worker.
@@ -129,6 +133,25 @@ class Transport:
         self.check_open()
         deadline = now() + time_left
         shield(lambda: self._connect(node, lane, timeout, deadline, must_greet=True))
+
+    def search(self, nodes: list[Node], timeout: float) -> Search | None:
+        """Returns a recent search, or begins one without blocking. There is none without a cluster or a thread."""
+        if self._search and now() - self._search.began < _SEARCH_SHARED_S:
+            return self._search
+        if not self.identity.id or has_eventlet():
+            return None
+
+        def greet(node: Node) -> pb.Hello:
+            connection = self._open(node, Lane.RETRY)
+            greeting = self._probe(node, Lane.RETRY, connection, timeout, now() + timeout, self._read_greeting)
+            self._admit(node, greeting)
+            return greeting.hello
+
+        search = Search(nodes)
+        if not try_start("synod-search", lambda: search.run(greet)):
+            return None
+        self._search = search
+        return search
 
     def list_connections(self, node: Node) -> list[Connection]:
         with self._mutex:

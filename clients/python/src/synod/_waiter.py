@@ -17,7 +17,7 @@ from google.protobuf.wrappers_pb2 import BoolValue, BytesValue
 from ._calls import ATTEMPT_S, Caller
 from ._clock import now
 from ._errors import Error, LockHeldError, UnavailableError
-from ._routes import Connection, Lane
+from ._routes import Connection, Lane, Route
 from ._streams import stream
 from ._threads import Flag, has_eventlet, shield, try_start
 from .generated import synod_pb2 as pb
@@ -26,6 +26,8 @@ from .generated import synod_pb2 as pb
 JOIN_S = 1.0
 # Maximum time between two responses. Nodes send one every two seconds.
 SILENCE_S = 5.0
+# Time after which a response is overdue. If the queue ends later, the node has lost its link to the leader.
+OVERDUE_S = 2.5
 # Minimum timeout of a read, so that even the shortest wait can take a free lock.
 READ_S_MIN = 0.5
 # Minimum time between two questions whether the key expires, for a waiter outside the queue.
@@ -65,6 +67,8 @@ class Waiter:
         self._next_join = math.inf if self._tries_once or has_eventlet() else -math.inf
         self._join_s = JOIN_S
         self._place: _Place | None = None
+        # The route of a place that has failed, until the next read continues it.
+        self._route: Route | None = None
         self._ticket = b""
         self._is_permanent = False
         self._next_explanation = -math.inf
@@ -88,10 +92,14 @@ class Waiter:
             self._next_join = now() + _REFUSED_S
         has_answer = place.is_queued or place.has_turn or place.has_ended
         self._join_s = JOIN_S if has_answer else min(2 * self._join_s, SILENCE_S)
+        if place.has_failed():
+            await self._leave_node(place.route)
         return place.has_turn
 
     async def read_key(self) -> pb.GetResponse:
-        return await self._within_wait().read("Get", pb.GetRequest(key=self._name), pb.GetResponse)
+        caller = replace(self._within_wait(), route=self._route) if self._route else self._within_wait()
+        self._route = None
+        return await caller.read("Get", pb.GetRequest(key=self._name), pb.GetResponse)
 
     async def explain_holder(self) -> Error:
         """Returns the error for a key that a read has found. It takes another read to notice a permanent one."""
@@ -108,6 +116,13 @@ class Waiter:
             self._place.leave()
             self._ticket = self._place.ticket
             self._place = None
+
+    async def _leave_node(self, route: Route) -> None:
+        """After a slow failure, a read at the same node would probably take its whole timeout too."""
+        route.record_failure(UnavailableError("TIMEOUT", "no place in the queue"))
+        if route.list_candidates():
+            await self._caller.reroute(route, self._deadline)
+            self._route = route
 
     def _within_wait(self) -> Caller:
         left = max(self._deadline - now(), READ_S_MIN)
@@ -137,8 +152,11 @@ class _Place:
         self.has_turn = False
         self.has_ended = False
         self.is_refused = False
+        self.route = Route(caller.transport.nodes)
         self._transport = caller.transport
-        self._node = caller.transport.nodes.choose()
+        self._node = self.route.node
+        self._has_error = False
+        self._overdue_at = math.inf
         self._name = name
         self._began = began
         self._connect_s = max(timeout, ATTEMPT_S)
@@ -153,12 +171,19 @@ class _Place:
                 self._transport.greet(self._node, Lane.FIRST, self._connect_s, math.inf)
             self._transport.attempt(self._node, Lane.WAIT, self._connect_s, math.inf, self._follow)
         except Error as error:
+            self._has_error = True
             is_full = error._status is grpc.StatusCode.RESOURCE_EXHAUSTED
             self.is_refused = is_full or not isinstance(error, UnavailableError)
         finally:
             _places.discard(self)
             self.has_ended = True
             self.news.announce()
+
+    def has_failed(self) -> bool:
+        """Whether the node was silent or unavailable. A queue that ends for a new leader is no failure."""
+        if self.has_turn or self.is_refused:
+            return False
+        return self._has_error or not self.has_ended or now() >= self._overdue_at
 
     def leave(self) -> None:
         self._left.set()
@@ -184,6 +209,7 @@ class _Place:
         for response in map(_decode, call):
             connection.answered_at = now()
             self.expires_at = now() + SILENCE_S
+            self._overdue_at = now() + OVERDUE_S
             self.ticket = response.ticket
             self.is_permanent = response.is_permanent
             if response.is_turn:

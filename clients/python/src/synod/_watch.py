@@ -13,6 +13,7 @@ from typing import Any
 
 import grpc
 
+from . import _blocking
 from ._calls import ATTEMPT_S, Caller
 from ._clock import now
 from ._errors import ClosedError, Error, Outcome, UnavailableError
@@ -198,6 +199,7 @@ class _Reader:
         try:
             while (pause := self._attempt()) is not None:
                 self._transport.closed.wait(pause)
+                _blocking.run(Caller(self._transport, ATTEMPT_S).reroute(self._route, math.inf))
         finally:
             self._has_ended = True
             self._notify()
