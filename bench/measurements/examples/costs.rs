@@ -1,4 +1,4 @@
-//! Measures what watchers, times to live, a mirror, the console, TLS and a new build cost in throughput:
+//! Measures what watchers, times to live, an export, a mirror, the console, TLS and a new build cost in throughput:
 //! `SYNOD_PROGRAMS=$PWD/target/dist cargo run -p measurements --example costs -- [COMPARISON…]`.
 //!
 //! Each comparison runs `kvctl bench` with and without its subject, in turn, and prints rows of a Markdown table. This
@@ -21,12 +21,13 @@ use tests::nodes::{TIMEOUT, until};
 use tests::work::env_or;
 use tests::{Demo, Process, binaries, released};
 
-const COMPARISONS: [(&str, fn()); 7] = [
+const COMPARISONS: [(&str, fn()); 8] = [
     ("builds", builds),
     ("tls", tls),
     ("console", console),
     ("watchers", || watchers(env_or("KEYS", 1_000_000))),
     ("ttl", ttl),
+    ("export", export),
     ("mirror", mirror),
     ("busy-watchers", || watchers(10_000)),
 ];
@@ -111,6 +112,44 @@ fn ttl() {
     let round =
         |round| both(round, |side| clusters[side].bench(&format!("{} --clients 256", arguments[side]), 2));
     print_row(&format!("times to live, {keys} keys"), &rounds().map(round).collect::<Vec<_>>());
+}
+
+/// One export follows the other while the callers overwrite the exported keys. Also prints their durations, and the memory.
+fn export() {
+    let keys = env_or("KEYS", 1_000_000);
+    let arguments = format!("--keep --id 1 --keys {keys}");
+    let cluster = Cluster::filled(&arguments);
+    for callers in [16, 256] {
+        let puts = |side| {
+            cluster.place_leaders();
+            let mut run = cluster.start_bench(&format!("{arguments} --clients {callers}"), 6);
+            let mut durations = Vec::new();
+            let mut memory_mib = 0;
+            while run.is_running() {
+                let began = Instant::now();
+                let mut export = (side == WITH).then(|| start_export(&cluster.demo));
+                loop {
+                    thread::sleep(Duration::from_millis(20));
+                    memory_mib = memory_mib.max(cluster.memory_mib());
+                    let Some(Process(export)) = &mut export else { break };
+                    if let Some(status) = export.try_wait().expect("kvctl is a child process") {
+                        assert!(status.success(), "the export has failed");
+                        durations.push(began.elapsed());
+                        break;
+                    }
+                }
+            }
+            eprintln!("{callers} callers: largest node {memory_mib} MiB, exports {durations:.1?}");
+            run.finish()
+        };
+        let rows: Vec<_> = rounds().map(|round| both(round, puts)).collect();
+        print_row(&format!("exports of {keys} keys, {callers} callers"), &rows);
+    }
+}
+
+fn start_export(demo: &Demo) -> Process {
+    let mut command = demo.command(&["export"]);
+    Process(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("kvctl starts"))
 }
 
 /// The secondary and `kvmirror` share the machine with the primary. Also prints lags and pauses.
@@ -288,6 +327,15 @@ impl Cluster {
             stat.split(' ').skip(13).take(2).filter_map(|field| field.parse::<u64>().ok()).sum()
         };
         Duration::from_millis(10 * self.pids().into_iter().map(ticks).sum::<u64>())
+    }
+
+    /// The resident memory of the largest node.
+    fn memory_mib(&self) -> u64 {
+        let kib = |node: Pid| -> Option<u64> {
+            let status = fs::read_to_string(format!("/proc/{}/status", node.as_raw_nonzero())).ok()?;
+            status.split_once("VmRSS:")?.1.split_whitespace().next()?.parse().ok()
+        };
+        self.pids().into_iter().filter_map(kib).max().expect("the nodes run") >> 10
     }
 
     fn pids(&self) -> Vec<Pid> {
