@@ -9,13 +9,15 @@
 //! - Its log has a hole below the snapshot's end, so the snapshot contains every entry that it fails to apply.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use paxos::ids::{MonotonicTime, Slot};
+use paxos::ids::{MonotonicTime, NodeId, Slot};
 use paxos::io::{Delay, Input, Timer, TimerUpdate};
 use paxos::message::{Message, Payload};
 use paxos::rsm::assembled::BatchedStateMachine;
 use paxos::rsm::state_machine::StateMachine;
 use tokio::sync::oneshot;
+use wire::v1::CatchUpPhase;
 
 use crate::node::Node;
 use crate::node::api::Counters;
@@ -24,7 +26,7 @@ use crate::node::catch_up::own::{Stage, Wanted};
 use crate::peers::snapshot::{Download, FetchError, Progress};
 use crate::record::GroupInstance;
 
-/// Time without progress after which a replay gives way to another snapshot, and the pause after an unloaded replica
+/// Time without progress after which a replay or a transfer gives way to another snapshot, and the pause after an unloaded replica
 /// has failed to get one, in µs. A follower has asked each peer several times by then.
 const RETRY_US: u64 = 1_000_000;
 
@@ -52,10 +54,12 @@ impl<S: StateMachine> Node<S> {
         {
             return;
         }
+        let replaces_source = self.silent_source(index, now).is_some_and(|source| source != wanted.from);
         let hosted = &mut self.hosted[index];
         let is_from_leader = hosted.replica.leader_hint() == Some(wanted.from);
         let catch_up = &mut hosted.catch_up.own;
         match catch_up.stage {
+            Stage::Fetching { .. } if replaces_source => {}
             Stage::Fetching { .. } => return catch_up.on_repeated_request(wanted),
             // Another follower may lack entries that the leader has kept.
             Stage::Replaying { .. } if !is_from_leader && now < catch_up.advanced_at.plus(RETRY_US) => return,
@@ -65,6 +69,16 @@ impl<S: StateMachine> Node<S> {
         }
         catch_up.stage = Stage::Waiting(wanted);
         self.fetch_next();
+    }
+
+    /// The source of a replica's transfer, if it has been silent for too long (P24). The patience grows with the duration of
+    /// the transfer, because another one begins from zero.
+    fn silent_source(&self, index: usize, now: MonotonicTime) -> Option<NodeId> {
+        let catch_up = &self.hosted[index].catch_up.own;
+        let Stage::Fetching { wanted, progress, .. } = &catch_up.stage else { return None };
+        let is_receiving = progress.lock().phase() == CatchUpPhase::Receiving;
+        let patience = Duration::from_micros(RETRY_US.max(now.0.saturating_sub(catch_up.since.0) / 2));
+        (is_receiving && self.links.get(wanted.from)?.silence() >= patience).then_some(wanted.from)
     }
 
     /// Starts the fetch that has waited longest, unless one is running.

@@ -47,6 +47,11 @@ impl Link {
         self.control.state.lock().connected
     }
 
+    /// The time for which the peer has left a probe unanswered.
+    pub(crate) fn silence(&self) -> Duration {
+        self.control.state.lock().probes.silent_since().map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
     /// Stops sending.
     pub(crate) fn close(&self) {
         self.control.close();
