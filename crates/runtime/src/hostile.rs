@@ -165,7 +165,12 @@ fn frames() -> Vec<v1::PeerFrame> {
         v1::PeerFrame {
             hello: Some(hello),
             holds: holds.clone(),
-            room: Some(v1::PeerRoom { memory: Some(1 << 30), disk_full: true, headroom: Some(1) }),
+            room: Some(v1::PeerRoom {
+                memory: Some(1 << 30),
+                disk_full: true,
+                headroom: Some(1),
+                pre_voters: vec![3],
+            }),
             catch_ups: vec![v1::CatchUp { group: 1, phase: 2, done_bytes: 7, ..v1::CatchUp::default() }],
             ..v1::PeerFrame::default()
         },

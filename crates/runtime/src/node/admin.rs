@@ -1,7 +1,7 @@
 //! Carries out administrative requests and transfers of leadership, and stops the node.
 
 use paxos::ids::{Ballot, GroupId, MonotonicTime, NodeId, Slot};
-use paxos::io::{Input, MembersProgress};
+use paxos::io::{Delay, Input, MembersProgress, Timer, TimerUpdate};
 use paxos::quorum::{DesiredMembers, NodeSet};
 use paxos::rsm::state_machine::StateMachine;
 use tokio::sync::oneshot;
@@ -35,27 +35,57 @@ impl<S: StateMachine> Node<S> {
         Ok(())
     }
 
-    /// Transfers the leadership of a replica if this node's disk is full, and another leader could accept writes.
+    /// Gives up the leadership of a replica if a full disk stops its writes, and another leader could accept them.
     pub(super) fn hand_over_if_full(&mut self, index: usize, now: MonotonicTime) {
         let is_full = self.capacity.disk_is_full(&self.log);
         let GroupReplica { instance: (group, _), replica, digests, succession, .. } = &mut self.hosted[index];
-        succession.on_measured(is_full, now);
+        let rooms = &self.network.rooms;
+        let voters = replica.voters();
+        // A replica that doesn't lead knows no able members.
+        let able = replica.able_members();
+        let has_space =
+            |node: NodeId| if node == replica.node() { !is_full } else { !rooms.has_full_disk(node) };
+        let storing: NodeSet =
+            voters.iter().filter(|node| able.contains(*node) && has_space(*node)).collect();
+        // A full follower answers heartbeats, so its leader stays although it lacks a quorum for writes.
+        let needs_full_voter = !voters.is_quorum(&storing)
+            && replica.reachable_members().iter().any(|node| voters.contains(node) && !has_space(node));
+        succession.on_measured(is_full || needs_full_voter, now);
         if !succession.is_due(now) || self.stopping.is_some() {
             return;
         }
-        // A replica that doesn't lead knows no able members.
-        let able = replica.able_members();
-        let has_space = |node: NodeId| self.network.rooms.full_disks(|peer| peer == node) == 0;
-        let others = replica.voters().iter().filter(|node| *node != replica.node() && able.contains(*node));
-        let candidates: NodeSet =
-            others.filter(|node| has_space(*node) && !digests.differs_from(*node)).collect();
-        if !replica.voters().is_quorum(&candidates) {
-            return;
-        }
+        // A voter that this node doesn't reach has no leader, and sends pre-votes to all whom it does reach.
+        let would_have_quorum = |candidate: &NodeId| {
+            let would_store = |voter: &NodeId| {
+                storing.contains(*voter) || !able.contains(*voter) && rooms.has_pre_vote(*candidate, *voter)
+            };
+            voters.is_quorum(
+                &voters.iter().filter(would_store).filter(|voter| !digests.differs_from(*voter)).collect(),
+            )
+        };
+        let others = storing.iter().filter(|node| *node != replica.node() && !digests.differs_from(*node));
+        let candidates: NodeSet = others.filter(would_have_quorum).collect();
         // The groups of this node begin with different candidates.
         let Some(to) = succession.choose(&candidates, index, now) else { return };
-        tracing::warn!(%group, %to, "the disk is full: transferring the leadership");
-        self.hand_over(index, Some(to));
+        if is_full {
+            tracing::warn!(%group, %to, "the disk is full: transferring the leadership");
+            self.hand_over(index, Some(to));
+        } else {
+            tracing::warn!(%group, "the quorum needs a node with a full disk: stepping down");
+            self.step_down(index, now);
+        }
+    }
+
+    /// Ends a leadership whose proposals can't be chosen. A transfer would wait for them.
+    fn step_down(&mut self, index: usize, now: MonotonicTime) {
+        // The protocol allows any timer to fire early or late. Nobody answers between the two checks, so the second fails.
+        for _ in 0..2 {
+            self.step(index, Input::Expired(Timer::CheckQuorum));
+        }
+        // The other voters run first.
+        let later =
+            TimerUpdate::Set(Timer::Election, Delay::Exactly(2 * self.options.limits.election_max_us));
+        self.hosted[index].timers.apply(later, now, &mut self.rng);
     }
 
     /// Starts a leadership transfer. An idle leader first logs the time since its last batch, because its successor

@@ -91,6 +91,7 @@ impl<S: StateMachine> Node<S> {
     /// Does the work that takes too long for every turn.
     fn review(&mut self, now: MonotonicTime) {
         self.capacity.measure_overhead(&self.hosted);
+        self.network.rooms.expire_pre_votes(now);
         let drops_clones = if self.hosted.iter().any(|hosted| hosted.machine.keeps_needed_clone()) {
             self.capacity.is_overdrawn()
         } else {

@@ -1,9 +1,10 @@
 //! Decides when leadership moves away from a node whose disk is full. Such a leader refuses new data, although the other
 //! voters could store it. As a follower, the node drops the entries that don't fit, and catches up when it has space again.
 //!
-//! A leader stays unless the other voters with space are a quorum, because a successor would refuse the same writes. For that
-//! reason, it also stays if its memory is full: every leader keeps to the limit of the fullest voter (P19). A leader whose
-//! checkpoints fail can serve until its log has filled the disk.
+//! A leader whose quorum needs a full follower steps down. Both leaders stay unless another voter is linked to a quorum with
+//! space, because a successor couldn't store the writes either. For that reason, a leader also stays if its memory is full:
+//! every leader keeps to the limit of the fullest voter (P19). A leader whose checkpoints fail can serve until its log has
+//! filled the disk.
 //!
 //! A leader that leaves its group hands over too. If the successor can't reach a quorum, the same node is elected again, and
 //! must pause before the next attempt. Otherwise the group would hardly ever have a leader (P24).
@@ -39,7 +40,7 @@ struct Handover {
 }
 
 impl Succession {
-    /// Records the state of the node's disk.
+    /// Records whether a full disk stops the writes of this replica.
     pub(super) fn on_measured(&mut self, is_full: bool, now: MonotonicTime) {
         let is_full = is_full && !mutants::is_on(Mutant::FullLeaderStays);
         self.full_since = is_full.then(|| self.full_since.unwrap_or(now));

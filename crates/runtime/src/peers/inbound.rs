@@ -289,6 +289,10 @@ pub(crate) fn take(network: &Arc<Network>, peer: NodeId, frame: v1::PeerFrame) -
         let decoded =
             if is_most { codec::decode_shared(&envelope.message) } else { codec::decode(&envelope.message) };
         let message: Message<Payload> = decoded.map_err(|e| e.to_string())?;
+        if matches!(message, Message::PreVote { .. }) {
+            // A voter without a leader repeats its pre-vote after each election timeout.
+            network.rooms.on_pre_vote(peer, network.env.now().plus(2 * network.limits.election_max_us));
+        }
         let envelope = Envelope { from: peer, to, message };
         if hits(network, doubled) {
             arrivals.push(Arrival::Envelope { instance, envelope: envelope.clone() });

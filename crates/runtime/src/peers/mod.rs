@@ -13,6 +13,7 @@ pub(crate) mod inbound;
 pub(crate) mod joined;
 pub(crate) mod memory;
 pub(crate) mod outbound;
+pub(crate) mod rooms;
 mod silence;
 pub(crate) mod snapshot;
 pub(crate) mod spool;
@@ -22,7 +23,6 @@ pub(crate) mod waiting;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use paxos::ids::{Ballot, Generation, GroupId, Incarnation, NodeId, Slot};
@@ -41,6 +41,7 @@ use crate::hosting::Peer;
 use crate::peers::addresses::{AddressSource, PeerAddresses};
 use crate::peers::inbound::{Arrival, Arrivals};
 use crate::peers::memory::{DurableVotes, Memory, Start};
+use crate::peers::rooms::Rooms;
 use crate::record::GroupInstance;
 use crate::upgrade::{PREVIOUS_RELEASE, Upgrade};
 
@@ -469,104 +470,6 @@ pub(crate) fn durable_votes_in(message: &Message<Payload>) -> Option<DurableVote
     }
 }
 
-/// Free memory of a node without a limit.
-pub(crate) const UNLIMITED: u64 = u64::MAX;
-
-/// For each node, how much its state may still grow, in bytes, and whether its disk is full.
-pub(crate) struct Rooms {
-    memory: AtomicU64,
-    disk_full: AtomicBool,
-    /// The memory that this node may still allocate, in bytes. [`UNLIMITED`] unless it is scarce.
-    headroom: AtomicU64,
-    /// Number of groups in the cluster, or 0 if it is unknown.
-    groups: AtomicU64,
-    /// Contains only connected peers that have reported their free space.
-    peers: Mutex<BTreeMap<NodeId, v1::PeerRoom>>,
-}
-
-impl Default for Rooms {
-    fn default() -> Rooms {
-        let memory = AtomicU64::new(UNLIMITED);
-        let disk_full = AtomicBool::new(false);
-        let headroom = AtomicU64::new(UNLIMITED);
-        let groups = AtomicU64::new(0);
-        Rooms { memory, disk_full, headroom, groups, peers: Mutex::default() }
-    }
-}
-
-impl Rooms {
-    /// The free space of this node.
-    pub(crate) fn own(&self) -> (u64, bool) {
-        (self.memory.load(Ordering::Relaxed), self.disk_full.load(Ordering::Relaxed))
-    }
-
-    pub(crate) fn set_own(&self, memory: u64, disk_full: bool) {
-        self.memory.store(memory, Ordering::Relaxed);
-        self.disk_full.store(disk_full, Ordering::Relaxed);
-    }
-
-    /// The memory that this node may still allocate, in bytes, if it is scarce.
-    pub(crate) fn headroom(&self) -> Option<u64> {
-        Some(self.headroom.load(Ordering::Relaxed)).filter(|bytes| *bytes != UNLIMITED)
-    }
-
-    pub(crate) fn set_headroom(&self, bytes: Option<u64>) {
-        self.headroom.store(bytes.unwrap_or(UNLIMITED), Ordering::Relaxed);
-    }
-
-    pub(crate) fn groups(&self) -> u64 {
-        self.groups.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn set_groups(&self, count: u64) {
-        self.groups.store(count, Ordering::Relaxed);
-    }
-
-    /// The nodes whose memory is scarce, with their headroom.
-    pub(crate) fn scarce(&self, me: NodeId) -> Vec<(NodeId, u64)> {
-        let peers = self.peers.lock();
-        let all = peers.iter().map(|(peer, room)| (*peer, room.headroom)).chain([(me, self.headroom())]);
-        all.filter_map(|(node, headroom)| Some((node, headroom?))).collect()
-    }
-
-    /// The free space as reported to peers.
-    pub(crate) fn encode_own(&self) -> v1::PeerRoom {
-        let (memory, disk_full) = self.own();
-        v1::PeerRoom { memory: (memory != UNLIMITED).then_some(memory), disk_full, headroom: self.headroom() }
-    }
-
-    /// Records the free space of a peer. With `None`, it is unknown.
-    pub(crate) fn record(&self, peer: NodeId, room: Option<v1::PeerRoom>) {
-        let mut peers = self.peers.lock();
-        match room {
-            Some(room) => {
-                peers.insert(peer, room);
-            }
-            None => {
-                peers.remove(&peer);
-            }
-        }
-    }
-
-    /// Removes a peer after its connection ended. Its last report may be outdated, and a dead node must not
-    /// block the others.
-    pub(crate) fn forget(&self, peer: NodeId) {
-        self.peers.lock().remove(&peer);
-    }
-
-    /// The smallest free memory among the peers selected by `counts`.
-    pub(crate) fn least(&self, counts: impl Fn(NodeId) -> bool) -> u64 {
-        let peers = self.peers.lock();
-        let rooms = peers.iter().filter(|(peer, _)| counts(**peer)).filter_map(|(_, room)| room.memory);
-        rooms.min().unwrap_or(UNLIMITED)
-    }
-
-    /// Number of peers selected by `counts` that have a full disk.
-    pub(crate) fn full_disks(&self, counts: impl Fn(NodeId) -> bool) -> usize {
-        self.peers.lock().iter().filter(|(peer, room)| room.disk_full && counts(**peer)).count()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -664,29 +567,5 @@ mod tests {
         assert_eq!(held(Some(9_000_000)), of(5_000_000));
         assert_eq!(held(Some(0)), 0, "no lease is granted there");
         assert_eq!(held_us(&Limits { leases: false, ..own.clone() }, &v1::PeerHello::default()), 0);
-    }
-
-    #[test]
-    fn the_least_free_space_of_connected_voters_counts() {
-        let rooms = Rooms::default();
-        assert_eq!((rooms.encode_own(), rooms.least(|_| true)), (v1::PeerRoom::default(), UNLIMITED));
-        rooms.set_own(7, false);
-        let large = Rooms::default();
-        let full = Rooms::default();
-        large.set_own(100, true);
-        full.set_own(0, true);
-        rooms.record(NodeId(2), Some(large.encode_own()));
-        rooms.record(NodeId(3), Some(full.encode_own()));
-        assert_eq!((rooms.least(|_| true), rooms.full_disks(|_| true)), (0, 2));
-        let voters = |peer| peer != NodeId(3);
-        assert_eq!(
-            (rooms.least(voters), rooms.full_disks(voters)),
-            (100, 1),
-            "node 3 doesn't vote in the group"
-        );
-        rooms.forget(NodeId(3));
-        assert_eq!(rooms.least(|_| true), 100, "node 3 is gone");
-        rooms.record(NodeId(2), None);
-        assert_eq!((rooms.least(|_| true), rooms.full_disks(|_| true)), (UNLIMITED, 0));
     }
 }

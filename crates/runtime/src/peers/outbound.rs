@@ -17,10 +17,11 @@ use tonic::Request;
 use wire::{ordered_watch, v1};
 
 use crate::peers::dialing::{self, Found, RETRY_FIRST, RETRY_LAST};
+use crate::peers::rooms::Rooms;
 use crate::peers::silence::{Cause, Probes, Watchdog};
 use crate::peers::transit::{InTransit, MessageId};
 use crate::peers::waiting::WaitLog;
-use crate::peers::{Network, Rooms, encode_promise};
+use crate::peers::{Network, encode_promise};
 
 /// The two streams to one peer.
 pub(crate) struct Link {

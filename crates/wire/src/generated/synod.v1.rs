@@ -2334,7 +2334,7 @@ pub struct PeerFrame {
     pub catch_ups: ::prost::alloc::vec::Vec<CatchUp>,
 }
 /// Free capacity of the sender.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerRoom {
     /// how much its state may still grow, in bytes; absent if unlimited
     #[prost(uint64, optional, tag = "1")]
@@ -2344,6 +2344,9 @@ pub struct PeerRoom {
     /// the memory that it may still allocate, in bytes; absent unless that is scarce
     #[prost(uint64, optional, tag = "3")]
     pub headroom: ::core::option::Option<u64>,
+    /// the nodes with free disk space that have lately sent it a pre-vote
+    #[prost(uint32, repeated, tag = "4")]
+    pub pre_voters: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerEnvelope {

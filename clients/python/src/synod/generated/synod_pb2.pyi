@@ -2158,14 +2158,16 @@ class PeerFrame(_message.Message):
     def __init__(self, hello: _Optional[_Union[PeerHello, _Mapping]] = ..., envelopes: _Optional[_Iterable[_Union[PeerEnvelope, _Mapping]]] = ..., holds: _Optional[_Iterable[_Union[HeardPromise, _Mapping]]] = ..., room: _Optional[_Union[PeerRoom, _Mapping]] = ..., receipt: _Optional[int] = ..., supplied_groups: _Optional[_Iterable[int]] = ..., catch_ups: _Optional[_Iterable[_Union[CatchUp, _Mapping]]] = ...) -> None: ...
 
 class PeerRoom(_message.Message):
-    __slots__ = ("memory", "disk_full", "headroom")
+    __slots__ = ("memory", "disk_full", "headroom", "pre_voters")
     MEMORY_FIELD_NUMBER: _ClassVar[int]
     DISK_FULL_FIELD_NUMBER: _ClassVar[int]
     HEADROOM_FIELD_NUMBER: _ClassVar[int]
+    PRE_VOTERS_FIELD_NUMBER: _ClassVar[int]
     memory: int
     disk_full: bool
     headroom: int
-    def __init__(self, memory: _Optional[int] = ..., disk_full: bool = ..., headroom: _Optional[int] = ...) -> None: ...
+    pre_voters: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, memory: _Optional[int] = ..., disk_full: bool = ..., headroom: _Optional[int] = ..., pre_voters: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class PeerEnvelope(_message.Message):
     __slots__ = ("group", "generation", "message", "digest")

@@ -32,7 +32,8 @@ use crate::node::api::{Health, RefusedReason, WriteFlags};
 use crate::node::catch_up::Blockage;
 use crate::node::group_replica::GroupReplica;
 use crate::options::NodeOptions;
-use crate::peers::{Network, UNLIMITED};
+use crate::peers::Network;
+use crate::peers::rooms::UNLIMITED;
 
 /// The headroom is scarce below this percentage of the node's memory. Writers then slow down gradually, before it is gone.
 const SCARCE_PERCENT: u64 = 10;
