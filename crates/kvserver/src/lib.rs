@@ -214,7 +214,7 @@ async fn start_node(
     let handle = runtime::node::start_with(options, machine, on_peer_port).await?;
     let parts = Parts::new(env.clone(), Arc::new(handle.clone()), &config, starting.security.clone());
     let saved = SavedRouting::new(handle.clone());
-    let hosting = GroupHosting::new(
+    let mut hosting = GroupHosting::new(
         parts.groups.clone(),
         handle.clone(),
         own_addresses(&config, &handle),

@@ -65,6 +65,8 @@ pub(crate) struct GroupHosting {
     saved: Arc<SavedRouting>,
     /// The newest table, until it is saved.
     unsaved: Option<RoutingTable>,
+    /// The version of the table that was loaded at the start.
+    restored_version: u64,
 }
 
 impl GroupHosting {
@@ -88,13 +90,15 @@ impl GroupHosting {
             version_checked: Instant::now(),
             saved,
             unsaved: None,
+            restored_version: 0,
         }
     }
 
     /// Routes by the saved table until the shardmaster answers. Replicas are neither created nor dropped by it.
-    pub(crate) async fn restore(&self) {
+    pub(crate) async fn restore(&mut self) {
         let Some((routing, members)) = self.saved.load().await else { return };
         let table = table_of(routing);
+        self.restored_version = table.version;
         self.handle.set_peers(peers(&table));
         self.handle.set_group_count(table.groups.len());
         self.handle.set_replaced(members.replaced.clone());
@@ -216,8 +220,11 @@ impl GroupHosting {
         if !here && let Ok(answer) = self.groups.query(query.clone(), Duration::ZERO).await {
             return Some(answer);
         }
-        // Without a majority, the local state is the best that this node can know.
-        self.read_replica(query).await
+        // Without a majority, the local state is the best that this node can know. But a former member may have saved a
+        // newer table than its replica has (P24).
+        let answer = self.read_replica(query).await?;
+        let is_older = matches!(&answer, Answer::Routing(table) if table.version < self.restored_version);
+        (!is_older || self.context.leader_of(SHARDMASTER).is_some()).then_some(answer)
     }
 
     async fn read_replica(&self, query: Query) -> Option<Answer> {
