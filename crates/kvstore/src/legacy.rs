@@ -1,8 +1,9 @@
 //! The rules that only old logs need. You can skip this file.
 //!
 //! A log is replayed after a restart, and a vote in it may be chosen years after it was written. Every release must reach
-//! the same state from it (P5), so these rules never change. There are two kinds:
+//! the same state from it (P5), so these rules never change. There are three kinds:
 //!
+//! - **Batches below formats 13.** A leader writes them only during an upgrade, or under a hold.
 //! - **Batches below formats 12.** No leader of this release writes them.
 //! - **Groups without bundles.** Genesis creates such a group, because it can't change while nodes of the previous release
 //!   create replicas from it. A leader begins the group's first batch with `StartBundles`, before any request.
@@ -19,18 +20,28 @@ use crate::txn::{Admission, Conflict, Plan};
 /// The rules of a batch. The default is today's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rules {
+    is_below_formats_13: bool,
     is_below_formats_12: bool,
     lacks_bundles: bool,
 }
 
 impl Rules {
     pub(crate) fn new(formats: Formats, has_bundles: bool) -> Rules {
-        Rules { is_below_formats_12: formats < Formats::BACKLOG, lacks_bundles: !has_bundles }
+        Rules {
+            is_below_formats_13: formats < Formats::RANGES,
+            is_below_formats_12: formats < Formats::BACKLOG,
+            lacks_bundles: !has_bundles,
+        }
     }
 
     /// The rest of the batch follows the rules of bundles.
     pub(crate) fn start_bundles(&mut self) {
         self.lacks_bundles = false;
+    }
+
+    /// A draining shard refuses new transactions, however long it has waited for a lock.
+    pub(crate) fn drains_behind_stuck_locks(self) -> bool {
+        self.is_below_formats_13
     }
 
     /// Each write of a single key checks two sessions for their expiry, and log time removes none.

@@ -85,6 +85,9 @@ pub const RANGE_SHARD_BYTES: u64 = 384;
 /// Maximum time for which the transaction of a pin may lock its range, in ms of log time. `apply` uses it, so it is the same
 /// in all releases.
 pub const PIN_LAPSE_MS_MAX: u64 = 2_400;
+/// Maximum age of a lock for which a draining shard refuses new transactions, in ms of log time. `apply` uses it, so it is the
+/// same in all releases.
+pub const DRAIN_MS_MAX: u64 = 2_000;
 /// Time for which a group keeps a new pin, in ms of log time. The first page is read at once.
 pub const PIN_FIRST_KEEP_MS: u64 = 5_000;
 /// Time for which a group keeps a pin after each request for that, in ms of log time. Pages renew it after ten seconds,

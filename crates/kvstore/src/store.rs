@@ -24,7 +24,7 @@ use crate::extensions::types::{
 };
 use crate::handoff::{Discarded, NotServing, Open, ShardCopy, ShardState};
 use crate::legacy::Rules;
-use crate::limits::Limits;
+use crate::limits::{DRAIN_MS_MAX, Limits};
 use crate::pins::Pins;
 use crate::query::{CopyStatus, Duty, Pair, TXNS_MAX};
 use crate::session::{Context, Head, SessionRow};
@@ -523,10 +523,19 @@ impl Store {
         TxnDuty { to: attempt.home, urgent, command: TxnCommand::Vote { attempt, shard, grant } }
     }
 
-    /// Whether a shard is about to move and waits for its transactions to end. No new transaction begins in
-    /// it.
+    /// Whether a shard is about to move and waits for its transactions to end.
     pub fn is_draining(&self, shard: ShardId) -> bool {
         self.shard_state(shard).is_some_and(ShardState::is_draining)
+    }
+
+    /// Whether a shard grants no new locks, so that it can move. An old lock may wait for a group that is down. Refusals
+    /// wouldn't help the move then, and would spread that outage to all transactions of the shard (P24).
+    pub(crate) fn refuses_locks(&self, shard: ShardId) -> bool {
+        let has_stuck_lock = || {
+            let oldest = self.shard(shard).ok().and_then(|tables| tables.txns().locks().all().next());
+            oldest.is_some_and(|(_, lock)| self.log_time.0.saturating_sub(lock.since.0) > DRAIN_MS_MAX)
+        };
+        self.is_draining(shard) && (self.rules().drains_behind_stuck_locks() || !has_stuck_lock())
     }
 
     /// The requests that wait for locked keys, in ascending order of shards, with their bytes from the log.

@@ -15,7 +15,7 @@ const STUCK_MS: u64 = 3_000;
 
 /// The next step of a transaction with these keys, which would lock them as part of `attempt`.
 pub(super) fn plan(store: &Store, keys: &[KeyUse<'_>], attempt: &Attempt) -> Plan {
-    let is_draining = || keys.iter().any(|used| store.is_draining(used.shard));
+    let is_draining = || keys.iter().any(|used| store.refuses_locks(used.shard));
     if keys.iter().all(|used| store.shard(used.shard).is_ok()) {
         match find_shard(store, keys, |shard, used| !shard.txns().locks().allows(&[(used.key, used.access)]))
         {

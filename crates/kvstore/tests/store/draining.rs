@@ -5,12 +5,13 @@ use kvstore::command::{Op, Refusal, Reply, Request, ShardId};
 use kvstore::entry::GroupRequest;
 use kvstore::handoff::HandoffCommand;
 use kvstore::key::shard_of;
-use kvstore::limits::Limits;
+use kvstore::limits::{DRAIN_MS_MAX, Limits};
 use kvstore::store::Store;
 use kvstore::txn::{Access, Age, Attempt, Decision, Txn, TxnCommand, TxnOp};
 use paxos::codec;
 use paxos::ids::{ClientId, Generation, GroupId, LogTime, Sequence};
 use paxos::rsm::batch::BatchBuilder;
+use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 use shardmaster::ids::{Epoch, GroupRef};
 
@@ -131,4 +132,34 @@ fn a_queued_transaction_is_sent_on_when_its_shard_has_drained() {
 fn without_bundles_it_runs_before_the_shard_freezes() {
     let reply = wait_in_a_draining_shard(Store::without_bundles(Limits::default(), 2, &[HERE]));
     assert!(matches!(reply, Reply::Txn(_)), "{reply:?}");
+}
+
+/// Whether a draining shard grants a second lock when its first one has this age.
+fn grants_lock_after(age_ms: u64, formats: Formats) -> bool {
+    let mut keys = (0..).map(|n| format!("k{n}").into_bytes()).filter(|key| shard_of(key, 2) == HERE);
+    let mut prepare = |number| {
+        let age = Age { sent_at: LogTime(0), client: ClientId(7), sequence: Sequence(number) };
+        let keys = vec![(keys.next().unwrap(), Access::READ_WRITE)];
+        TxnCommand::Prepare { attempt: Attempt { home: ShardId(1), number, age }, shard: HERE, keys }
+    };
+    let mut store = Store::new(Limits::default(), 2, &[HERE]);
+    command(&mut store, prepare(1));
+    let to = GroupRef { group: GroupId(2), generation: Generation(1) };
+    command(&mut store, HandoffCommand::Start { shard: HERE, epoch: EPOCH, to });
+    command(&mut store, HandoffCommand::Freeze { shard: HERE, epoch: EPOCH, staged: 0 });
+    let mut batch = BatchBuilder::default();
+    batch.push(
+        &GroupRequest { client: ClientId(1), sequence: Sequence(1), command: prepare(2).into() }.encode(),
+    );
+    batch.need(formats);
+    apply_bytes(&mut store, &batch.finish(LogTime(age_ms)));
+    assert!(store.is_draining(HERE));
+    store.txns().len() == 2
+}
+
+#[test]
+fn a_stuck_lock_stops_no_other_transaction_of_a_draining_shard() {
+    assert!(!grants_lock_after(DRAIN_MS_MAX, Formats::NEWEST));
+    assert!(grants_lock_after(DRAIN_MS_MAX + 1, Formats::NEWEST));
+    assert!(!grants_lock_after(DRAIN_MS_MAX + 1, Formats::BACKLOG), "the previous release refuses it");
 }

@@ -98,7 +98,7 @@ impl Open<'_> {
         self.moving.is_some()
     }
 
-    /// Whether new transactions are refused because the copy is about to freeze.
+    /// Whether the copy waits for its transactions to end before it freezes.
     pub(crate) fn is_draining(&self) -> bool {
         self.moving.as_ref().is_some_and(|moving| moving.draining.is_some())
     }

@@ -26,9 +26,10 @@ pub(super) fn prepare(
     let must_yield = store.shard(shard).is_ok_and(|tables| {
         is_new && keys.iter().any(|(key, access)| prolongs_starvation(store, tables, &attempt, key, *access))
     });
+    let is_refused = is_new && store.refuses_locks(shard);
     let prepared = store.open(shard, |open| {
         let txns = open.shard().txns();
-        if open.is_draining() && is_new {
+        if is_refused {
             return (Prepared::Refused(Conflict::Moving), Vec::new());
         }
         if must_yield {
