@@ -46,6 +46,7 @@ impl AnyNode {
             let known = self.0.lock().clone();
             let address = known.as_ref().map(|(address, _)| address.clone()).or_else(|| untried.next());
             let address = address.unwrap_or_default();
+            let mut was_aborted = false;
             let attempt = async {
                 let node = match known {
                     Some((_, node)) => node,
@@ -58,6 +59,7 @@ impl AnyNode {
                     None => access.authorize(access.channel(&address, time_limit).await?),
                 };
                 let answer = call(node.clone()).await.map_err(|status| {
+                    was_aborted = status.code() == Code::Aborted;
                     let error = error_of(&address, &access, &status);
                     if metadata::reason(&status).is_some() {
                         reason = Some(error.clone());
@@ -77,7 +79,13 @@ impl AnyNode {
                     }
                 };
             *self.0.lock() = None;
-            untried = untried.filter(|other| *other != address).collect::<Vec<_>>().into_iter();
+            // A node that aborts an attempt has reached the groups. Other nodes may not, so it gets the next attempt too.
+            let again = was_aborted.then(|| address.clone());
+            untried = again
+                .into_iter()
+                .chain(untried.filter(|other| *other != address))
+                .collect::<Vec<_>>()
+                .into_iter();
             // New credentials reach the nodes one by one.
             let is_locked_out = error.kind == ErrorKind::NotAuthenticated && untried.len() == 0;
             if is_locked_out
