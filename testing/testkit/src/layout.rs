@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kvstore::command::ShardId;
 use kvstore::handoff::CopyPhase;
+use paxos::ids::Slot;
 use shardmaster::ids::{GroupRef, SHARDMASTER};
 
 /// A set of nodes.
@@ -24,6 +25,12 @@ pub struct Layout {
 pub struct GroupLayout {
     /// The voters.
     pub voters: Nodes,
+    /// The voters before the last change of members.
+    pub former_voters: Nodes,
+    /// The slot of that change.
+    pub since: Slot,
+    /// The nodes that know that it is chosen.
+    pub informed: Nodes,
     /// The voters and the standbys.
     pub members: Nodes,
     /// The nodes that run a replica with a state.
@@ -41,6 +48,12 @@ impl GroupLayout {
     pub fn has_majority(&self, is_chosen: impl Fn(u32) -> bool) -> bool {
         let chosen = self.voters.intersection(&self.with_state).filter(|node| is_chosen(**node));
         2 * chosen.count() > self.voters.len()
+    }
+
+    /// Whether the chosen nodes can learn the last change of members: from one that knows it, or from most former voters.
+    pub fn can_learn_members(&self, is_chosen: impl Fn(u32) -> bool) -> bool {
+        let former = self.former_voters.intersection(&self.with_state).filter(|node| is_chosen(**node));
+        self.informed.iter().any(|node| is_chosen(*node)) || 2 * former.count() > self.former_voters.len()
     }
 
     /// Whether the group serves a shard.
@@ -118,6 +131,9 @@ pub(crate) mod tests {
             let layout = GroupLayout {
                 members: voters.clone(),
                 with_state: voters.clone(),
+                former_voters: voters.clone(),
+                since: Slot(0),
+                informed: voters.clone(),
                 voters,
                 leader: Some(nodes[0]),
                 copies: id

@@ -44,8 +44,8 @@ struct State {
     violated_at: Option<Instant>,
     figures: Figures,
     leading: BTreeMap<At, Ballot>,
-    /// The replicas that run, and have a state.
-    with_state: BTreeSet<At>,
+    /// The replicas that run and have a state, each with the slot of the last change of members that it knows.
+    with_state: BTreeMap<At, Slot>,
     /// For each message, the number of times it was sent minus the number of times it arrived.
     under_way: BTreeMap<u64, i64>,
     /// Hash of all events, in order.
@@ -68,7 +68,7 @@ impl RunObserver {
             violated_at: None,
             figures: Figures::default(),
             leading: BTreeMap::new(),
-            with_state: BTreeSet::new(),
+            with_state: BTreeMap::new(),
             under_way: BTreeMap::new(),
             hash: Xxh3::new(),
             trace,
@@ -141,8 +141,10 @@ impl RunObserver {
         let state = self.state.lock();
         let mut layout = state.checkers.layout();
         for (group, of_group) in &mut layout.groups {
-            of_group.with_state =
-                state.with_state.iter().filter(|at| at.group == *group).map(|at| at.node.0).collect();
+            let replicas = || state.with_state.iter().filter(|(at, _)| at.group == *group);
+            of_group.with_state = replicas().map(|(at, _)| at.node.0).collect();
+            of_group.informed =
+                replicas().filter(|(_, since)| **since >= of_group.since).map(|(at, _)| at.node.0).collect();
             let leading = state.leading.iter().filter(|(at, _)| at.group == *group);
             of_group.leader = leading.max_by_key(|(_, ballot)| **ballot).map(|(at, _)| at.node.0);
         }
@@ -208,7 +210,7 @@ impl State {
     fn observe(&mut self, seen: &Observation<'_>) {
         if let Observation::Crashed { node } = seen {
             self.leading.retain(|at, _| at.node != *node);
-            self.with_state.retain(|at| at.node != *node);
+            self.with_state.retain(|at, _| at.node != *node);
         }
         if self.violation.is_none()
             && let Err(violation) = self.checkers.observe(seen)
@@ -246,7 +248,7 @@ impl State {
         if replica.state_lost() {
             self.with_state.remove(&at);
         } else {
-            self.with_state.insert(at);
+            self.with_state.insert(at, replica.membership().since);
         }
     }
 

@@ -214,8 +214,11 @@ impl Checkers {
         let mut layout = Layout { shards: self.reference.shard_count(), ..Layout::default() };
         for (group, members) in self.p6.memberships() {
             let Some(copies) = self.reference.phases(group) else { continue };
+            let former = self.p6.former_membership(group).unwrap_or(members);
             let of_group = GroupLayout {
                 voters: members.voters().iter().map(|node| node.0).collect(),
+                former_voters: former.voters().iter().map(|node| node.0).collect(),
+                since: members.since,
                 members: members.nodes().map(|node| node.0).collect(),
                 copies,
                 moved: self.moved.iter().filter(|(at, _)| *at == group).map(|(_, shard)| *shard).collect(),

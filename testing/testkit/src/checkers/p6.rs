@@ -68,6 +68,12 @@ impl P6 {
         self.members.iter().filter_map(|(group, all)| Some((*group, all.last()?)))
     }
 
+    /// The membership before the present one, or the first one.
+    pub(super) fn former_membership(&self, group: GroupRef) -> Option<&Membership> {
+        let all = self.members.get(&group)?;
+        all.get(all.len().saturating_sub(2))
+    }
+
     fn note_checkpoint(&mut self, at: At, end: Slot) {
         let newest = self.checkpoint_end.entry(at).or_default();
         *newest = end.max(*newest);

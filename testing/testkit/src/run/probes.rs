@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use client::{ClaimOptions, Client, Consistency, ScanOptions, SnapshotOptions, Transaction, WatchOptions};
+use client::{
+    Cause, ClaimOptions, Client, Consistency, ScanOptions, SnapshotOptions, Transaction, WatchOptions,
+};
 use history::prng::Prng;
 use kvstore::command::ShardId;
 use kvstore::key::shard_of;
@@ -218,8 +220,14 @@ impl Probes {
             }
             Kind::ReadPair => drop(client.multi_get(keys).await?),
             Kind::Scan => {
-                let mut scan = client.scan(PREFIX.as_bytes(), ScanOptions::default());
-                while scan.next_page().await?.is_some() {}
+                let scan = || client.scan(PREFIX.as_bytes(), ScanOptions::default());
+                match scan().all().await {
+                    // Under a hold, only a paged scan can read keys that keep changing, and the error says so.
+                    Err(error) if self.cluster.plan.is_held && needs_paging(&error) => {
+                        drop(scan().paged().all().await?)
+                    }
+                    scanned => drop(scanned?),
+                }
             }
             Kind::Watch => {
                 let mut watch = client.watch(WatchedKeys::Key(key.to_vec()), WatchOptions::default()).await?;
@@ -282,4 +290,8 @@ impl Probes {
         }
         Ok(())
     }
+}
+
+fn needs_paging(error: &client::Error) -> bool {
+    matches!(error.cause, Some(Cause::SnapshotGone | Cause::OldRelease))
 }

@@ -1,10 +1,10 @@
 //! The condition of P24: which calls must succeed while faults last.
 //!
 //! A node **works** unless it is down or paused, or its disk is full. Two working nodes are **linked** unless messages
-//! between them are cut or dropped. A voter **can lead** if it is linked to a majority of voters that have a state. A
+//! between them are cut or dropped. A voter **can lead** if it is linked to a majority of voters that have a state,
+//! and can learn the last change of members. Until it knows that the change is chosen, it needs the former majority. A
 //! node **reaches** a group if it is linked to the group's leader, or to another node that is. If no voter that can lead does
-//! so, any of them counts as the leader. But a leader with a full disk hands over only if it hears a majority that works: it
-//! can't tell a voter behind a cut link from one that is down.
+//! so, any of them counts as the leader.
 //!
 //! A call through a node must succeed if the clients are linked to the node, the node reaches each group of the call, and
 //! the leaders of a transaction's groups reach each other's groups. These nodes must also be able to **find** the groups.
@@ -32,8 +32,6 @@ const LEARNING_TIME: Duration = Duration::from_secs(3);
 pub(super) struct Damage {
     /// The nodes that don't work.
     broken: Nodes,
-    /// Those of them whose disk is full.
-    full: Nodes,
     /// The links that carry nothing, in both directions.
     cut: BTreeSet<(u32, u32)>,
     /// Whether a fault is in force about which P24 says nothing.
@@ -47,17 +45,12 @@ pub(super) struct Damage {
 impl Damage {
     pub(super) fn set_faults(&mut self, faults: &InForce) {
         self.broken.clear();
-        self.full.clear();
         self.cut.clear();
         self.has_other_fault = false;
         for kind in faults.values() {
             match kind {
-                FaultKind::Crash(node) | FaultKind::Pause(node) => {
+                FaultKind::Crash(node) | FaultKind::Pause(node) | FaultKind::FillDisk(node, _) => {
                     self.broken.insert(*node);
-                }
-                FaultKind::FillDisk(node, _) => {
-                    self.broken.insert(*node);
-                    self.full.insert(*node);
                 }
                 FaultKind::Sever(a, b) => {
                     self.cut.extend(a.iter().flat_map(|a| b.iter().flat_map(|b| [(*a, *b), (*b, *a)])));
@@ -220,19 +213,11 @@ impl Reach {
     fn leaders(&self, group: GroupRef) -> Vec<u32> {
         let group = &self.layout.groups[&group];
         let can_lead = |node: &u32| {
+            let is_linked = |other| self.damage.are_linked(*node, other);
             group.with_state.contains(node)
-                && group.has_majority(|voter| self.damage.are_linked(*node, voter))
+                && group.has_majority(is_linked)
+                && group.can_learn_members(is_linked)
         };
-        let Damage { broken, full, cut, .. } = &self.damage;
-        let stays = |leader: u32| {
-            let hears = |voter| !broken.contains(&voter) && !cut.contains(&(leader, voter));
-            full.contains(&leader)
-                && !group.has_majority(hears)
-                && group.has_majority(|voter| voter == leader || hears(voter))
-        };
-        if group.leader.is_some_and(stays) {
-            return Vec::new();
-        }
         match group.leader.filter(can_lead) {
             Some(leader) => vec![leader],
             None => group.voters.iter().copied().filter(can_lead).collect(),
@@ -285,10 +270,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_full_leader_must_hand_over_unless_it_is_cut_off_from_a_voter() {
-        assert!(reach([FaultKind::FillDisk(1, 0)]).must_succeed(Some(2), &get()));
-        assert!(!reach([FaultKind::FillDisk(1, 0), cut(1, &[3])]).must_succeed(Some(2), &get()));
-        assert!(reach([FaultKind::FillDisk(1, 0), cut(1, &[2, 3])]).must_succeed(Some(2), &get()));
+    async fn new_voters_are_no_majority_while_only_a_lost_leader_knows_them() {
+        let must_succeed = |informed: &[u32]| {
+            let mut changed = layout(&PLACES);
+            let group = changed.groups.get_mut(&group(1)).unwrap();
+            group.former_voters = [1, 2].into();
+            group.informed = informed.iter().copied().collect();
+            let mut reach = reach([]);
+            reach.update(damage([FaultKind::Crash(1)]), changed);
+            reach.must_succeed(Some(2), &get())
+        };
+        assert!(!must_succeed(&[1]));
+        assert!(must_succeed(&[1, 3]));
     }
 
     #[tokio::test(start_paused = true)]
