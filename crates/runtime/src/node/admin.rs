@@ -43,13 +43,14 @@ impl<S: StateMachine> Node<S> {
         let voters = replica.voters();
         // A replica that doesn't lead knows no able members.
         let able = replica.able_members();
+        let reachable = replica.reachable_members();
         let has_space =
             |node: NodeId| if node == replica.node() { !is_full } else { !rooms.has_full_disk(node) };
         let storing: NodeSet =
             voters.iter().filter(|node| able.contains(*node) && has_space(*node)).collect();
         // A full follower answers heartbeats, so its leader stays although it lacks a quorum for writes.
         let needs_full_voter = !voters.is_quorum(&storing)
-            && replica.reachable_members().iter().any(|node| voters.contains(node) && !has_space(node));
+            && reachable.iter().any(|node| voters.contains(node) && !has_space(node));
         succession.on_measured(is_full || needs_full_voter, now);
         if !succession.is_due(now) || self.stopping.is_some() {
             return;
@@ -57,7 +58,8 @@ impl<S: StateMachine> Node<S> {
         // A voter that this node doesn't reach has no leader, and sends pre-votes to all whom it does reach.
         let would_have_quorum = |candidate: &NodeId| {
             let would_store = |voter: &NodeId| {
-                storing.contains(*voter) || !able.contains(*voter) && rooms.has_pre_vote(*candidate, *voter)
+                storing.contains(*voter)
+                    || !reachable.contains(*voter) && rooms.has_pre_vote(*candidate, *voter)
             };
             voters.is_quorum(
                 &voters.iter().filter(would_store).filter(|voter| !digests.differs_from(*voter)).collect(),
@@ -79,6 +81,7 @@ impl<S: StateMachine> Node<S> {
     /// Ends a leadership whose proposals can't be chosen. A transfer would wait for them.
     fn step_down(&mut self, index: usize, now: MonotonicTime) {
         // The protocol allows any timer to fire early or late. Nobody answers between the two checks, so the second fails.
+        // If the first begins a new ballot instead, the next attempt comes after the usual pause.
         for _ in 0..2 {
             self.step(index, Input::Expired(Timer::CheckQuorum));
         }
