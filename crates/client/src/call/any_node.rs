@@ -15,6 +15,9 @@ use crate::metadata::{self, Reason};
 /// Timeout of the first attempt, short enough to leave time for other nodes. It doubles when it has passed.
 const TRY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Maximum number of aborted attempts that a call repeats at the same node. A snapshot has its longest hold by then.
+const REPEATS_MAX: u32 = 3;
+
 /// The node that answered last, with its address.
 #[derive(Default)]
 pub(crate) struct AnyNode(Mutex<Option<(String, Authorized)>>);
@@ -36,6 +39,7 @@ impl AnyNode {
         let mut within = TRY_TIMEOUT + wire::transfer_time(bytes);
         // The reason that a node gives says more than that another one can't be reached.
         let mut reason = None;
+        let mut repeats = 0;
         let mut untried = Vec::new().into_iter();
         loop {
             if untried.len() == 0 {
@@ -80,7 +84,8 @@ impl AnyNode {
                 };
             *self.0.lock() = None;
             // A node that aborts an attempt has reached the groups. Other nodes may not, so it gets the next attempt too.
-            let again = was_aborted.then(|| address.clone());
+            repeats = if was_aborted && repeats < REPEATS_MAX { repeats + 1 } else { 0 };
+            let again = (repeats > 0).then(|| address.clone());
             untried = again
                 .into_iter()
                 .chain(untried.filter(|other| *other != address))
