@@ -71,6 +71,8 @@ const ACK_TIMEOUT: Duration = Duration::from_millis(100);
 const GRANT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of unary calls in progress. Further calls are refused as busy.
 const CALLS_MAX: usize = 4096;
+/// Maximum number of scans that are being released in the background. Further releases are refused as busy.
+const RELEASES_MAX: usize = 1024;
 
 /// The unary service.
 #[derive(Clone)]
@@ -82,6 +84,8 @@ pub(crate) struct Unary {
     sessions: Arc<Sessions>,
     lender: Arc<Lender>,
     room: Arc<Semaphore>,
+    /// Separate from `room`, because a release outlives its call, and waits for a group that is down.
+    release_room: Arc<Semaphore>,
     batched: Arc<batch::Places>,
     feeds: Arc<Feeds>,
 }
@@ -137,7 +141,19 @@ impl Unary {
         let context = feeds.context.clone();
         let sessions = Arc::new(Sessions::new(SHARDS_MAX, context.env.rng()));
         let room = Arc::new(Semaphore::new(CALLS_MAX));
-        Unary { context, stats, large, forwarder, sessions, lender, room, batched: Arc::default(), feeds }
+        let release_room = Arc::new(Semaphore::new(RELEASES_MAX));
+        Unary {
+            context,
+            stats,
+            large,
+            forwarder,
+            sessions,
+            lender,
+            room,
+            release_room,
+            batched: Arc::default(),
+            feeds,
+        }
     }
 
     fn rejected(&self, rejected: &Rejected) -> Status {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use client::{Cause, Channel, Client, ErrorKind, Pair, Scan, ScanOptions, Transaction};
 use testcluster::{Builder, Mode, TestCluster};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use wire::v1;
 use wire::v1::admin_client::AdminClient;
@@ -209,6 +210,27 @@ async fn too_many_open_scans_are_refused_at_once_until_abandoned_ones_expire() {
     assert!(began.elapsed() < SECOND);
     sleep(75 * SECOND).await;
     node.scan(request).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn releases_that_wait_for_a_group_are_limited_and_leave_room_for_other_calls() {
+    let cluster = two_groups().groups(1).replicas(1).nodes(1).start().await.unwrap();
+    let client = cluster.client().await.unwrap();
+    client.multi_put(&[("a", Vec::new()), ("b", vec![0; 1 << 20])]).await.unwrap();
+    let node = KvClient::new(channel(&cluster, 1).await);
+    let isolation = v1::Isolation::WholeScan.into();
+    let request = v1::ScanRequest { isolation, max_response_bytes: 1 << 20, ..Default::default() };
+    let snapshot = node.clone().scan(request).await.unwrap().into_inner().snapshot;
+
+    let _stall = cluster.stall_disk(1).await.unwrap();
+    let mut releases = JoinSet::new();
+    for _ in 0..1100 {
+        let (mut node, request) = (node.clone(), v1::ReleaseScanRequest { snapshot: snapshot.clone() });
+        releases.spawn(async move { node.release_scan(request).await.is_ok() });
+    }
+    assert_eq!(releases.join_all().await.into_iter().filter(|is_accepted| *is_accepted).count(), 1024);
+    let consistency = v1::Consistency::Stale.into();
+    node.clone().get(v1::GetRequest { key: "a".into(), consistency }).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -89,7 +89,9 @@ pub(super) async fn answer(
 /// Releases the pin of a scan, if it has one.
 pub(super) fn release(unary: &Unary, head: &Head, request: &v1::ReleaseScanRequest) -> Result<(), Status> {
     require(&head.extensions, Right::SomeKeys, "scan")?;
-    let place = unary.room.clone().try_acquire_owned().map_err(|_| unary.rejected(&Rejected::Busy))?;
+    let _call = unary.enter(head)?;
+    let place =
+        unary.release_room.clone().try_acquire_owned().map_err(|_| unary.rejected(&Rejected::Busy))?;
     if let Token::Pinned(pinned) = token_of(&request.snapshot)? {
         pinned.release_in(unary.forwarder.groups(), place);
     }
