@@ -15,7 +15,6 @@ import pytest
 from support import BIN, CHART, CLIENTS, MODES_OFF, PLAIN, ROOT, get, run, wait
 
 PLATFORMS = Path(os.environ["PLATFORMS"])
-RELEASE_0_3_0 = "653577e6"
 RELEASE_0_6_0 = "a01d0f07"
 CATCH_UP_SECONDS = 5
 
@@ -104,8 +103,8 @@ def test_an_upgrade_from_0_6_0_changes_nothing_until_the_modes_are_safe(kubernet
     upgrade(secured, "config.tls.peers=accept,config.tls.clients=accept")
 
 
-def test_an_upgrade_from_0_3_0_waits_for_pods_that_are_down(kubernetes: None, start: Callable) -> None:
-    install_release(RELEASE_0_3_0)
+def test_an_upgrade_waits_for_pods_that_are_down(kubernetes: None, start: Callable) -> None:
+    install_release(RELEASE_0_6_0)
     report(2, 3)
     report(1, ready=False)
     current = uids()
