@@ -129,6 +129,7 @@ fn export() {
                 let began = Instant::now();
                 let mut export = (side == WITH).then(|| start_export(&cluster.demo));
                 loop {
+                    // The interval at which the memory is sampled.
                     thread::sleep(Duration::from_millis(20));
                     memory_mib = memory_mib.max(cluster.memory_mib());
                     let Some(Process(export)) = &mut export else { break };
