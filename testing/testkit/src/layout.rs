@@ -56,6 +56,12 @@ impl GroupLayout {
         self.informed.iter().any(|node| is_chosen(*node)) || 2 * former.count() > self.former_voters.len()
     }
 
+    /// Whether the other nodes can elect a leader without these.
+    pub fn survives(&self, lost: &Nodes) -> bool {
+        let remains = |node| !lost.contains(&node);
+        self.has_majority(remains) && self.can_learn_members(remains)
+    }
+
     /// Whether the group serves a shard.
     pub fn serves(&self, shard: ShardId) -> bool {
         matches!(self.copies.get(&shard), Some(CopyPhase::Serving | CopyPhase::Moving))
@@ -87,7 +93,8 @@ impl Layout {
     /// The groups that have no majority without these nodes.
     pub fn lost_groups(&self, lost: &Nodes) -> BTreeSet<GroupRef> {
         let is_lost = |group: &GroupLayout| {
-            !group.members.is_disjoint(lost) && !group.has_majority(|node| !lost.contains(&node))
+            let loses_former_voter = !group.former_voters.is_disjoint(lost) && group.has_majority(|_| true);
+            (!group.members.is_disjoint(lost) || loses_former_voter) && !group.survives(lost)
         };
         self.groups.iter().filter(|(_, group)| is_lost(group)).map(|(at, _)| *at).collect()
     }
@@ -105,9 +112,7 @@ impl Layout {
         let lacks_state = |group: &GroupLayout| {
             group.members.is_disjoint(lost) && !group.copies.is_empty() && !group.has_majority(|_| true)
         };
-        let has_shardmaster = self
-            .shardmaster()
-            .is_some_and(|master| self.groups[&master].has_majority(|node| !lost.contains(&node)));
+        let has_shardmaster = self.shardmaster().is_some_and(|master| self.groups[&master].survives(lost));
         has_shardmaster
             && !self.groups.values().any(lacks_state)
             && !(0..self.shards).map(ShardId).any(needs_lost_group)
@@ -155,6 +160,19 @@ pub(crate) mod tests {
         assert!(!layout.survives(&[1, 2].into()));
         assert!(!layout.survives(&[3, 4].into()));
         assert!(!layout.survives(&[6].into()));
+    }
+
+    #[test]
+    fn a_cluster_survives_the_loss_of_a_removed_voter_once_the_other_knows_of_the_removal() {
+        let mut layout = layout(&[&[1], &[3]]);
+        let mut survives = |informed: &[u32]| {
+            let owner = layout.groups.get_mut(&group(1)).unwrap();
+            owner.former_voters = [2, 3].into();
+            owner.informed = informed.iter().copied().collect();
+            layout.survives(&[2].into())
+        };
+        assert!(!survives(&[2]));
+        assert!(survives(&[2, 3]));
     }
 
     #[test]
