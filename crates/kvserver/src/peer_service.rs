@@ -10,7 +10,6 @@ use runtime::api::{CallResult, Refused, RefusedReason};
 use shardmaster::ids::SHARDMASTER;
 use tonic::{Request, Response, Status};
 use wire::codec::size::field_bytes;
-use wire::relay::NODE_KEY;
 use wire::v1;
 use wire::v1::group_answer::Result as Answered;
 use wire::v1::groups_server::Groups;
@@ -93,11 +92,12 @@ impl InterGroupService {
     }
 
     /// Returns the handlers if the call comes from the node that it names or has taken a detour, and is meant for this
-    /// cluster.
+    /// node and cluster.
     fn handlers(&self, sender: LastHop, from: u32, cluster: &[u8]) -> Result<&Arc<Handlers>, Status> {
         sender.verify(from)?;
         let handlers = self.handlers.get().ok_or_else(|| Status::unavailable("the node is starting"))?;
         check_cluster(&handlers.context, from, cluster)?;
+        sender.check_destination(handlers.context.directory.node)?;
         Ok(handlers)
     }
 
@@ -209,11 +209,6 @@ impl Groups for InterGroupService {
     ) -> Result<Response<v1::LogTimeResponse>, Status> {
         let v1::LogTimeRequest { from, cluster } = request.get_ref();
         let context = self.linked(LastHop::of(&request), *from, cluster)?.context.clone();
-        // The ping of a path names its node. Another one may have had this address before.
-        let own = context.directory.node;
-        if request.metadata().get(NODE_KEY).is_some_and(|node| *node != own.0.to_string()) {
-            return Err(Status::unavailable(format!("{own} answers at this address")));
-        }
         // This raises the log time to that of the replicas, which no call may have asked for a long time.
         context.status_or_unavailable().await?;
         let log_time = context.log_time();

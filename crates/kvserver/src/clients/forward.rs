@@ -592,7 +592,7 @@ impl Forwarder {
                 self.context.raise_log_time(log_time);
                 result
             }
-            // Nodes of another cluster answer with this status.
+            // Another node or cluster answers at the address with this status.
             Ok(Some(Err(status))) if status.code() == Code::FailedPrecondition => return unreachable(),
             Ok(Some(Err(status))) if was_never_sent(&status) => return unreachable(),
             Ok(Some(Err(_))) | Err(_) => None,

@@ -13,6 +13,7 @@ use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{BoxFuture, StdError};
 use tonic::{Code, Status};
 use wire::channel::{Carry, Channel};
+use wire::relay::NODE_KEY;
 
 use super::observed::observe;
 use super::{Path, Paths, Route};
@@ -55,7 +56,9 @@ struct Call {
 }
 
 impl Carry for PathChannel {
-    fn carry(&self, request: Request<Body>) -> BoxFuture<Response<Body>, StdError> {
+    fn carry(&self, mut request: Request<Body>) -> BoxFuture<Response<Body>, StdError> {
+        // Otherwise another node could answer at an outdated address, and the path would never be checked.
+        request.headers_mut().insert(NODE_KEY, self.path.node.0.into());
         let mut call = Call::begin(self);
         let progress = call.progress.clone();
         let request = request.map(|body| {
@@ -73,10 +76,10 @@ impl Carry for PathChannel {
                 response = channel.send(request) => response?,
                 () = call.given_up(RESPONSE_PATIENCE) => return Err(GIVEN_UP.into()),
             };
-            // This status may come from a node that can't pass the call on, or from an injected fault.
+            // These may come from a node that can't pass the call on, from one that it isn't meant for, or from an injected fault.
             let code =
                 response.headers().get(Status::GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes()));
-            if code == Some(Code::Unavailable) {
+            if matches!(code, Some(Code::Unavailable | Code::FailedPrecondition)) {
                 return Ok(response);
             }
             call.on_response();

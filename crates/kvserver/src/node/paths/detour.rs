@@ -19,6 +19,7 @@ use tonic::codegen::http::{HeaderMap, Request, Response};
 use tonic::codegen::{BoxFuture, Service, StdError};
 use tonic::server::NamedService;
 use wire::channel::{Carry, Channel};
+use wire::relay::NODE_KEY;
 use wire::{v1, v2};
 
 use super::channels::{Channels, Traffic};
@@ -66,11 +67,24 @@ impl Carry for Detour {
 pub(crate) struct LastHop {
     sender: Sender,
     via: Option<NodeId>,
+    /// The node that the call is meant for, if it names one.
+    destination: Option<NodeId>,
 }
 
 impl LastHop {
     pub(crate) fn of<T>(request: &tonic::Request<T>) -> LastHop {
-        LastHop { sender: Sender::of(request), via: node_in(request.metadata().as_ref(), SENDER_KEY) }
+        let [via, destination] = [SENDER_KEY, NODE_KEY].map(|key| node_in(request.metadata().as_ref(), key));
+        LastHop { sender: Sender::of(request), via, destination }
+    }
+
+    /// Checks that the call is meant for the node `own`, which may have taken over the address of another.
+    pub(crate) fn check_destination(self, own: NodeId) -> Result<(), Status> {
+        match self.destination {
+            Some(node) if node != own => {
+                Err(Status::failed_precondition(format!("{own} answers at the address of {node}")))
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Returns the node, for a call that names `origin`.
