@@ -346,8 +346,8 @@ impl Directory {
         self.doubted.notified().await;
     }
 
-    /// Learns the newer owners in another node's table, and the members of their groups. No replica is created for those,
-    /// since their incarnations are unknown.
+    /// Learns the newer owners in another node's table, the members of their groups, and all leaders. No replica is created
+    /// for those, since their incarnations are unknown.
     pub(crate) fn learn_from_node(&self, routing: &v1::Routing) {
         let mut held = self.table.write();
         if routing.shards != u32::from(held.shards()) || mutants::is_on(Mutant::NewOwnerIgnored) {
@@ -376,6 +376,14 @@ impl Directory {
                 let members =
                     group.members.iter().map(|member| (NodeId(member.node), Incarnation(0))).collect();
                 table.groups.insert(at.group, GroupEntry { generation: at.generation, members });
+            }
+            // A node with a replica knows the leader, even if the shardmaster has failed before any table named that one.
+            if let Some(known) = table.groups.get_mut(&at.group)
+                && known.generation == at.generation
+                && group.leader != 0
+                && known.members.iter().all(|(member, _)| member.0 != group.leader)
+            {
+                known.members.push((NodeId(group.leader), Incarnation(0)));
             }
             for (shard, owner) in newer {
                 named.learn(table, shard, owner);
@@ -482,6 +490,19 @@ mod tests {
         assert!(!directory.on_refusal(ShardId(1), GroupId(1), Some(owner)));
         directory.learn_from_node(&other.routing(&[]));
         assert_eq!(directory.owner(ShardId(1)), Some(owner));
+    }
+
+    #[test]
+    fn another_nodes_table_adds_a_leader_that_is_no_known_member() {
+        let own = Table { version: 5, ..Table::configured(2, 1, [(NodeId(4), NodeEntry::default())]) };
+        let directory = Directory::with(NodeId(1), own.clone());
+        for leader in [None, Some(NodeId(5)), Some(NodeId(5)), Some(NodeId(4))] {
+            directory.learn_from_node(&own.routing(&[(GroupId(1), leader)]));
+        }
+        assert_eq!(
+            directory.table().groups[&GroupId(1)].members,
+            [4, 5].map(|id| (NodeId(id), Incarnation(0)))
+        );
     }
 
     #[test]
