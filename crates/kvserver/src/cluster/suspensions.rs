@@ -16,10 +16,11 @@ use shardmaster::group::{Group, GroupState};
 use shardmaster::ids::{GroupRef, SHARDMASTER};
 use shardmaster::query::{Answer, Query};
 use tokio::time::{Instant, sleep};
+use wire::v1;
 
 use crate::groups::client::{GroupClient, GroupClientError};
 
-/// Pause between two reads of a group without shards.
+/// Pause between two calls to a group without shards.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Minimum time without an answer before a group is suspended. With the default timing, several elections fit into it.
 const SILENCE_MIN: Duration = Duration::from_secs(3);
@@ -69,13 +70,14 @@ impl GroupSuspender {
         awaited.filter(|group| routing.owners.iter().all(|owner| owner.group != *group)).collect()
     }
 
-    /// Reads from a group until it answers, or suspends it. Returns the group if it was silent.
+    /// Calls a group until it answers, or suspends it. Returns the group if it was silent.
     async fn check(&self, group: GroupRef, was_silent: bool) -> Option<GroupRef> {
         let began = Instant::now();
         while began.elapsed() < self.silence {
-            let answer = self.groups.query_store(group, kvstore::query::Query::Duties).await;
-            let has_leader = matches!(answer, Ok(_) | Err(GroupClientError::Refused(_)));
-            if has_leader || !self.leads() || self.groups.context.directory.table().group(group).is_none() {
+            if self.works(group).await
+                || !self.leads()
+                || self.groups.context.directory.table().group(group).is_none()
+            {
                 return None;
             }
             sleep(POLL_INTERVAL).await;
@@ -86,6 +88,24 @@ impl GroupSuspender {
             Err(error) => tracing::warn!(%group, %error, "failed to suspend a group that doesn't answer"),
         }
         Some(group)
+    }
+
+    /// Whether the group has a leader that can take part in a snapshot.
+    async fn works(&self, group: GroupRef) -> bool {
+        let context = &self.groups.context;
+        let table = context.directory.table();
+        let mut members = table.group(group).into_iter().flat_map(|entry| &entry.members);
+        // Full disks may still allow reads. An empty command tests writes, and only then, so that idle logs don't grow.
+        let answer = if members.any(|(node, _)| context.node.has_full_disk(*node)) {
+            self.groups.watch(group, Vec::new(), false).await
+        } else {
+            self.groups.query_store(group, kvstore::query::Query::Duties).await.map(drop)
+        };
+        match answer {
+            Ok(()) => true,
+            Err(GroupClientError::Refused(refusal)) => refusal.code() != v1::Code::DiskFull,
+            Err(GroupClientError::NotExecuted(_) | GroupClientError::Unknown(_)) => false,
+        }
     }
 
     fn leads(&self) -> bool {

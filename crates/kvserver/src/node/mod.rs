@@ -121,6 +121,11 @@ pub(crate) trait Node: Send + Sync {
         self.handle().save_members(group);
     }
 
+    /// Like [`Handle::has_full_disk`].
+    fn has_full_disk(&self, node: NodeId) -> bool {
+        self.handle().has_full_disk(node)
+    }
+
     /// Returns the other nodes whose addresses are known.
     fn peers(&self) -> Vec<NodeId> {
         self.handle().peers()

@@ -327,6 +327,12 @@ impl<S: StateMachine> Handle<S> {
         self.shared.network.rooms.set_groups(count as u64);
     }
 
+    /// Whether the disk of this node or of a connected peer is full.
+    pub fn has_full_disk(&self, node: NodeId) -> bool {
+        let rooms = &self.shared.network.rooms;
+        if node == self.identity().0 { rooms.own().1 } else { rooms.has_full_disk(node) }
+    }
+
     /// Sets the nodes that are being replaced by others. The formats that they can read count only while they are
     /// connected.
     pub fn set_replaced(&self, nodes: Vec<NodeId>) {
