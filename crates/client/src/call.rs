@@ -97,12 +97,10 @@ impl Shared {
         })
     }
 
-    /// Returns addresses for calls that any node accepts, beginning with one that responds now. Takes at most half of
-    /// the time until the `deadline` of the call.
+    /// Returns addresses for calls that any node accepts, beginning with one that responds now.
     pub(crate) async fn gather_addresses(&self, deadline: Instant) -> Vec<String> {
         let mut addresses = self.with(|engine| engine.cluster.gather_addresses());
-        let within = deadline.saturating_duration_since(Instant::now()) / 2;
-        self.link_channels.put_responsive_first(&mut addresses, within).await;
+        self.link_channels.put_responsive_first(&mut addresses, deadline).await;
         addresses
     }
 

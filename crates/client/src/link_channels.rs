@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use paxos::ids::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use wire::{hedge, ordered_watch};
 
 use crate::monitor::Monitor;
@@ -16,7 +16,7 @@ use crate::watch_channels::CHANNEL_CALLS_MAX;
 
 /// Maximum number of waiters on the connection of a link, which also carries the link's stream.
 const WAITERS_MAX: usize = CHANNEL_CALLS_MAX - 1;
-/// Time for which a node counts as responsive after its last bytes, and after which the next node is pinged too.
+/// Time for which a node counts as responsive after its last bytes, and at most until the next node is pinged too.
 const RESPONSE_TIME: Duration = Duration::from_millis(250);
 /// Maximum time for which [`LinkChannels::put_responsive_first`] waits for any node.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(1);
@@ -78,8 +78,9 @@ impl LinkChannels {
     }
 
     /// Moves the first address whose node answers a ping to the front. An idle link doesn't notice that its path has
-    /// become silent, and a call on a connection of its own would wait there for its whole timeout.
-    pub(crate) async fn put_responsive_first(&self, addresses: &mut [String], within: Duration) {
+    /// become silent, and a call on a connection of its own would wait there for its whole timeout. Takes at most half of
+    /// the time until the `deadline` of that call.
+    pub(crate) async fn put_responsive_first(&self, addresses: &mut [String], deadline: Instant) {
         if addresses.len() < 2 {
             return;
         }
@@ -91,7 +92,10 @@ impl LinkChannels {
                 is_responsive.then_some(index).ok_or(())
             });
         }
-        match timeout(within.min(RESPONSE_TIME_MAX), hedge::first_ok(pings, RESPONSE_TIME)).await {
+        let within = RESPONSE_TIME_MAX.min(deadline.saturating_duration_since(Instant::now()) / 2);
+        // Even the last of many nodes has half of the time to answer.
+        let head_start = RESPONSE_TIME.min(RESPONSE_TIME_MAX / 2 / addresses.len() as u32);
+        match timeout(within, hedge::first_ok(pings, head_start)).await {
             Ok(Ok(index)) => addresses[..=index].rotate_right(1),
             Ok(Err(_)) => {}
             Err(_) => addresses.rotate_left(1),

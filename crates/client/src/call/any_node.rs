@@ -40,16 +40,13 @@ impl AnyNode {
         // The reason that a node gives says more than that another one can't be reached.
         let mut reason = None;
         let mut repeats = 0;
-        let mut untried = Vec::new().into_iter();
+        let mut order = Order::default();
         loop {
-            if untried.len() == 0 {
-                untried = shared.gather_addresses(end).await.into_iter();
-                // Its link may have found the node silent since the last call.
-                self.0.lock().take_if(|(address, _)| !untried.as_slice().contains(address));
-            }
             let known = self.0.lock().clone();
-            let address = known.as_ref().map(|(address, _)| address.clone()).or_else(|| untried.next());
-            let address = address.unwrap_or_default();
+            order.first = order.first.or_else(|| known.as_ref().map(|(address, _)| address.clone()));
+            let addresses = order.rank(shared, end).await;
+            let address = addresses.first().cloned().unwrap_or_default();
+            let known = known.filter(|(known, _)| *known == address);
             let mut was_aborted = false;
             let attempt = async {
                 let node = match known {
@@ -85,14 +82,14 @@ impl AnyNode {
             *self.0.lock() = None;
             // A node that aborts an attempt has reached the groups. Other nodes may not, so it gets the next attempt too.
             repeats = if was_aborted && repeats < REPEATS_MAX { repeats + 1 } else { 0 };
-            let again = (repeats > 0).then(|| address.clone());
-            untried = again
-                .into_iter()
-                .chain(untried.filter(|other| *other != address))
-                .collect::<Vec<_>>()
-                .into_iter();
+            order.first = (repeats > 0).then(|| address.clone());
+            // The node may be cut off from the groups, and so may its neighbours. A leader reaches at least its own.
+            order.prefers_leaders |= error.kind == ErrorKind::Timeout;
+            order.failed.retain(|other| *other != address);
+            order.failed.push(address);
             // New credentials reach the nodes one by one.
-            let is_locked_out = error.kind == ErrorKind::NotAuthenticated && untried.len() == 0;
+            let is_locked_out = error.kind == ErrorKind::NotAuthenticated
+                && addresses.iter().all(|address| order.failed.contains(address));
             if is_locked_out
                 || error.is_snapshot_gone()
                 || matches!(error.kind, ErrorKind::Invalid | ErrorKind::TooLarge | ErrorKind::NotAllowed)
@@ -105,15 +102,34 @@ impl AnyNode {
                 return Err(shared.with_refusal_of_primary(reason.unwrap_or(error)));
             }
             sleep(pause).await;
-            if error.kind == ErrorKind::Timeout {
-                // The node may be cut off from the groups, and so may its neighbours. A leader reaches at least its own.
-                shared.with(|engine| {
-                    untried.as_mut_slice().sort_by_key(|address| !engine.cluster.has_leader_at(address))
-                });
-            }
-            let time_left = end.saturating_duration_since(Instant::now());
-            shared.link_channels.put_responsive_first(untried.as_mut_slice(), time_left / 2).await;
         }
+    }
+}
+
+/// The order in which a call tries the nodes.
+#[derive(Default)]
+struct Order {
+    /// The node that is known to reach the groups.
+    first: Option<String>,
+    /// The nodes at which an attempt has failed, the latest last.
+    failed: Vec<String>,
+    prefers_leaders: bool,
+}
+
+impl Order {
+    /// Returns the addresses for the next attempt, the best first. Nodes may have come or fallen silent since the last one.
+    async fn rank(&self, shared: &Shared, deadline: Instant) -> Vec<String> {
+        let mut addresses = shared.with(|engine| {
+            let mut addresses = engine.cluster.gather_addresses();
+            addresses.sort_by_key(|address| {
+                let failed_at = self.failed.iter().position(|failed| failed == address);
+                let is_preferred = self.prefers_leaders && engine.cluster.has_leader_at(address);
+                (self.first.as_ref() != Some(address), failed_at, !is_preferred)
+            });
+            addresses
+        });
+        shared.link_channels.put_responsive_first(&mut addresses, deadline).await;
+        addresses
     }
 }
 
