@@ -24,7 +24,7 @@ use wire::v1::shardmaster_client::ShardmasterClient;
 use super::batches::encode;
 use super::cluster::Cluster;
 use super::reach::{Needs, Reach};
-use crate::plan::{PROBE_BOUND_MS, Step};
+use crate::plan::{PROBE_BOUND_MS, Plan, Step};
 
 /// Separates the random stream of the probes from the others.
 const STREAM: u64 = 0x7072_6f62_6573;
@@ -101,12 +101,15 @@ impl Probe {
         Probe { kind, node, keys }
     }
 
-    fn needs(&self, shards: u16) -> Needs {
+    fn needs(&self, plan: &Plan) -> Needs {
+        let shards = plan.shape.shards;
         let needs_all = matches!(self.kind, Kind::Scan | Kind::Snapshot);
         let of_keys = self.keys.iter().map(|key| shard_of(key.as_bytes(), shards));
         Needs {
             shards: if needs_all { (0..shards).map(ShardId).collect() } else { of_keys.collect() },
             shardmaster: matches!(self.kind, Kind::Members | Kind::Snapshot),
+            // Under a hold, the shardmaster can't suspend a group.
+            all_groups: self.kind == Kind::Snapshot && plan.is_held,
             is_mutual: needs_all || self.keys.len() > 1,
         }
     }
@@ -151,7 +154,7 @@ pub(super) async fn work(cluster: Arc<Cluster>) {
 
 impl Probes {
     fn must_succeed(&self, probe: &Probe) -> bool {
-        self.reach.lock().must_succeed(probe.node, &probe.needs(self.cluster.plan.shape.shards))
+        self.reach.lock().must_succeed(probe.node, &probe.needs(&self.cluster.plan))
     }
 
     /// Repeats a call until it succeeds, is overdue, or needn't succeed.

@@ -11,6 +11,7 @@
 //! A node finds a group if it is linked to one of its replicas, if it reaches the shardmaster, or if it did so for some
 //! seconds after the last change of groups or members. After a change of addresses, all working nodes must have reached the
 //! shardmaster. Without the shardmaster, a call also needs the former owners of its shards, which name the new one.
+//! A group that has left counts among them until the shardmaster has had some seconds to tell the nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,7 +22,7 @@ use simulated::REMOTE;
 use testcluster::{FaultKind, InForce};
 use tokio::time::Instant;
 
-use crate::layout::{Layout, Nodes};
+use crate::layout::{GroupLayout, Layout, Nodes};
 
 /// Maximum time until a node that reaches the shardmaster has its newest table. A node waits for two seconds before it
 /// gives up its own replica of the shardmaster.
@@ -86,6 +87,8 @@ impl Damage {
 pub(super) struct Needs {
     pub(super) shards: Vec<ShardId>,
     pub(super) shardmaster: bool,
+    /// Whether it also needs the groups without shards.
+    pub(super) all_groups: bool,
     /// Whether the groups must reach each other, because the call is a transaction or may meet the locks of one.
     pub(super) is_mutual: bool,
 }
@@ -101,13 +104,15 @@ pub(super) struct Reach {
     learners: BTreeMap<u32, Option<Instant>>,
     /// Whether a node may not know the address of another.
     has_new_addresses: bool,
+    /// The groups whose leaving may be in no table yet, each with the time at which it left.
+    left: Vec<(GroupLayout, Instant)>,
 }
 
 impl Reach {
     /// All nodes know this layout.
     pub(super) fn new(nodes: Nodes, layout: Layout) -> Reach {
-        let (damage, learners) = Default::default();
-        Reach { nodes, damage, layout, damaged_at: Instant::now(), learners, has_new_addresses: false }
+        let (damage, learners, left) = Default::default();
+        Reach { nodes, damage, layout, damaged_at: Instant::now(), learners, has_new_addresses: false, left }
     }
 
     pub(super) fn update(&mut self, damage: Damage, layout: Layout) {
@@ -124,8 +129,17 @@ impl Reach {
             self.damaged_at = Instant::now();
         }
         self.damage = damage;
-        self.layout = layout;
+        let former = std::mem::replace(&mut self.layout, layout);
+        self.update_left(former);
         self.update_learners();
+    }
+
+    fn update_left(&mut self, former: Layout) {
+        let gone = former.groups.into_iter().filter(|(at, _)| !self.layout.groups.contains_key(at));
+        self.left.extend(gone.map(|(_, group)| (group, Instant::now())));
+        if self.layout.shardmaster().is_some_and(|master| !self.leaders(master).is_empty()) {
+            self.left.retain(|(_, left_at)| left_at.elapsed() < LEARNING_TIME);
+        }
     }
 
     fn update_learners(&mut self) {
@@ -162,6 +176,7 @@ impl Reach {
         let holders: Vec<_> = needs.shards.iter().map(|shard| self.layout.holders(*shard)).collect();
         let mut groups: BTreeSet<GroupRef> = holders.iter().flatten().copied().collect();
         groups.extend(self.layout.shardmaster().filter(|_| needs.shardmaster));
+        groups.extend(self.layout.groups.keys().filter(|_| needs.all_groups));
         let may_call =
             |node| groups.iter().all(|group| self.reaches(node, *group)) && self.finds(node, needs);
         // The destination of a frozen shard pulls it from the source.
@@ -182,7 +197,11 @@ impl Reach {
             let reports = |owner| self.leaders(owner).into_iter().all(|leader| self.reaches(leader, master));
             self.reaches(node, master) && owners.all(reports)
         });
-        has_table || former().all(|group| self.reaches(node, group))
+        let mut left = self.left.iter().map(|(group, _)| group).filter(|group| had_shard(&group.moved));
+        let is_linked = |member| self.damage.are_linked(node, member);
+        has_table
+            || former().all(|group| self.reaches(node, group))
+                && left.all(|group| group.has_majority(is_linked))
     }
 
     fn reaches(&self, node: u32, group: GroupRef) -> bool {
@@ -296,6 +315,23 @@ mod tests {
         assert!(reach([FaultKind::FillDisk(1, 0), FaultKind::Crash(7)]).must_succeed(Some(4), &get()));
         assert!(!reach([FaultKind::FillDisk(1, 0), FaultKind::Crash(2)]).must_succeed(None, &get()));
         assert!(!reach([FaultKind::Lossy(5)]).must_succeed(None, &get()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_group_that_has_just_left_is_needed_until_the_shardmaster_has_told_the_nodes() {
+        let must_succeed = |time_to_tell| async move {
+            let mut changed = layout(&PLACES);
+            changed.groups.get_mut(&group(2)).unwrap().moved.insert(ShardId(0));
+            let mut reach = Reach::new((1..=7).collect(), changed.clone());
+            changed.groups.remove(&group(2));
+            reach.update(damage([]), changed.clone());
+            tokio::time::advance(time_to_tell).await;
+            reach.update(damage([]), changed.clone());
+            reach.update(damage([4, 5, 7].map(FaultKind::Crash)), changed);
+            reach.must_succeed(Some(6), &get())
+        };
+        assert!(!must_succeed(Duration::ZERO).await);
+        assert!(must_succeed(LEARNING_TIME).await);
     }
 
     #[tokio::test(start_paused = true)]
