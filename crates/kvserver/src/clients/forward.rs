@@ -21,7 +21,7 @@ use kvstore::query::{Answer, Query};
 use paxos::codec;
 use paxos::ids::{GroupId, NodeId};
 use runtime::api::{Call, CallResult, FIRST_START, ReadConsistency};
-use shardmaster::ids::Owner;
+use shardmaster::ids::{GroupRef, Owner};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::metadata::MetadataMap;
@@ -406,7 +406,7 @@ impl Forwarder {
             // Choose the next node. Pause unless this try has brought news, because an election takes time.
             let is_named_here = node == here && next.is_some_and(|next| next != here);
             asked.push(node);
-            node = next.unwrap_or_else(|| self.any_of(group, &mut turn));
+            node = next.unwrap_or_else(|| self.any_of(group, call, &mut turn));
             // A node without a replica learns of the leader only by asking, so it pauses only before it asks a node again.
             let is_news = is_named_here || !(self.has_replica(group) || asked.contains(&node));
             if !is_news {
@@ -515,7 +515,7 @@ impl Forwarder {
     /// Returns the node to try if no leader is known. This is the local node if it has a replica of the
     /// group, since that replica will learn of the new leader, unless it is cut off from that one. Otherwise, or if the
     /// local node is stopping, the members of the group are tried in turn.
-    fn any_of(&self, group: GroupId, turn: &mut Option<usize>) -> NodeId {
+    fn any_of(&self, group: GroupId, call: &Call<Machine>, turn: &mut Option<usize>) -> NodeId {
         let here = self.context.directory.node;
         if self.context.lifecycle.phase() <= Phase::Serving && self.has_replica(group) {
             return self.groups.distant_leader(group).unwrap_or(here);
@@ -523,8 +523,16 @@ impl Forwarder {
         let turn = turn.get_or_insert_with(|| self.searches.fetch_add(1, Ordering::Relaxed));
         *turn += 1;
         let table = self.context.directory.table();
-        let members = table.groups.get(&group).map_or(&[][..], |group| &group.members);
-        members.get(*turn % members.len().max(1)).map_or(here, |(node, _)| *node)
+        let Some(entry) = table.groups.get(&group) else { return here };
+        let mut nodes: Vec<NodeId> = entry.members.iter().map(|(node, _)| *node).collect();
+        // A named leader may be a former member, whose data stays old.
+        if !is_stale_read(call) {
+            nodes = self
+                .context
+                .directory
+                .with_named_leaders(GroupRef { group, generation: entry.generation }, nodes);
+        }
+        nodes.get(*turn % nodes.len().max(1)).copied().unwrap_or(here)
     }
 
     async fn try_here(&self, group: GroupId, admitted: &Admitted, budget: &CallBudget) -> Tried {

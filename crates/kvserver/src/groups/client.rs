@@ -273,14 +273,17 @@ impl GroupClient {
     ) -> Result<Option<Answer>, GroupClientError> {
         let query = machine::Query::Store(query);
         let call = GroupCall::One(Kind::Read(query.encode().into()));
-        let mut members = self.members(to);
+        let members = self.members(to);
+        let mut nodes = self.candidates(to);
         let leader = self.last_leader(to.group);
-        members.sort_by_key(|node| (*node != self.context.directory.node, Some(*node) != leader));
+        nodes.sort_by_key(|node| (*node != self.context.directory.node, Some(*node) != leader));
         let mut without = 0;
         let mut why = format!("{to} isn't known here");
-        for node in &members {
+        for node in &nodes {
             match self.call_node(*node, to, &call).await.map(|answers| found_in(to.group, answers)) {
-                Ok(Some(machine::Answer::Store(answer))) if lacks(&answer) => without += 1,
+                Ok(Some(machine::Answer::Store(answer))) if lacks(&answer) => {
+                    without += usize::from(members.contains(node))
+                }
                 Ok(Some(machine::Answer::Store(answer))) => return Ok(Some(answer)),
                 Ok(_) => why = unreadable(),
                 Err(failure) => why = format!("{node}: {}", failure.why),
@@ -401,7 +404,7 @@ impl GroupClient {
 
     /// Asks all members of a group at once. Returns its leader, if that answers.
     pub(crate) async fn find_leader(&self, to: GroupRef) -> Option<NodeId> {
-        leaders::find(self, to, self.members(to)).await
+        leaders::find(self, to, self.candidates(to)).await
     }
 
     /// The node that answered the last call to a group.
@@ -420,7 +423,7 @@ impl GroupClient {
     /// Begins a search for the leader of a group, at the node that most likely leads it.
     pub(super) fn search(&self, to: GroupRef) -> LeaderSearch {
         let leader = self.last_leader(to.group).or_else(|| self.context.leader_of(to.group));
-        let mut nodes = self.members(to);
+        let mut nodes = self.candidates(to);
         // Since the last report to the shardmaster, a standby may have taken over and removed all other members (P10).
         for known in self.context.directory.members().groups.iter().filter(|known| known.group_ref == to) {
             for standby in known.present.members.standbys.iter() {
@@ -430,6 +433,11 @@ impl GroupClient {
             }
         }
         LeaderSearch::new(nodes, leader)
+    }
+
+    /// The nodes that may lead a group.
+    fn candidates(&self, to: GroupRef) -> Vec<NodeId> {
+        self.context.directory.with_named_leaders(to, self.members(to))
     }
 
     pub(super) fn members(&self, to: GroupRef) -> Vec<NodeId> {

@@ -6,7 +6,7 @@
 
 mod owners;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
@@ -16,7 +16,7 @@ use daemon::refusal::{
 };
 use kvstore::command::ShardId;
 use kvstore::routing;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use paxos::ids::{Generation, GroupId, Incarnation, NodeId};
 use paxos::mutants::{self, Mutant};
 use runtime::api::{Refused, RefusedReason};
@@ -88,6 +88,8 @@ pub(crate) struct Directory {
     table: RwLock<Arc<Table>>,
     /// Locked after `table`.
     named: RwLock<NamedOwners>,
+    /// The leaders that other nodes have named since the last table. They may be outdated, so they never count as members.
+    named_leaders: Mutex<BTreeSet<(GroupRef, NodeId)>>,
     members: RwLock<Arc<AllMembers>>,
     /// Notified when a call has found no group that serves its shard.
     doubted: Notify,
@@ -209,6 +211,7 @@ impl Directory {
             shards,
             table,
             named,
+            named_leaders: Mutex::default(),
             members,
             doubted: Notify::new(),
             replaced: Notify::new(),
@@ -249,6 +252,7 @@ impl Directory {
         }
         self.shards.store(table.shards(), Ordering::Relaxed);
         self.named.write().trim(&table);
+        self.named_leaders.lock().clear();
         *held = Arc::new(table);
         drop(held);
         self.replaced.notify_waiters();
@@ -377,18 +381,24 @@ impl Directory {
                     group.members.iter().map(|member| (NodeId(member.node), Incarnation(0))).collect();
                 table.groups.insert(at.group, GroupEntry { generation: at.generation, members });
             }
-            // A node with a replica knows the leader, even if the shardmaster has failed before any table named that one.
-            if let Some(known) = table.groups.get_mut(&at.group)
-                && known.generation == at.generation
-                && group.leader != 0
-                && known.members.iter().all(|(member, _)| member.0 != group.leader)
-            {
-                known.members.push((NodeId(group.leader), Incarnation(0)));
+            if group.leader != 0 {
+                self.named_leaders.lock().insert((at, NodeId(group.leader)));
             }
             for (shard, owner) in newer {
                 named.learn(table, shard, owner);
             }
         }
+    }
+
+    /// Adds the named leaders of a group to the nodes that a search asks. The shardmaster may have failed before any table
+    /// had the group's new members.
+    pub(crate) fn with_named_leaders(&self, at: GroupRef, mut nodes: Vec<NodeId>) -> Vec<NodeId> {
+        for (group, leader) in self.named_leaders.lock().iter() {
+            if *group == at && !nodes.contains(leader) {
+                nodes.push(*leader);
+            }
+        }
+        nodes
     }
 
     /// Encodes a refusal by the node.
@@ -493,16 +503,17 @@ mod tests {
     }
 
     #[test]
-    fn another_nodes_table_adds_a_leader_that_is_no_known_member() {
-        let own = Table { version: 5, ..Table::configured(2, 1, [(NodeId(4), NodeEntry::default())]) };
+    fn a_leader_in_another_nodes_table_is_asked_until_the_next_table_but_is_no_member() {
+        let own = table(5, 2);
         let directory = Directory::with(NodeId(1), own.clone());
-        for leader in [None, Some(NodeId(5)), Some(NodeId(5)), Some(NodeId(4))] {
+        for leader in [Some(NodeId(5)), Some(NodeId(4)), None] {
             directory.learn_from_node(&own.routing(&[(GroupId(1), leader)]));
         }
-        assert_eq!(
-            directory.table().groups[&GroupId(1)].members,
-            [4, 5].map(|id| (NodeId(id), Incarnation(0)))
-        );
+        let asked = || directory.with_named_leaders(own.owners[0].group, vec![NodeId(4)]);
+        assert_eq!(asked(), [4, 5].map(NodeId));
+        assert_eq!(*directory.table(), own);
+        directory.replace(table(6, 2));
+        assert_eq!(asked(), [NodeId(4)]);
     }
 
     #[test]
