@@ -16,11 +16,10 @@ use shardmaster::group::{Group, GroupState};
 use shardmaster::ids::{GroupRef, SHARDMASTER};
 use shardmaster::query::{Answer, Query};
 use tokio::time::{Instant, sleep};
-use wire::v1;
 
 use crate::groups::client::{GroupClient, GroupClientError};
 
-/// Pause between two calls to a group without shards.
+/// Pause between two reads of a group without shards.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Minimum time without an answer before a group is suspended. With the default timing, several elections fit into it.
 const SILENCE_MIN: Duration = Duration::from_secs(3);
@@ -70,7 +69,7 @@ impl GroupSuspender {
         awaited.filter(|group| routing.owners.iter().all(|owner| owner.group != *group)).collect()
     }
 
-    /// Calls a group until it answers, or suspends it. Returns the group if it was silent.
+    /// Checks a group until it works, or suspends it. Returns the group if it was silent.
     async fn check(&self, group: GroupRef, was_silent: bool) -> Option<GroupRef> {
         let began = Instant::now();
         while began.elapsed() < self.silence {
@@ -90,22 +89,18 @@ impl GroupSuspender {
         Some(group)
     }
 
-    /// Whether the group has a leader that can take part in a snapshot.
+    /// Whether the group has a leader, and a majority with disk space. Snapshots need both.
     async fn works(&self, group: GroupRef) -> bool {
         let context = &self.groups.context;
         let table = context.directory.table();
-        let mut members = table.group(group).into_iter().flat_map(|entry| &entry.members);
-        // Full disks may still allow reads. An empty command tests writes, and only then, so that idle logs don't grow.
-        let answer = if members.any(|(node, _)| context.node.has_full_disk(*node)) {
-            self.groups.watch(group, Vec::new(), false).await
-        } else {
-            self.groups.query_store(group, kvstore::query::Query::Duties).await.map(drop)
-        };
-        match answer {
-            Ok(()) => true,
-            Err(GroupClientError::Refused(refusal)) => refusal.code() != v1::Code::DiskFull,
-            Err(GroupClientError::NotExecuted(_) | GroupClientError::Unknown(_)) => false,
+        let members = table.group(group).map_or(&[][..], |entry| &entry.members);
+        // Full disks still allow reads. A write would test more, but use up the space that is reserved for deletes.
+        let full = members.iter().filter(|(node, _)| context.node.has_full_disk(*node)).count();
+        if full > 0 && 2 * full >= members.len() {
+            return false;
         }
+        let answer = self.groups.query_store(group, kvstore::query::Query::Duties).await;
+        matches!(answer, Ok(_) | Err(GroupClientError::Refused(_)))
     }
 
     fn leads(&self) -> bool {
