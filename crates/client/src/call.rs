@@ -100,7 +100,9 @@ impl Shared {
     /// Returns addresses for calls that any node accepts, beginning with one that responds now.
     pub(crate) async fn gather_addresses(&self, deadline: Instant) -> Vec<String> {
         let mut addresses = self.with(|engine| engine.cluster.gather_addresses());
-        self.link_channels.put_responsive_first(&mut addresses, deadline).await;
+        if addresses.len() > 1 {
+            self.link_channels.put_responsive_first(&mut addresses, deadline).await;
+        }
         addresses
     }
 

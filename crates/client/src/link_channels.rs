@@ -79,11 +79,8 @@ impl LinkChannels {
 
     /// Moves the first address whose node answers a ping to the front. An idle link doesn't notice that its path has
     /// become silent, and a call on a connection of its own would wait there for its whole timeout. Takes at most half of
-    /// the time until the `deadline` of that call.
-    pub(crate) async fn put_responsive_first(&self, addresses: &mut [String], deadline: Instant) {
-        if addresses.len() < 2 {
-            return;
-        }
+    /// the time until the `deadline` of that call. Returns false if that time passes without an answer.
+    pub(crate) async fn put_responsive_first(&self, addresses: &mut [String], deadline: Instant) -> bool {
         let mut pings = Vec::new();
         for (index, address) in addresses.iter().enumerate() {
             let Some(monitor) = self.at(address) else { continue };
@@ -94,12 +91,14 @@ impl LinkChannels {
         }
         let within = RESPONSE_TIME_MAX.min(deadline.saturating_duration_since(Instant::now()) / 2);
         // Even the last of many nodes has half of the time to answer.
-        let head_start = RESPONSE_TIME.min(RESPONSE_TIME_MAX / 2 / addresses.len() as u32);
-        match timeout(within, hedge::first_ok(pings, head_start)).await {
+        let head_start = RESPONSE_TIME.min(RESPONSE_TIME_MAX / 2 / addresses.len().max(1) as u32);
+        let answer = timeout(within, hedge::first_ok(pings, head_start)).await;
+        match answer {
             Ok(Ok(index)) => addresses[..=index].rotate_right(1),
             Ok(Err(_)) => {}
             Err(_) => addresses.rotate_left(1),
         }
+        answer.is_ok()
     }
 
     fn at(&self, address: &str) -> Option<Arc<Monitor>> {

@@ -85,11 +85,9 @@ impl AnyNode {
             order.first = (repeats > 0).then(|| address.clone());
             // The node may be cut off from the groups, and so may its neighbours. A leader reaches at least its own.
             order.prefers_leaders |= error.kind == ErrorKind::Timeout;
-            order.failed.retain(|other| *other != address);
             order.failed.push(address);
             // New credentials reach the nodes one by one.
-            let is_locked_out = error.kind == ErrorKind::NotAuthenticated
-                && addresses.iter().all(|address| order.failed.contains(address));
+            let is_locked_out = error.kind == ErrorKind::NotAuthenticated && addresses.len() == 1;
             if is_locked_out
                 || error.is_snapshot_gone()
                 || matches!(error.kind, ErrorKind::Invalid | ErrorKind::TooLarge | ErrorKind::NotAllowed)
@@ -111,14 +109,15 @@ impl AnyNode {
 struct Order {
     /// The node that is known to reach the groups.
     first: Option<String>,
-    /// The nodes at which an attempt has failed, the latest last.
+    /// The nodes at which an attempt of this round has failed, in order.
     failed: Vec<String>,
     prefers_leaders: bool,
 }
 
 impl Order {
-    /// Returns the addresses for the next attempt, the best first. Nodes may have come or fallen silent since the last one.
-    async fn rank(&self, shared: &Shared, deadline: Instant) -> Vec<String> {
+    /// Returns the addresses that are left in this round, the best first. Nodes may have come or fallen silent since the
+    /// last attempt. A new round begins when none of them responds.
+    async fn rank(&mut self, shared: &Shared, deadline: Instant) -> Vec<String> {
         let mut addresses = shared.with(|engine| {
             let mut addresses = engine.cluster.gather_addresses();
             addresses.sort_by_key(|address| {
@@ -128,6 +127,18 @@ impl Order {
             });
             addresses
         });
+        if addresses.len() < 2 {
+            return addresses;
+        }
+        let is_left =
+            |address: &&String| self.first.as_ref() == Some(address) || !self.failed.contains(address);
+        let mut left: Vec<String> = addresses.iter().filter(is_left).cloned().collect();
+        let may_respond =
+            !left.is_empty() && shared.link_channels.put_responsive_first(&mut left, deadline).await;
+        if may_respond || left.len() == addresses.len() {
+            return left;
+        }
+        self.failed.clear();
         shared.link_channels.put_responsive_first(&mut addresses, deadline).await;
         addresses
     }
