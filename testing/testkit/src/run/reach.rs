@@ -198,10 +198,10 @@ impl Reach {
             self.reaches(node, master) && owners.all(reports)
         });
         let mut left = self.left.iter().map(|(group, _)| group).filter(|group| had_shard(&group.moved));
-        let is_linked = |member| self.damage.are_linked(node, member);
+        let can_call = |member| self.can_call(node, member);
         has_table
             || former().all(|group| self.reaches(node, group))
-                && left.all(|group| group.has_majority(is_linked))
+                && left.all(|group| group.has_majority(can_call))
     }
 
     fn reaches(&self, node: u32, group: GroupRef) -> bool {
@@ -221,11 +221,13 @@ impl Reach {
     }
 
     fn has_path(&self, node: u32, group: GroupRef) -> bool {
-        let leads_to = |leader: u32| {
-            let mut between = self.nodes.difference(&self.damage.removed).chain([&node]);
-            between.any(|it| self.damage.are_linked(node, *it) && self.damage.are_linked(*it, leader))
-        };
-        self.leaders(group).into_iter().any(leads_to)
+        self.leaders(group).into_iter().any(|leader| self.can_call(node, leader))
+    }
+
+    /// Whether two nodes are linked, directly or through a third one.
+    fn can_call(&self, node: u32, other: u32) -> bool {
+        let mut between = self.nodes.difference(&self.damage.removed).chain([&node]);
+        between.any(|it| self.damage.are_linked(node, *it) && self.damage.are_linked(*it, other))
     }
 
     /// The leader of a group if it can lead, and otherwise all voters that can.
