@@ -278,7 +278,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_with_roles_believes_a_timestamp_only_as_far_as_another_node_confirms_it() {
-        let ahead = FakeNode::parts(&Arc::default(), |_| {});
+        let ahead = FakeNode::parts(&Arc::default(), |config| config.node = 2);
         let service = InterGroupService::default();
         ahead.context.raise_log_time(600_000);
         service.begin(ahead.peer_handlers());

@@ -49,7 +49,7 @@ impl Pair {
                 version: 1,
             }))
         }));
-        let handlers = FakeNode::parts(&leader, |_| {}).peer_handlers();
+        let handlers = FakeNode::parts(&leader, |config| config.node = 2).peer_handlers();
         let stats = handlers.stats.clone();
         let leader_limits = handlers.large.clone();
         let service = InterGroupService::default();
