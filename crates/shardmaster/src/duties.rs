@@ -2,6 +2,8 @@
 //! [rule](crate#rules) "derived duties"), so a new leader computes the same ones. An order is repeated until the
 //! corresponding report has been applied.
 
+use std::iter;
+
 use bincode::{Decode, Encode};
 use paxos::mutants::{self, Mutant};
 
@@ -21,8 +23,8 @@ pub struct Duty {
 }
 
 impl Master {
-    /// All open orders: one for each move in progress, each orphaned copy, and each group that joins or
-    /// retires. Linear in their number and in the number of groups.
+    /// All open orders: for the moves in progress, the orphaned copies, and the groups that join or retire.
+    /// Linear in their number and in the number of groups.
     pub fn duties(&self) -> Vec<Duty> {
         let groups = self.groups.values().filter_map(|group| match group.state {
             GroupState::Joining => {
@@ -31,7 +33,7 @@ impl Master {
             GroupState::Retiring => Some(Duty { to: group.group_ref, order: Order::Retire }),
             GroupState::Active | GroupState::Leaving | GroupState::Suspended => None,
         });
-        let moves = self.moves.values().map(Move::duty);
+        let moves = self.moves.values().flat_map(Move::duties);
         let too_early = self.moves.values().filter(|_| mutants::is_on(Mutant::ReleasedBeforeMoved));
         let too_early = too_early.map(|moving| {
             let Move { shard, epoch, from, .. } = *moving;
@@ -43,14 +45,18 @@ impl Master {
 }
 
 impl Move {
-    fn duty(&self) -> Duty {
+    fn duties(&self) -> impl Iterator<Item = Duty> {
         let Move { shard, epoch, from, to, phase } = *self;
-        match phase {
-            Phase::Ordered => Duty { to, order: Order::Stage { shard, epoch, from } },
+        let stage = Duty { to, order: Order::Stage { shard, epoch, from } };
+        let duty = match phase {
+            Phase::Ordered => stage,
             Phase::Cancelling | Phase::Recalling => Duty { to: from, order: Order::Cancel { shard, epoch } },
             Phase::Abandoning => Duty { to, order: Order::Abandon { shard, epoch } },
             Phase::Thawing => Duty { to: from, order: Order::Thaw { shard, epoch } },
-        }
+        };
+        // The destination may serve already. If the source is lost, only its `Moved` can end the move (P25). It reports
+        // that in answer to its first order, which could arrive late anyway.
+        iter::once(duty).chain((phase == Phase::Cancelling).then_some(stage))
     }
 }
 

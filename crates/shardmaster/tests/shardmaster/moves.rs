@@ -5,7 +5,7 @@ use shardmaster::command::Command;
 use shardmaster::ids::ShardId;
 use shardmaster::master::Master;
 use shardmaster::moves::{Move, Phase};
-use shardmaster::orders::Report;
+use shardmaster::orders::{Order, Report};
 
 use crate::common::{command, master};
 
@@ -56,4 +56,14 @@ fn a_report_from_the_wrong_group_changes_no_move() {
             }
         }
     }
+}
+
+#[test]
+fn the_destination_alone_can_complete_a_move_that_is_being_cancelled() {
+    let [_, mut cancelling, ..] = all_phases();
+    let Move { shard, epoch, from, to, .. } = only_move(&cancelling);
+    let duties: Vec<_> = cancelling.duties().into_iter().map(|duty| (duty.to, duty.order)).collect();
+    assert_eq!(duties, [(from, Order::Cancel { shard, epoch }), (to, Order::Stage { shard, epoch, from })]);
+    command(&mut cancelling, &Command::Report { from: to, report: Report::Moved { shard, epoch } });
+    assert_eq!(cancelling.owner(shard).map(|owner| owner.group), Some(to));
 }
