@@ -116,6 +116,11 @@ impl NodeContext {
         self.status().await.ok_or_else(|| Status::unavailable("the node is stopping or doesn't answer"))
     }
 
+    /// The resident memory of the process. A simulated node has none, or two runs of a seed would send different bytes.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        if self.env.platform().is_some() { 0 } else { monitoring::process::memory_bytes() }
+    }
+
     pub(crate) fn leader_of(&self, group: GroupId) -> Option<NodeId> {
         self.node.leaders().into_iter().find(|(id, _)| *id == group).and_then(|(_, leader)| leader)
     }

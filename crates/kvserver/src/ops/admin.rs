@@ -11,7 +11,6 @@ use kvstore::handoff::CopyPhase;
 use kvstore::query::{Answer, Query};
 use kvstore::txn::{TxnState, TxnStatus};
 use kvstore::{explain, machine};
-use monitoring::process::memory_bytes;
 use paxos::ids::{GroupId, NodeId, Slot};
 use runtime::api::{LinkFaults, LogView, ReplicaStatus, SlotView};
 use shardmaster::ids::SHARDMASTER;
@@ -260,7 +259,7 @@ impl Admin for Administration {
             version: env!("CARGO_PKG_VERSION").to_string(),
             uptime_ms: status.uptime_ms,
             replicas: status.replicas.iter().map(|replica| self.replica(replica)).collect(),
-            memory_bytes: memory_bytes(),
+            memory_bytes: self.context.memory_bytes(),
             log_disk_bytes: status.log_disk_bytes,
             condition: status.condition,
             saturated_links: status.saturated_links,

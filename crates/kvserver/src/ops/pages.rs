@@ -12,7 +12,6 @@ use axum::routing::get;
 use axum::{Router, middleware};
 use daemon::ports::access::{PageAccess, admit_page};
 use daemon::ports::hosts::{AllowedHosts, admit_host};
-use monitoring::process::memory_bytes;
 use runtime::api::{NodeStatus, ReplicaStatus};
 use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -110,7 +109,7 @@ fn state_of(pages: &Pages, status: &NodeStatus) -> Value {
         "condition": status.condition,
         "ready": readiness.is_ready(),
         "reasons": readiness.reasons(),
-        "memory_bytes": memory_bytes(),
+        "memory_bytes": pages.context.memory_bytes(),
         "log_disk_bytes": status.log_disk_bytes,
         "state_limit_bytes": status.state_bytes_max,
         "shards": table.owners.len(),

@@ -56,6 +56,13 @@ struct Run {
     bytes_sent: u64,
 }
 
+impl Run {
+    fn summary(&self) -> String {
+        let Run { calls, elapsed, bytes_sent, .. } = self;
+        format!("made {} calls and sent {bytes_sent} bytes in {elapsed:.3?}", calls.len())
+    }
+}
+
 impl Seeds {
     pub(super) fn new(builder: Builder, seeds: impl Iterator<Item = u64> + 'static) -> Seeds {
         Seeds { builder, seeds: Box::new(seeds), time_limit: TIME_LIMIT }
@@ -122,7 +129,7 @@ fn complaint(first: &Run, second: Option<&Run>) -> Option<String> {
             let time = Duration::from_micros(call.invoked);
             format!("they first differ in the call of client {} on \"{key}\" at {time:.3?}", call.client)
         }
-        None => "they end differently".to_string(),
+        None => format!("the first {}, and the second {}", first.summary(), second.summary()),
     };
     let failure = first.failure.as_ref().or(second.failure.as_ref());
     Some(format!(

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use client::ClaimOptions;
 use testcluster::{Builder, Mode, TestCluster};
+use wire::v1::StatusRequest;
+use wire::v1::admin_client::AdminClient;
 
 fn small() -> Builder {
     TestCluster::builder().replicas(1).groups(1).shards(1)
@@ -47,6 +49,17 @@ fn a_test_that_isnt_deterministic_is_noticed() {
     let message = result.unwrap_err().message;
     assert!(message.starts_with("the test isn't deterministic"), "{message}");
     assert!(message.contains("the call of client 1 on \"run\""), "{message}");
+}
+
+#[test]
+fn the_memory_of_the_process_doesnt_reach_the_simulation() {
+    let result = small().seeds(0..1).run(async |cluster| {
+        let channel = cluster.access().channel(&cluster.endpoints()[0], Duration::from_secs(1)).await?;
+        let status = AdminClient::new(channel).status(StatusRequest {}).await?.into_inner();
+        assert_eq!((status.node, status.memory_bytes), (1, 0));
+        Ok(())
+    });
+    result.unwrap();
 }
 
 #[test]
