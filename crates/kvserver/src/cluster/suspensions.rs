@@ -1,4 +1,4 @@
-//! Notices groups that own no shard and don't answer, so that nothing waits for them (P25). The node that leads the
+//! Notices groups that own no shard and can't write, so that nothing waits for them (P25). The node that leads the
 //! shardmaster does this for the whole cluster.
 //!
 //! A mistake is harmless: the group loses only partial copies, and joins again.
@@ -15,7 +15,7 @@ use shardmaster::command::Command;
 use shardmaster::group::{Group, GroupState};
 use shardmaster::ids::{GroupRef, SHARDMASTER};
 use shardmaster::query::{Answer, Query};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::groups::client::{GroupClient, GroupClientError};
 
@@ -23,6 +23,8 @@ use crate::groups::client::{GroupClient, GroupClientError};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Minimum time without an answer before a group is suspended. With the default timing, several elections fit into it.
 const SILENCE_MIN: Duration = Duration::from_secs(3);
+/// Timeout of the call that asks whether a member is up.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Suspends groups, while this node leads the shardmaster.
 pub(crate) struct GroupSuspender {
@@ -83,21 +85,32 @@ impl GroupSuspender {
         }
         match self.groups.submit(Command::Suspend(group), Duration::ZERO).await {
             _ if was_silent => {}
-            Ok(_) => tracing::info!(%group, "a group without shards doesn't answer"),
-            Err(error) => tracing::warn!(%group, %error, "failed to suspend a group that doesn't answer"),
+            Ok(_) => {
+                tracing::info!(%group, "a group without shards has no majority that answers and has disk space")
+            }
+            Err(error) => {
+                tracing::warn!(%group, %error, "failed to suspend a group without a working majority")
+            }
         }
         Some(group)
     }
 
-    /// Whether the group has a leader, and a majority with disk space. Snapshots need both.
+    /// Whether the group has a leader, and a majority that is up and has disk space. Snapshots need both.
     async fn works(&self, group: GroupRef) -> bool {
         let context = &self.groups.context;
         let table = context.directory.table();
         let members = table.group(group).map_or(&[][..], |entry| &entry.members);
         // Full disks still allow reads. A write would test more, but use up the space that is reserved for deletes.
-        let full = members.iter().filter(|(node, _)| context.node.has_full_disk(*node)).count();
-        if full > 0 && 2 * full >= members.len() {
-            return false;
+        let with_space: Vec<_> =
+            members.iter().filter(|(node, _)| !context.node.has_full_disk(*node)).collect();
+        if with_space.len() < members.len() {
+            let loads =
+                with_space.iter().map(|(node, _)| timeout(MEMBER_TIMEOUT, self.groups.load_of(*node)));
+            let replicas = join_all(loads).await.into_iter().flatten().flatten().flat_map(|load| load.groups);
+            let able = replicas.filter(|replica| replica.group == group.group.0 && !replica.impaired).count();
+            if 2 * able <= members.len() {
+                return false;
+            }
         }
         let answer = self.groups.query_store(group, kvstore::query::Query::Duties).await;
         matches!(answer, Ok(_) | Err(GroupClientError::Refused(_)))
