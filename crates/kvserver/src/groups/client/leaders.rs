@@ -49,7 +49,7 @@ pub(super) fn recent(client: &Arc<GroupClient>, to: GroupRef) -> Option<NodeId> 
         client.context.env.spawn(async move {
             // The replica here reports its own election itself.
             let own = searcher.context.directory.node;
-            let others = searcher.members(to).into_iter().filter(|member| *member != own).collect();
+            let others = searcher.candidates(to).into_iter().filter(|member| *member != own).collect();
             let leader = find(&searcher, to, others).await.filter(|leader| *leader != own);
             let search = Search { leader, ended_at: Some(Instant::now()), is_running: false };
             searcher.searches.0.lock().insert(to.group, search);
