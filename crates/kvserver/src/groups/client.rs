@@ -50,7 +50,7 @@ use crate::groups::outbox::{OutboundMessage, Queue};
 use crate::groups::search::LeaderSearch;
 use crate::load::LoadReporter;
 use crate::node::context::{NodeContext, cluster_bytes};
-use crate::node::directory::MASTER;
+use crate::node::directory::{MASTER, NodeEntry};
 use crate::node::paths::{Paths, Traffic};
 use crate::stats::Stats;
 use crate::stats::counters::count;
@@ -579,11 +579,16 @@ impl GroupClient {
         }
         let cluster = cluster_bytes(self.context.node.cluster());
         let request = v1::LoadRequest { cluster, from: from.0, unsaved };
-        groups_at(self.paths.reach_despite_faults(node).await?)
-            .load(request)
-            .await
-            .ok()
-            .map(Response::into_inner)
+        let load =
+            groups_at(self.paths.reach_despite_faults(node).await?).load(request).await.ok()?.into_inner();
+        // After a change of addresses, another node may answer. Its checkpoints must not count as those of `node` (P6).
+        let table = self.context.directory.table();
+        let has_answered = |entry: &NodeEntry| {
+            load.node.as_ref().is_some_and(|health| health.incarnation == entry.incarnation.0)
+        };
+        let is_other =
+            table.nodes.values().any(has_answered) && !table.nodes.get(&node).is_some_and(has_answered);
+        (!is_other).then_some(load)
     }
 
     /// Asks the leader of a group to transfer the leadership to `to`. Returns before the transfer is complete.
