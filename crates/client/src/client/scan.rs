@@ -273,14 +273,16 @@ impl Scan {
     /// Reads the first page of a range, or its count.
     async fn read(&mut self, range: &KeyRange, options: Option<PageOptions>) -> Result<Page, Error> {
         let consistency = self.options.consistency;
+        let mut unlocked = None;
         if self.snapshot.is_none() {
             debug_assert!(
                 self.is_paged || self.progress == Progress::All || options.is_none(),
                 "a scan keeps its moment"
             );
             let isolation = if self.is_paged { Isolation::Group } else { Isolation::Whole };
-            let mut read = self.interrupted.take().filter(|_| options.is_some());
-            let read = read.get_or_insert_with(|| RangeRead::new(range.clone(), options, isolation));
+            let interrupted = self.interrupted.take().filter(|_| options.is_some());
+            let read = unlocked
+                .insert(interrupted.unwrap_or_else(|| RangeRead::new(range.clone(), options, isolation)));
             match read.run(&CallGroups::new(&self.client, consistency)).await {
                 Ok(Some(mut found)) => return found.pages.pop().ok_or_else(call::unexpected),
                 Ok(None) => {}
@@ -293,8 +295,13 @@ impl Scan {
         }
         let shared = self.client.shared();
         let known = self.snapshot.as_ref().map(|snapshot| &snapshot.token);
-        let Answered { page, token, has_later_ttls } =
-            Box::pin(snapshot::read(shared, known, range, options, consistency)).await?;
+        let groups = CallGroups::new(&self.client, consistency);
+        let repeated = async { unlocked?.repeat(&groups, tokio::time::sleep).await?.pages.pop() };
+        let Answered { page, token, has_later_ttls } = tokio::select! {
+            biased;
+            answered = Box::pin(snapshot::read(shared, known, range, options, consistency)) => answered?,
+            Some(page) = Box::pin(repeated) => return Ok(page),
+        };
         self.has_later_ttls |= has_later_ttls;
         if self.snapshot.is_none() && !token.is_empty() {
             self.snapshot = Some(ScanSnapshot::new(shared.clone(), token, range));

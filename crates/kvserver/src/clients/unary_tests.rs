@@ -2,7 +2,7 @@
 
 use daemon::config::Config;
 use kvstore::machine::Machine;
-use kvstore::query::{KeysAnswer, Pair, ShardPage};
+use kvstore::query::{KeysAnswer, Pair, RangeAnswer, ShardPage};
 use parking_lot::Mutex;
 use paxos::ids::{GroupId, NodeId};
 use runtime::api::{Call, Refused, RefusedReason};
@@ -318,6 +318,27 @@ fn a_scan_merges_the_groups() {
     let keys: Vec<_> = page.pairs.iter().map(|pair| pair.key.as_ref()).collect();
     assert_eq!(keys, [b"b", b"c"]);
     assert!(page.done);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_short_scan_that_waits_for_its_pin_ends_at_the_next_quiet_moment() {
+    let quiet_at = Instant::now() + Duration::from_secs(1);
+    let kv = service(move |(_, call, _)| {
+        let Call::Read { query: machine::Query::Store(query) | machine::Query::SizeLimited(query), .. } =
+            call
+        else {
+            return replied(Reply::Refused(Refusal::Conflict(Conflict::Moving)));
+        };
+        found(match query {
+            Query::Changed(_) => Answer::Changed(Instant::now() < quiet_at),
+            _ => Answer::Range(RangeAnswer { count: 3, revisions: vec![1; 128], ..RangeAnswer::default() }),
+        })
+    });
+    let isolation = v1::Isolation::WholeScan.into();
+    let count = v1::ScanRequest { count: true, isolation, ..v1::ScanRequest::default() };
+    let response = kv.scan(Request::new(count)).await.unwrap().into_inner();
+    assert_eq!((response.count, response.isolation, response.snapshot.len()), (6, isolation, 0));
+    assert!((quiet_at..quiet_at + Duration::from_millis(400)).contains(&Instant::now()));
 }
 
 /// Scans three groups, of which the `throttled` ones refuse their first read. Returns the groups that were read, and

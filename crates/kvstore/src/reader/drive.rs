@@ -1,6 +1,8 @@
 //! Runs the attempts of a read: of a range, or of a transaction that only reads. The client and the node share this code, and
 //! each brings its own way to reach the groups.
 
+use std::time::Duration;
+
 use paxos::ids::GroupId;
 
 use super::{Failure, Found, Isolation, Reader, Request, Revisions};
@@ -12,6 +14,10 @@ use crate::txn::{AsClause as _, Bounds, Clause, Predicate, Txn, TxnOp, TxnReply,
 /// Number of attempts that meet a change or a lock, before a read needs locks of its own. The first one often meets only the
 /// end of its caller's last transaction.
 const ATTEMPTS: u32 = 2;
+/// Pause before each repetition of a read whose caller waits for a pin.
+const REPEAT_INTERVAL: Duration = Duration::from_millis(300);
+/// Maximum number of these repetitions. A tenant pays for each, and must still be able to pay for the pin's page.
+const REPEATS_MAX: u32 = 8;
 
 /// The connection of one call to the groups of a cluster.
 pub trait Groups: Sync {
@@ -43,6 +49,8 @@ pub trait Groups: Sync {
 pub struct RangeRead {
     request: Request,
     reader: Option<Reader>,
+    /// Whether only changes or locks have prevented the last run.
+    is_contended: bool,
 }
 
 impl RangeRead {
@@ -52,7 +60,7 @@ impl RangeRead {
     }
 
     fn of(request: Request) -> RangeRead {
-        RangeRead { request, reader: None }
+        RangeRead { request, reader: None, is_contended: false }
     }
 
     /// Returns the result, which has one page. `None` if the read needs locks.
@@ -61,15 +69,38 @@ impl RangeRead {
     /// Those of `groups`. The call may be repeated.
     pub async fn run<G: Groups>(&mut self, groups: &G) -> Result<Option<Found>, G::Error> {
         let mut attempts = 0;
+        self.is_contended = false;
         loop {
             match self.attempt(groups).await? {
                 Ok(found) => return Ok(Some(found)),
                 Err(Failure::NeedsLocks) => return Ok(None),
-                Err(Failure::Contended) if attempts + 1 == ATTEMPTS => return Ok(None),
+                Err(Failure::Contended) if attempts + 1 == ATTEMPTS => {
+                    self.is_contended = true;
+                    return Ok(None);
+                }
                 Err(Failure::Contended) => attempts += 1,
                 Err(failure @ (Failure::Moved | Failure::Unexpected)) => groups.pause(failure).await?,
             }
         }
+    }
+
+    /// Repeats a read that has met changes or locks, while its caller waits for a pin. That waits for every transaction and
+    /// move in the range, so a quiet moment may come first. Returns `None` if it gives up, also after an error.
+    pub async fn repeat<F: Future>(
+        &mut self,
+        groups: &impl Groups,
+        sleep: fn(Duration) -> F,
+    ) -> Option<Found> {
+        for _ in 0..REPEATS_MAX {
+            if !self.is_contended {
+                break;
+            }
+            sleep(REPEAT_INTERVAL).await;
+            if let Some(found) = self.run(groups).await.ok()? {
+                return Some(found);
+            }
+        }
+        None
     }
 
     async fn attempt<G: Groups>(&mut self, groups: &G) -> Result<Result<Found, Failure>, G::Error> {

@@ -46,6 +46,11 @@ impl<'a> CallGroups<'a> {
         Ok(CallGroups { unary, head, budget, consistency, owners: Mutex::default() })
     }
 
+    /// A copy for concurrent attempts of the same call.
+    pub(super) fn fork(&self) -> Self {
+        CallGroups { budget: self.budget.clone(), owners: Mutex::default(), ..*self }
+    }
+
     /// Sends one query. Its memory isn't reserved beyond that, because the call may wait for other groups.
     async fn read(&self, group: GroupId, query: Query) -> Result<Answer, Status> {
         let to = Destination::Group(group);

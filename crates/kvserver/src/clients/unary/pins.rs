@@ -26,9 +26,11 @@ use super::groups::CallGroups;
 use super::mismatched;
 use crate::groups::client::GroupClient;
 
-/// Time for which the first attempt may lock the range, in ms. If it wasn't enough, the next attempt gets twice that time, or
-/// twice the duration of the failed one.
-const LAPSE_MS: u64 = 300;
+/// Minimum time for which the first attempt may lock the range, in ms. If its time wasn't enough, the next attempt gets twice
+/// that time, or twice the duration of the failed one.
+const LAPSE_MS_MIN: u64 = 300;
+/// The first attempt gets the time of this many reads of its groups. That covers its own commit, and those that it waits for.
+const LAPSE_READS: u64 = 12;
 /// Maximum size of a bound of the pinned range, in bytes. Each shard locks it, so longer ones are shortened.
 const BOUND_BYTES_MAX: usize = 256;
 /// Time after which a page renews its pin, in ms.
@@ -60,7 +62,7 @@ impl PinnedScan {
     ) -> Result<(PinnedScan, Page), Status> {
         let context = &groups.unary.context;
         let pinned = range.widened(BOUND_BYTES_MAX);
-        let mut lapse_ms = LAPSE_MS;
+        let mut lapse_ms = first_lapse_ms(groups, &pinned).await?;
         loop {
             let id = PinId(context.env.rng().random());
             let txn = Txn::pin(pinned.clone(), Pin { id, user: user_of(groups), lapse_ms });
@@ -96,8 +98,7 @@ impl PinnedScan {
             scan.release(groups.unary.forwarder.groups());
             refusal.map_or(Ok(()), Err)?;
             groups.pause(Failure::Contended).await?;
-            let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-            lapse_ms = lapse_ms.max(took_ms).saturating_mul(2).min(PIN_LAPSE_MS_MAX);
+            lapse_ms = lapse_ms.max(elapsed_ms(began)).saturating_mul(2).min(PIN_LAPSE_MS_MAX);
         }
     }
 
@@ -188,6 +189,28 @@ impl PinnedScan {
             drop(place);
         });
     }
+}
+
+/// Measures how far away the groups of a range are. It fails if one is down, so that no lock stops writes in vain.
+async fn first_lapse_ms(groups: &CallGroups<'_>, range: &KeyRange) -> Result<u64, Status> {
+    let owners = groups.owners();
+    let shards = range.shards(groups.unary.context.directory.shards());
+    let asked: BTreeSet<_> = shards.filter_map(|shard| *owners.get(usize::from(shard.0))?).collect();
+    // One group needs no lock.
+    if asked.len() < 2 {
+        return Ok(LAPSE_MS_MIN);
+    }
+    // A pin that doesn't exist is the cheapest thing to read.
+    let nothing = PinnedScan { id: PinId(0), groups: Vec::new() }.query(groups, range, None);
+    let began = Instant::now();
+    for answer in groups.ask(asked.into_iter().map(|group| (group, nothing.clone())).collect()).await {
+        answer?;
+    }
+    Ok(elapsed_ms(began).saturating_mul(LAPSE_READS).clamp(LAPSE_MS_MIN, PIN_LAPSE_MS_MAX))
+}
+
+fn elapsed_ms(since: Instant) -> u64 {
+    u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Identifies a user with limited rights, whose pins have a limit of their own.

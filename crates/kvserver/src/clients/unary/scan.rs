@@ -1,7 +1,7 @@
 //! `Kv.Scan` and `Kv.ReleaseScan`. A scan takes the first of these ways that works (ADR 85):
 //!
 //! 1. It reads without locks, if the result fits into one response, and nothing changes meanwhile.
-//! 2. It reads from a pin.
+//! 2. It reads from a pin. If changes were the only obstacle, it repeats the first way meanwhile.
 //! 3. If the cluster can't make a pin, under a hold or with a full disk, it reads without locks, and each later page fails if
 //!    its keys have changed since the first.
 
@@ -14,6 +14,7 @@ use kvstore::reader::{Found, Isolation, Page, RangeRead, Revisions};
 use kvstore::routing::GROUPS_MAX;
 use paxos::codec;
 use security::policy::Right;
+use tokio::time::sleep;
 use tonic::{Response, Status};
 use wire::codec::size::{RESPONSE_BYTES, message_bytes, requested_limit};
 use wire::v1;
@@ -190,13 +191,24 @@ impl Scan<'_> {
         let is_whole = isolation == v1::Isolation::WholeScan;
         let goes_on = |page: &Page| is_whole && page.rest.is_some() && !page.has_reached_limit;
         let needed = if is_whole { Isolation::Whole } else { Isolation::Page };
+        let complete = |found: Option<Found>| {
+            let page = Some(self.fitted(found?.pages.pop()?)).filter(|page| !goes_on(page))?;
+            Some(Scanned { page, isolation, token: None, has_later_ttls: false })
+        };
+        let mut read = RangeRead::new(self.range.clone(), self.options, needed);
         if !self.request.needs_snapshot
-            && let Some((page, _)) = self.read(&self.range, needed).await?
-            && !goes_on(&page)
+            && let Some(scanned) = complete(read.run(&self.groups).await?)
         {
-            return Ok(Scanned { page, isolation, token: None, has_later_ttls: false });
+            return Ok(scanned);
         }
-        let (page, token) = match Box::pin(PinnedScan::begin(&self.groups, &self.range, self.options)).await {
+        // The repeated read refreshes its owners, and the pin must still notice a group that has left.
+        let groups = self.groups.fork();
+        let pinned = tokio::select! {
+            biased;
+            pinned = Box::pin(PinnedScan::begin(&self.groups, &self.range, self.options)) => pinned,
+            Some(scanned) = Box::pin(async { complete(read.repeat(&groups, sleep).await) }) => return Ok(scanned),
+        };
+        let (page, token) = match pinned {
             Ok((pinned, page)) => (self.fitted(page), Token::Pinned(pinned)),
             Err(status) if is_unable(&status) => {
                 let found = Box::pin(self.read(&self.range, Isolation::Since(Revisions::new()))).await?;
