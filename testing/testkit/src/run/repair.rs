@@ -48,7 +48,8 @@ async fn take_next_step(cluster: &Cluster) -> Result<()> {
     }
     if !status.down.is_empty() {
         status.remove_nodes(&master, cluster.plan.seed.is_multiple_of(2)).await?;
-        bail!("the nodes {:?} are being removed", status.down);
+        let problem = status.check_health(&master).await.err().map(|error| format!(": {error}"));
+        bail!("the nodes {:?} are being removed{}", status.down, problem.unwrap_or_default());
     }
     status.check_health(&master).await
 }
@@ -109,16 +110,21 @@ impl Status {
         let down = Vec::from_iter(self.down.iter().copied());
         let busy: BTreeSet<&u32> =
             self.groups.iter().flat_map(|it| it.desired.iter().chain(&it.voters)).collect();
+        // A replaced node stays registered until all groups have their members, so the next one mustn't wait for it.
+        let is_desired = |node: &&u32| self.groups.iter().any(|group| group.desired.contains(node));
+        let lost = *down.iter().find(is_desired).unwrap_or(&down[0]);
         if let Some(spare) = self.up.iter().find(|node| prefers_spare && !busy.contains(node))
-            && master.replace_node(down[0], *spare, false).await.is_ok()
+            && master.replace_node(lost, *spare, false).await.is_ok()
         {
             return Ok(());
         }
         let Err(error) = master.remove_nodes(&down, false).await else { return Ok(()) };
         if error.kind == ErrorKind::Precondition {
             let has_no_substitute = |group: &&GroupMembers| {
-                self.up.iter().filter(|node| !group.desired.contains(node)).count()
-                    < self.count_down(&group.desired)
+                // A node that is up may be leaving, which only the error shows.
+                let others = self.up.iter().filter(|node| !group.desired.contains(node));
+                others.count() < self.count_down(&group.desired)
+                    || error.message.contains(&format!("kvctl member remove --group {} ", group.group))
             };
             for group in self.groups.iter().filter(has_no_substitute) {
                 // A group that is leaving refuses this.
