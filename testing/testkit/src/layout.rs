@@ -29,8 +29,8 @@ pub struct GroupLayout {
     pub former_voters: Nodes,
     /// The slot of that change.
     pub since: Slot,
-    /// The nodes that know that it is chosen.
-    pub informed: Nodes,
+    /// For each replica with a state, the slot and the voters of the last change that it knows to be chosen.
+    pub known: BTreeMap<u32, (Slot, Nodes)>,
     /// The voters and the standbys.
     pub members: Nodes,
     /// The nodes that run a replica with a state.
@@ -51,9 +51,15 @@ impl GroupLayout {
     }
 
     /// Whether the chosen nodes can learn the last change of members: from one that knows it, or from most former voters.
+    /// After restarts, they may know only an earlier change, and then need most of its voters too.
     pub fn can_learn_members(&self, is_chosen: impl Fn(u32) -> bool) -> bool {
-        let former = self.former_voters.intersection(&self.with_state).filter(|node| is_chosen(**node));
-        self.informed.iter().any(|node| is_chosen(*node)) || 2 * former.count() > self.former_voters.len()
+        let has_most = |voters: &Nodes| {
+            2 * voters.intersection(&self.with_state).filter(|node| is_chosen(**node)).count() > voters.len()
+        };
+        let newest = self.known.iter().filter(|(node, _)| is_chosen(**node)).map(|(_, known)| known).max();
+        newest.is_some_and(|(since, voters)| {
+            *since >= self.since || (has_most(&self.former_voters) && has_most(voters))
+        })
     }
 
     /// Whether the other nodes can elect a leader without these.
@@ -138,7 +144,7 @@ pub(crate) mod tests {
                 with_state: voters.clone(),
                 former_voters: voters.clone(),
                 since: Slot(0),
-                informed: voters.clone(),
+                known: voters.iter().map(|node| (*node, (Slot(0), voters.clone()))).collect(),
                 voters,
                 leader: Some(nodes[0]),
                 copies: id
@@ -151,6 +157,26 @@ pub(crate) mod tests {
             (group(id.into()), layout)
         };
         Layout { shards: places.len() as u16 - 1, groups: (0..).zip(places).map(of_group).collect() }
+    }
+
+    /// Makes the voters the result of a change from `former`, which only the `informed` nodes know.
+    pub(crate) fn change_voters(group: &mut GroupLayout, former: &[u32], informed: &[u32]) {
+        group.since = Slot(9);
+        group.former_voters = former.iter().copied().collect();
+        group.known =
+            group.with_state.iter().map(|node| (*node, (Slot(5), group.former_voters.clone()))).collect();
+        group.known.extend(informed.iter().map(|node| (*node, (group.since, group.voters.clone()))));
+    }
+
+    #[test]
+    fn voters_that_restart_with_an_old_state_need_the_voters_of_that_state() {
+        let mut group = layout(&[&[1, 2, 3]]).groups.remove(&group(0)).unwrap();
+        change_voters(&mut group, &[1, 2], &[]);
+        group.with_state.insert(4);
+        assert!(group.survives(&[4].into()));
+        group.known.values_mut().for_each(|known| *known = (Slot(2), [4].into()));
+        assert!(!group.survives(&[4].into()));
+        assert!(group.survives(&[3].into()));
     }
 
     #[test]
@@ -167,8 +193,7 @@ pub(crate) mod tests {
         let mut layout = layout(&[&[1], &[3]]);
         let mut survives = |informed: &[u32]| {
             let owner = layout.groups.get_mut(&group(1)).unwrap();
-            owner.former_voters = [2, 3].into();
-            owner.informed = informed.iter().copied().collect();
+            change_voters(owner, &[2, 3], informed);
             layout.survives(&[2].into())
         };
         assert!(!survives(&[2]));

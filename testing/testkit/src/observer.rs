@@ -3,12 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use paxos::ids::{Ballot, MonotonicTime, NodeId, Slot};
 use paxos::invariants::Violation;
 use paxos::io::{Input, Output, Write};
 use paxos::message::{Entry, Envelope, Payload};
+use paxos::quorum::Membership;
 use paxos::replica::Replica;
 use paxos::trace;
 use runtime::observe::{GroupInstance, Observer};
@@ -44,8 +46,8 @@ struct State {
     violated_at: Option<Instant>,
     figures: Figures,
     leading: BTreeMap<At, Ballot>,
-    /// The replicas that run and have a state, each with the slot of the last change of members that it knows.
-    with_state: BTreeMap<At, Slot>,
+    /// The replicas that run and have a state, each with the newest membership that it knows.
+    with_state: BTreeMap<At, Arc<Membership>>,
     /// For each message, the number of times it was sent minus the number of times it arrived.
     under_way: BTreeMap<u64, i64>,
     /// Hash of all events, in order.
@@ -143,8 +145,9 @@ impl RunObserver {
         for (group, of_group) in &mut layout.groups {
             let replicas = || state.with_state.iter().filter(|(at, _)| at.group == *group);
             of_group.with_state = replicas().map(|(at, _)| at.node.0).collect();
-            of_group.informed =
-                replicas().filter(|(_, since)| **since >= of_group.since).map(|(at, _)| at.node.0).collect();
+            let known =
+                |members: &Membership| (members.since, members.voters().iter().map(|node| node.0).collect());
+            of_group.known = replicas().map(|(at, members)| (at.node.0, known(members))).collect();
             let leading = state.leading.iter().filter(|(at, _)| at.group == *group);
             of_group.leader = leading.max_by_key(|(_, ballot)| **ballot).map(|(at, _)| at.node.0);
         }
@@ -248,7 +251,7 @@ impl State {
         if replica.state_lost() {
             self.with_state.remove(&at);
         } else {
-            self.with_state.insert(at, replica.membership().since);
+            self.with_state.insert(at, replica.membership().clone());
         }
     }
 

@@ -249,7 +249,7 @@ impl Reach {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::layout::tests::{group, layout};
+    use crate::layout::tests::{change_voters, group, layout};
 
     const PLACES: [&[u32]; 3] = [&[7], &[1, 2, 3], &[4, 5, 6]];
 
@@ -295,8 +295,7 @@ mod tests {
         let must_succeed = |informed: &[u32]| {
             let mut changed = layout(&PLACES);
             let group = changed.groups.get_mut(&group(1)).unwrap();
-            group.former_voters = [1, 2].into();
-            group.informed = informed.iter().copied().collect();
+            change_voters(group, &[1, 2], informed);
             let mut reach = reach([]);
             reach.update(damage([FaultKind::Crash(1)]), changed);
             reach.must_succeed(Some(2), &get())
