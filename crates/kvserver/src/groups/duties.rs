@@ -257,12 +257,16 @@ impl Duties {
             let first = if duty.urgent { now } else { now + LATER };
             let task = task_of(by, &duty);
             let is_due = start_if_due(&mut tasks, task, first, now);
-            if let Some(extra_time) = extra_times.get(&duty.command.attempt())
-                && let Some(state) = tasks.get_mut(&task)
-            {
+            let Some(state) = tasks.get_mut(&task) else { continue };
+            if let Some(extra_time) = extra_times.get(&duty.command.attempt()) {
                 state.extra_time = state.extra_time.max(*extra_time);
             }
-            if is_due {
+            // A group with a full disk can't log the abort. Each Prepare would renew the lock of a pin that has lapsed (P24).
+            let is_over =
+                duty.expire().is_some() && now - state.since >= self.prepare_timeout + state.extra_time;
+            if is_due && is_over {
+                state.due = Some(now + LOGGED);
+            } else if is_due {
                 messages.push(OutboundMessage { by, duty });
             }
         }

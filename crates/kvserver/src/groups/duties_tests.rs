@@ -196,6 +196,22 @@ async fn an_attempt_without_votes_is_given_up_in_the_own_log() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_attempt_that_cannot_be_aborted_locks_nothing_again() {
+    let rig = rig(|group, _| (group == OTHER).then(|| TxnAnswer::Granted(grant())));
+    *rig.pending.lock() = vec![(HOME, duty(prepare(1)))];
+    let prepares_after = async |time| {
+        rig.pass(time);
+        rig.poll().await;
+        sleep(POLL_INTERVAL).await;
+        rig.take_logged().contains(&(OTHER, prepare(1)))
+    };
+    assert!(prepares_after(Duration::ZERO).await);
+    assert!(prepares_after(LATER).await);
+    assert!(!prepares_after(rig.duties.prepare_timeout).await);
+    assert!(!prepares_after(LATER).await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_large_transaction_has_more_time_for_its_votes() {
     let rig = rig(|_, _| None);
     let keys = (0..10_000_u32).map(|key| (key.to_be_bytes().to_vec(), kvstore::txn::Access::WRITE)).collect();
