@@ -300,7 +300,9 @@ impl Shardmaster {
             let mut was_let_in = false;
             let try_timeout = wire::hedge::grown(TRY_TIMEOUT, timeouts);
             let round_began = Instant::now();
-            for address in self.shared.gather_addresses(end).await {
+            let mut left = self.shared.gather_addresses(end).await;
+            while !left.is_empty() {
+                let address = left.remove(0);
                 let within = end.saturating_duration_since(Instant::now()).min(try_timeout);
                 if within.is_zero() {
                     return Err(with_outcome(last, lost));
@@ -322,6 +324,10 @@ impl Shardmaster {
                     Next::NotHere => locked_out = Some(last.clone()),
                     Next::Unreached => {}
                     Next::Again => was_let_in = true,
+                }
+                // Further nodes may have fallen silent with this one.
+                if left.len() > 1 {
+                    self.shared.link_channels.put_responsive_first(&mut left, end).await;
                 }
             }
             timeouts += u32::from(round_began.elapsed() >= try_timeout);

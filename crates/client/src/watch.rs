@@ -3,6 +3,7 @@
 //! A node sends the changes, and says with each response where the watch stands. If the connection breaks or the node
 //! is silent, the watch goes on from there with another node.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -377,6 +378,13 @@ impl Watch {
             untried = nodes.iter().collect();
             pause = PAUSE;
             self.tried.clear();
+        }
+        // The last node may be cut off from the groups of the keys, and so may many others. Their own members aren't.
+        if !self.tried.is_empty() {
+            let members = self.connection.shared.with(|engine| {
+                engine.cluster.count_members(&self.keys.shards(engine.cluster.router.shards()))
+            });
+            untried.sort_by_key(|address| Reverse(members.get(*address)));
         }
         let choice = std::mem::take(&mut self.first_node) % untried.len().max(1);
         let address = untried.get(choice).map(|address| (*address).clone());

@@ -27,7 +27,7 @@ mod frame;
 mod link;
 mod search;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
@@ -190,6 +190,17 @@ impl Cluster {
     pub(crate) fn has_leader_at(&self, address: &str) -> bool {
         let mut links = self.router.groups().iter().filter_map(|group| self.link_to(group.leader?));
         links.any(|link| self.links[link.0].address == address)
+    }
+
+    /// For each address, the number of the shards' groups that have a member there.
+    pub(crate) fn count_members(&self, shards: &[ShardId]) -> BTreeMap<String, usize> {
+        let owners: BTreeSet<usize> =
+            shards.iter().filter_map(|shard| Some(self.router.owner(*shard)?.0)).collect();
+        let mut counts = BTreeMap::new();
+        for link in owners.into_iter().flat_map(|group| self.member_links(GroupIndex(group))) {
+            *counts.entry(self.links[link.0].address.clone()).or_default() += 1;
+        }
+        counts
     }
 
     /// Fails if another cluster has replaced this one. [`Cluster::gather_addresses`] omits its nodes, so calls to those
