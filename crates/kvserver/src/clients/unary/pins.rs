@@ -1,7 +1,7 @@
 //! Makes, reads and releases the [pin](kvstore::pins) of a scan. The node keeps nothing between calls, so a scan can continue
 //! at any node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bincode::{Decode, Encode};
@@ -24,6 +24,7 @@ use wire::v1;
 
 use super::groups::CallGroups;
 use super::mismatched;
+use crate::clients::cluster_time;
 use crate::groups::client::GroupClient;
 
 /// Minimum time for which the first attempt may lock the range, in ms. If its time wasn't enough, the next attempt gets twice
@@ -195,15 +196,16 @@ impl PinnedScan {
 async fn first_lapse_ms(groups: &CallGroups<'_>, range: &KeyRange) -> Result<u64, Status> {
     let owners = groups.owners();
     let shards = range.shards(groups.unary.context.directory.shards());
-    let asked: BTreeSet<_> = shards.filter_map(|shard| *owners.get(usize::from(shard.0))?).collect();
+    let asked: BTreeMap<_, _> =
+        shards.filter_map(|shard| Some(((*owners.get(usize::from(shard.0))?)?, shard))).collect();
     // One group needs no lock.
     if asked.len() < 2 {
         return Ok(LAPSE_MS_MIN);
     }
-    // A pin that doesn't exist is the cheapest thing to read.
-    let nothing = PinnedScan { id: PinId(0), groups: Vec::new() }.query(groups, range, None);
+    // No tenant pays for these reads. They would take the units that the pin needs.
+    let probes = asked.into_iter().map(|(group, shard)| (group, cluster_time::probe(shard)));
     let began = Instant::now();
-    for answer in groups.ask(asked.into_iter().map(|group| (group, nothing.clone())).collect()).await {
+    for answer in groups.ask(probes.collect()).await {
         answer?;
     }
     Ok(elapsed_ms(began).saturating_mul(LAPSE_READS).clamp(LAPSE_MS_MIN, PIN_LAPSE_MS_MAX))
