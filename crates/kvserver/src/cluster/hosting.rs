@@ -165,9 +165,11 @@ impl GroupHosting {
         matches!(self.groups.query(query, Duration::ZERO).await, Ok(Answer::Unchanged))
     }
 
-    /// Whether this node has a replica of the shardmaster that follows a leader, or did so a moment ago.
+    /// Whether this node has a replica of the shardmaster that follows a leader, or did so a moment ago. With a full disk, it
+    /// knows the leader but learns nothing.
     fn follows_master(&mut self) -> bool {
-        if self.context.leader_of(SHARDMASTER).is_some() {
+        let context = &self.context;
+        if context.leader_of(SHARDMASTER).is_some() && !context.node.has_full_disk(context.directory.node) {
             self.led = Instant::now();
         }
         self.context.node.generation(SHARDMASTER).is_some() && self.led.elapsed() < LEADERLESS
@@ -282,10 +284,14 @@ impl GroupHosting {
         };
         // Only the membership that the shardmaster knows to be on the disks of a majority counts.
         let since = report.membership.since;
-        match report.dismisses_at.filter(|_| since == members.present.since) {
-            Some(ballot) => self.handle.leave(Dismissal { group, generation, ballot, since }).await,
-            None => needed,
+        let Some(ballot) = report.dismisses_at.filter(|_| since == members.present.since) else {
+            return needed;
+        };
+        // The ballot names the node that was asked. One of the previous release also answers at another's address.
+        if !matches!(timeout(LEADERLESS, self.groups.load_of(ballot.node)).await, Ok(Some(_))) {
+            return needed;
         }
+        self.handle.leave(Dismissal { group, generation, ballot, since }).await
     }
 
     /// Creates and removes replicas on this node. Returns whether all replicas match the routing table.
