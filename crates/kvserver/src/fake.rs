@@ -179,6 +179,10 @@ impl Node for FakeNode {
         (1..=2).contains(&group.0).then_some(Generation(1))
     }
 
+    fn has_full_disk(&self, _: NodeId) -> bool {
+        false
+    }
+
     fn is_disputed(&self, group: GroupId) -> bool {
         *self.disputed.lock() == Some(group)
     }

@@ -97,6 +97,8 @@ struct State {
     woken: Option<Instant>,
     /// Groups whose replica on this node lacks changes that their leader had a while ago.
     lagging: BTreeSet<GroupId>,
+    /// The watched shards that no group has served to this node for a while. It may not know or reach their new group.
+    unserved: BTreeSet<ShardId>,
     /// The version of the routing table for which `nodes` was checked, and how often `nodes` has changed.
     table_version: Option<u64>,
     node_changes: u64,
@@ -134,8 +136,24 @@ struct Feed {
     newcomers: Vec<Arc<Marks>>,
     /// The number of that read. After a move, an earlier one may still be under way in another group.
     read: u64,
+    /// The group that served the shard in the last read of changed keys.
+    served_by: Option<GroupId>,
+    /// Since when each such read has been refused.
+    refused_since: Option<Instant>,
     /// When the last command to watch the shard was executed.
     recorded: Option<Instant>,
+}
+
+impl Feed {
+    /// Whether the reads of this node lack something that the leader of `group` has answered earlier.
+    fn lags_behind(&self, group: GroupId, at_leader: &ShardChanges) -> bool {
+        match at_leader {
+            ShardChanges::Changes { through, .. } => self.seen.is_some_and(|seen| seen < *through),
+            // A replica that has missed a move would report no changes for good.
+            ShardChanges::Elsewhere(_) => self.served_by == Some(group),
+            ShardChanges::Gap | ShardChanges::Unwatched | ShardChanges::Behind => false,
+        }
+    }
 }
 
 impl State {
@@ -244,13 +262,14 @@ impl Feeds {
 
     /// Compares the replicas on this node with their leaders. A replica that knows its leader may still apply nothing.
     async fn find_lagging(&self) {
-        let mut targets: Vec<(GroupId, ShardId, u64)> = Vec::new();
+        let mut targets: Vec<(GroupId, ShardId, ShardChanges)> = Vec::new();
         loop {
             sleep(LAG_MAX).await;
             let shards: Vec<(ShardId, Option<u64>)> = {
                 let State { shards, lagging, watchers, .. } = &mut *self.state.lock();
-                let seen = |shard: &ShardId| shards.get(shard).and_then(|feed| feed.seen).unwrap_or(u64::MAX);
-                let behind = targets.drain(..).filter(|(_, shard, target)| seen(shard) < *target);
+                let behind = targets.drain(..).filter(|(group, shard, target)| {
+                    shards.get(shard).is_some_and(|feed| feed.lags_behind(*group, target))
+                });
                 *lagging = behind.map(|(group, ..)| group).collect();
                 if !lagging.is_empty() {
                     watchers.wake_all();
@@ -266,11 +285,7 @@ impl Feeds {
                 let Some(Answer::Changes(by_shard)) = self.read_at_leader(owner, query).await else {
                     continue;
                 };
-                for (shard, shard_changes) in by_shard {
-                    if let ShardChanges::Changes { through, .. } = shard_changes {
-                        targets.push((owner.group, shard, through));
-                    }
-                }
+                targets.extend(by_shard.into_iter().map(|(shard, target)| (owner.group, shard, target)));
             }
         }
     }
@@ -321,6 +336,9 @@ impl Feeds {
                 continue;
             };
             let Some(before) = feed.seen else { continue };
+            let is_refused = matches!(shard_changes, ShardChanges::Elsewhere(_));
+            feed.served_by = (!is_refused).then_some(read.group);
+            feed.refused_since = is_refused.then(|| feed.refused_since.unwrap_or_else(Instant::now));
             match shard_changes {
                 ShardChanges::Changes { through, changes, more } => {
                     feed.seen = Some(through.max(before));
@@ -362,14 +380,17 @@ impl Feeds {
             leader.take_if(|_| self.context.node.is_disputed(*group));
         }
         let now = Instant::now();
-        let State { leaderless, silent, watchers, woken, .. } = &mut *self.state.lock();
+        let State { leaderless, silent, watchers, woken, shards, unserved, .. } = &mut *self.state.lock();
+        let is_long = |since: &Instant| now - *since >= LEADERLESS;
+        let refused = shards.iter().filter(|(_, feed)| feed.refused_since.as_ref().is_some_and(is_long));
+        *unserved = refused.map(|(shard, _)| *shard).collect();
         leaderless.retain(|group, _| leaders.contains(&(*group, None)));
         for (group, _) in leaders.into_iter().filter(|(_, leader)| leader.is_none()) {
             leaderless.entry(group).or_insert(now);
         }
         // Each watcher finds out whether it is affected, and leaves if so.
         let is_due = woken.is_none_or(|woken| now - woken >= LEADERLESS / 2);
-        if is_due && leaderless.values().chain(silent.values()).any(|since| now - *since >= LEADERLESS) {
+        if is_due && (!unserved.is_empty() || leaderless.values().chain(silent.values()).any(is_long)) {
             *woken = Some(now);
             watchers.wake_all();
         }
@@ -484,10 +505,16 @@ impl Feeds {
         no_leader(&format!("{group} {trouble}"))
     }
 
-    /// Whether a replica on this node has the group's changes. One that is cut off from its leader doesn't.
+    /// Whether a replica on this node has the group's changes. A follower that is cut off from its leader doesn't, and neither
+    /// does one with a full disk.
     fn is_here(&self, group: GroupRef) -> bool {
-        self.context.node.generation(group.group) == Some(group.generation)
+        let NodeContext { node, directory, .. } = &*self.context;
+        let is_stalled = || {
+            node.has_full_disk(directory.node) && self.context.leader_of(group.group) != Some(directory.node)
+        };
+        node.generation(group.group) == Some(group.generation)
             && self.groups.distant_leader(group.group).is_none()
+            && !is_stalled()
     }
 
     /// Reads from the replica on this node, or else from the group's leader.

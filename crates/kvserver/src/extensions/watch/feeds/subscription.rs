@@ -251,10 +251,17 @@ impl Subscription {
         answer
     }
 
-    /// Fails if one of the groups has had no leader for a while, hasn't answered, or lags on this node.
+    /// Fails if one of the groups has had no leader for a while, hasn't answered, or lags on this node. Also fails if
+    /// no group serves one of the shards.
     fn check_leaders(&self) -> Result<(), Status> {
         let troubles: BTreeMap<GroupId, &str> = {
             let state = self.feeds.state.lock();
+            if let Some(shard) = state.unserved.iter().find(|shard| self.places.contains_key(shard)) {
+                return Err(no_leader(&format!(
+                    "no group serves shard {}, as far as this node knows",
+                    shard.0
+                )));
+            }
             let groups = state.leaderless.iter().chain(&state.silent);
             let long = groups.filter(|(_, since)| since.elapsed() >= LEADERLESS);
             let leaderless = long.map(|(group, _)| (*group, "has no leader, as far as this node knows"));

@@ -1,5 +1,6 @@
 //! Tests how marks, followers and watchers interact.
 
+use runtime::api::CallResult;
 use tonic::Code;
 
 use super::*;
@@ -92,4 +93,39 @@ async fn a_busy_watcher_leaves_a_node_that_lags_in_another_group() {
     sleep(STUCK).await;
     let status = timeout(TICK, watcher.next(STUCK)).await.unwrap().unwrap_err();
     assert_eq!(status.code(), Code::Unavailable);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_lags_if_it_still_serves_a_shard_that_has_left_its_leader() {
+    for (here, lags) in [(nothing(5), true), (ShardChanges::Elsewhere(None), false)] {
+        let node = Arc::new(FakeNode::default());
+        let feeds = FakeNode::parts(&node, |_| {}).feeds;
+        let mut watcher = feeds.subscribe(WatchedKeys::Key("a".into()), false, &BTreeMap::new()).unwrap();
+        let shard = watcher.shards().next().unwrap();
+        watcher.take(shard, nothing(5)).unwrap();
+        let read = begin_read(&feeds, shard);
+        feeds.mark(&read, vec![(shard, here)]);
+
+        let moved = Answer::Changes(vec![(shard, ShardChanges::Elsewhere(None))]);
+        *node.respond.lock() =
+            Some(Box::new(move |_| CallResult::Found(machine::Answer::Store(moved.clone()))));
+        timeout(2 * LAG_MAX + TICK, feeds.find_lagging()).await.unwrap_err();
+        assert_eq!(feeds.state.lock().lagging.contains(&read.group), lags);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watcher_leaves_a_node_to_which_no_group_serves_its_shard() {
+    let feeds = FakeNode::parts(&Arc::default(), |_| {}).feeds;
+    let mut watcher = feeds.subscribe(WatchedKeys::Key("a".into()), false, &BTreeMap::new()).unwrap();
+    let shard = watcher.shards().next().unwrap();
+    watcher.take(shard, nothing(5)).unwrap();
+    let mut stays = async |answer| {
+        feeds.mark(&begin_read(&feeds, shard), vec![(shard, answer)]);
+        sleep(LEADERLESS).await;
+        feeds.check_leaders();
+        watcher.next(TICK).await.is_ok()
+    };
+    assert!(!stays(ShardChanges::Elsewhere(None)).await);
+    assert!(stays(nothing(5)).await);
 }
