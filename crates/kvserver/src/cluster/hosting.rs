@@ -122,13 +122,8 @@ impl GroupHosting {
             tokio::time::sleep(POLL_INTERVAL).await;
             if here && done == [true; 4] {
                 let has_leader = self.context.leader_of(SHARDMASTER).is_some();
-                let has_ended = if has_leader {
-                    updates.changed().await.is_err()
-                } else {
-                    // There may never be a change.
-                    matches!(timeout(LEADERLESS, updates.changed()).await, Ok(Err(_)))
-                };
-                if has_ended {
+                // There may never be a change, if the replica has no leader or the disk becomes full.
+                if matches!(timeout(LEADERLESS, updates.changed()).await, Ok(Err(_))) {
                     return;
                 }
                 if has_leader {
@@ -168,11 +163,13 @@ impl GroupHosting {
     /// Whether this node has a replica of the shardmaster that follows a leader, or did so a moment ago. With a full disk, it
     /// knows the leader but learns nothing.
     fn follows_master(&mut self) -> bool {
-        let context = &self.context;
-        if context.leader_of(SHARDMASTER).is_some() && !context.node.has_full_disk(context.directory.node) {
+        let NodeContext { node, directory, .. } = &*self.context;
+        if self.context.leader_of(SHARDMASTER).is_some() {
             self.led = Instant::now();
         }
-        self.context.node.generation(SHARDMASTER).is_some() && self.led.elapsed() < LEADERLESS
+        node.generation(SHARDMASTER).is_some()
+            && self.led.elapsed() < LEADERLESS
+            && !node.has_full_disk(directory.node)
     }
 
     /// Replaces the local routing table if the shardmaster's is newer. Returns whether the shardmaster's
