@@ -408,16 +408,12 @@ impl Forwarder {
             asked.push(node);
             node = next.unwrap_or_else(|| self.any_of(group, call, &mut turn));
             // A node without a replica learns of the leader only by asking, so it pauses only before it asks a node again.
-            let is_news = is_named_here || !(self.has_replica(group) || asked.contains(&node));
+            let is_news = is_named_here || !(self.context.has_replica(group) || asked.contains(&node));
             if !is_news {
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(PAUSE_MAX);
             }
         }
-    }
-
-    fn has_replica(&self, group: GroupId) -> bool {
-        self.context.node.generation(group).is_some()
     }
 
     /// Lets the directory learn from an answer that refuses a shard. Returns whether it names a new owner.
@@ -440,7 +436,7 @@ impl Forwarder {
 
     /// Lets the next call begin at `node` if it has answered for the group. A local replica knows the leader itself.
     fn update_leader(&self, group: GroupId, node: NodeId, call: &Call<Machine>, tried: &Tried) {
-        if self.has_replica(group) {
+        if self.context.has_replica(group) {
             return;
         }
         match tried {
@@ -461,7 +457,7 @@ impl Forwarder {
         };
         let leader = match group {
             // A former member would answer stale reads with the same old data forever.
-            Some(group) if !self.has_replica(group) => self
+            Some(group) if !self.context.has_replica(group) => self
                 .groups
                 .last_leader(group)
                 .filter(|node| !is_stale_read(call) || self.is_member(group, *node)),
@@ -488,7 +484,7 @@ impl Forwarder {
             _ if is_first_start => FIRST_START.to_string(),
             // The node may only have been the next member in turn.
             v1::Code::NotLeader
-                if unreachable == Some(NodeId(refused.leader)) && !self.has_replica(group) =>
+                if unreachable == Some(NodeId(refused.leader)) && !self.context.has_replica(group) =>
             {
                 format!(
                     "{} can't reach a leader of group {}; it last tried n{}",
@@ -517,7 +513,7 @@ impl Forwarder {
     /// local node is stopping, the members of the group are tried in turn.
     fn any_of(&self, group: GroupId, call: &Call<Machine>, turn: &mut Option<usize>) -> NodeId {
         let here = self.context.directory.node;
-        if self.context.lifecycle.phase() <= Phase::Serving && self.has_replica(group) {
+        if self.context.lifecycle.phase() <= Phase::Serving && self.context.has_replica(group) {
             return self.groups.distant_leader(group).unwrap_or(here);
         }
         let turn = turn.get_or_insert_with(|| self.searches.fetch_add(1, Ordering::Relaxed));

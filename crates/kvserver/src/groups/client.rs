@@ -13,6 +13,7 @@
 mod leaders;
 
 use std::collections::{BTreeMap, HashMap};
+use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,6 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use daemon::lifecycle::Phase;
 use daemon::refusal::{leader_in, may_be_executed};
+use futures_util::{StreamExt as _, stream};
 use kvstore::command::{Op, Reply, Request, ShardId};
 use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::handoff::{HandoffCommand, HandoffReply};
@@ -279,10 +281,14 @@ impl GroupClient {
         nodes.sort_by_key(|node| (*node != self.context.directory.node, Some(*node) != leader));
         let mut without = 0;
         let mut why = format!("{to} isn't known here");
-        for node in &nodes {
-            match self.call_node(*node, to, &call).await.map(|answers| found_in(to.group, answers)) {
+        // After a change of members, the listed ones may all be former members. Then at least the leader is a present one.
+        let unlisted_leader = async { self.find_leader(to).await.filter(|leader| !nodes.contains(leader)) };
+        let mut asked =
+            pin!(stream::iter(nodes.clone()).chain(stream::once(unlisted_leader).filter_map(ready)));
+        while let Some(node) = asked.next().await {
+            match self.call_node(node, to, &call).await.map(|answers| found_in(to.group, answers)) {
                 Ok(Some(machine::Answer::Store(answer))) if lacks(&answer) => {
-                    without += usize::from(members.contains(node))
+                    without += usize::from(members.contains(&node))
                 }
                 Ok(Some(machine::Answer::Store(answer))) => return Ok(Some(answer)),
                 Ok(_) => why = unreadable(),
@@ -392,7 +398,8 @@ impl GroupClient {
     /// The leader of a group that has a replica on this node. If that replica knows none, the other members are asked in
     /// the background, and a later call returns the result.
     pub(crate) fn leader_of(self: &Arc<GroupClient>, group: GroupId) -> Option<NodeId> {
-        self.context.leader_of(group).or_else(|| self.distant_leader(group))
+        let leader = self.context.leader_of(group).or_else(|| self.distant_leader(group));
+        leader.filter(|_| self.context.has_replica(group))
     }
 
     /// Like [`GroupClient::leader_of`], but only if the replica on this node doesn't know that leader.

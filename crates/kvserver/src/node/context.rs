@@ -121,6 +121,12 @@ impl NodeContext {
         if self.env.platform().is_some() { 0 } else { monitoring::process::memory_bytes() }
     }
 
+    /// A replica of an earlier group with this id doesn't count. It stays until the shardmaster confirms that it is gone.
+    pub(crate) fn has_replica(&self, group: GroupId) -> bool {
+        let listed = self.directory.table().groups.get(&group).map(|entry| entry.generation);
+        self.node.generation(group).is_some_and(|own| listed.is_none_or(|listed| own >= listed))
+    }
+
     pub(crate) fn leader_of(&self, group: GroupId) -> Option<NodeId> {
         self.node.leaders().into_iter().find(|(id, _)| *id == group).and_then(|(_, leader)| leader)
     }
