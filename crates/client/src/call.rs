@@ -97,13 +97,14 @@ impl Shared {
         })
     }
 
-    /// Returns addresses for calls that any node accepts, beginning with one that responds now.
-    pub(crate) async fn gather_addresses(&self, deadline: Instant) -> Vec<String> {
-        let mut addresses = self.with(|engine| engine.cluster.gather_addresses());
-        if addresses.len() > 1 {
-            self.link_channels.put_responsive_first(&mut addresses, deadline).await;
-        }
-        addresses
+    /// Returns the next address for a call that any node accepts, if possible one that responds now. Nodes may have come or
+    /// fallen silent since the last attempt. Returns `None` at the end of a round: when no untried node responds.
+    pub(crate) async fn next_address(&self, tried: &[String], deadline: Instant) -> Option<String> {
+        let mut left = self.with(|engine| engine.cluster.gather_addresses());
+        left.retain(|address| !tried.contains(address));
+        let has_choice = left.len() + tried.len() > 1;
+        let may_respond = !has_choice || self.link_channels.put_responsive_first(&mut left, deadline).await;
+        left.into_iter().next().filter(|_| may_respond || tried.is_empty())
     }
 
     /// Waits until a signal of the engine is raised.

@@ -300,9 +300,8 @@ impl Shardmaster {
             let mut was_let_in = false;
             let try_timeout = wire::hedge::grown(TRY_TIMEOUT, timeouts);
             let round_began = Instant::now();
-            let mut left = self.shared.gather_addresses(end).await;
-            while !left.is_empty() {
-                let address = left.remove(0);
+            let mut tried = Vec::new();
+            while let Some(address) = self.shared.next_address(&tried, end).await {
                 let within = end.saturating_duration_since(Instant::now()).min(try_timeout);
                 if within.is_zero() {
                     return Err(with_outcome(last, lost));
@@ -325,10 +324,7 @@ impl Shardmaster {
                     Next::Unreached => {}
                     Next::Again => was_let_in = true,
                 }
-                // Further nodes may have fallen silent with this one.
-                if left.len() > 1 {
-                    self.shared.link_channels.put_responsive_first(&mut left, end).await;
-                }
+                tried.push(address);
             }
             timeouts += u32::from(round_began.elapsed() >= try_timeout);
             if let Some(error) = locked_out.filter(|_| !was_let_in) {
