@@ -327,7 +327,13 @@ impl Shardmaster {
                 tried.push(address);
             }
             timeouts += u32::from(round_began.elapsed() >= try_timeout);
-            if let Some(error) = locked_out.filter(|_| !was_let_in) {
+            let has_tried_all = || {
+                self.shared
+                    .with(|engine| engine.cluster.gather_addresses())
+                    .iter()
+                    .all(|it| tried.contains(it))
+            };
+            if let Some(error) = locked_out.filter(|_| !was_let_in && has_tried_all()) {
                 // Another round would fail in the same way.
                 return Err(with_outcome(error, lost));
             }

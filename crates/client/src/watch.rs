@@ -347,6 +347,10 @@ impl Watch {
 
     /// Begins to open the watch at the next node.
     fn try_next(&mut self) {
+        // The nodes that failed long ago may work again.
+        if self.attempted_at.elapsed() >= SILENCE {
+            self.tried = Vec::from_iter(self.tried.pop());
+        }
         self.attempted_at = Instant::now();
         let closed_for = self.closed.get_or_insert_with(Instant::now).elapsed();
         if closed_for >= hedge::grown(OPEN_TIMEOUT, self.timeouts) {

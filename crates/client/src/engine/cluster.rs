@@ -192,13 +192,14 @@ impl Cluster {
         links.any(|link| self.links[link.0].address == address)
     }
 
-    /// For each address, the number of the shards' groups that have a member there.
+    /// For each usable address, the number of the shards' groups that have a member there.
     pub(crate) fn count_members(&self, shards: &[ShardId]) -> BTreeMap<String, usize> {
         let owners: BTreeSet<usize> =
             shards.iter().filter_map(|shard| Some(self.router.owner(*shard)?.0)).collect();
         let mut counts = BTreeMap::new();
-        for link in owners.into_iter().flat_map(|group| self.member_links(GroupIndex(group))) {
-            *counts.entry(self.links[link.0].address.clone()).or_default() += 1;
+        let members = owners.into_iter().flat_map(|group| self.member_links(GroupIndex(group)));
+        for link in members.map(|link| &self.links[link.0]).filter(|link| link.is_usable()) {
+            *counts.entry(link.address.clone()).or_default() += 1;
         }
         counts
     }
