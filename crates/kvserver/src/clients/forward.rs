@@ -532,6 +532,12 @@ impl Forwarder {
     }
 
     async fn try_here(&self, group: GroupId, admitted: &Admitted, budget: &CallBudget) -> Tried {
+        // A replica of an earlier group with this id would answer with the same old data forever.
+        let is_outdated =
+            || self.context.node.generation(group).is_some() && !self.context.has_replica(group);
+        if is_stale_read(&admitted.call) && is_outdated() {
+            return Tried::Refused(refusal_of(&Rejected::UnknownGroup));
+        }
         // A client thread first decodes the other calls that have arrived. The node's thread then takes them in one turn.
         if budget.queue.is_none() && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
             tokio::task::yield_now().await;

@@ -163,13 +163,12 @@ impl GroupHosting {
     /// Whether this node has a replica of the shardmaster that follows a leader, or did so a moment ago. With a full disk, it
     /// knows the leader but learns nothing.
     fn follows_master(&mut self) -> bool {
-        let NodeContext { node, directory, .. } = &*self.context;
         if self.context.leader_of(SHARDMASTER).is_some() {
             self.led = Instant::now();
         }
-        node.generation(SHARDMASTER).is_some()
+        self.context.node.generation(SHARDMASTER).is_some()
             && self.led.elapsed() < LEADERLESS
-            && !node.has_full_disk(directory.node)
+            && !self.context.has_full_disk()
     }
 
     /// Replaces the local routing table if the shardmaster's is newer. Returns whether the shardmaster's

@@ -13,7 +13,6 @@
 mod leaders;
 
 use std::collections::{BTreeMap, HashMap};
-use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,7 +21,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use daemon::lifecycle::Phase;
 use daemon::refusal::{leader_in, may_be_executed};
-use futures_util::{StreamExt as _, stream};
 use kvstore::command::{Op, Reply, Request, ShardId};
 use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::handoff::{HandoffCommand, HandoffReply};
@@ -262,8 +260,8 @@ impl GroupClient {
     }
 
     /// Reads a cluster snapshot or a pin from any replica that has it, if possible from the one on this node. `lacks` says
-    /// which answers come from a replica that hasn't. Returns `None` if the group was removed, or if a majority answers and no
-    /// replica has it.
+    /// which answers come from a replica that hasn't. Returns `None` if the group was removed, or if the leader and a majority
+    /// answer, and no replica has it.
     ///
     /// # Errors
     /// [`GroupClientError::NotExecuted`].
@@ -279,24 +277,35 @@ impl GroupClient {
         let mut nodes = self.candidates(to);
         let leader = self.last_leader(to.group);
         nodes.sort_by_key(|node| (*node != self.context.directory.node, Some(*node) != leader));
-        let mut without = 0;
+        let mut without = Vec::new();
         let mut why = format!("{to} isn't known here");
-        // After a change of members, the listed ones may all be former members. Then at least the leader is a present one.
-        let unlisted_leader = async { self.find_leader(to).await.filter(|leader| !nodes.contains(leader)) };
-        let mut asked =
-            pin!(stream::iter(nodes.clone()).chain(stream::once(unlisted_leader).filter_map(ready)));
-        while let Some(node) = asked.next().await {
+        let mut ask = async |node| {
             match self.call_node(node, to, &call).await.map(|answers| found_in(to.group, answers)) {
-                Ok(Some(machine::Answer::Store(answer))) if lacks(&answer) => {
-                    without += usize::from(members.contains(&node))
-                }
-                Ok(Some(machine::Answer::Store(answer))) => return Ok(Some(answer)),
+                Ok(Some(machine::Answer::Store(answer))) if lacks(&answer) => without.push(node),
+                Ok(Some(machine::Answer::Store(answer))) => return Some(answer),
                 Ok(_) => why = unreadable(),
                 Err(failure) => why = format!("{node}: {}", failure.why),
             }
+            None
+        };
+        for node in nodes.clone() {
+            if let Some(answer) = ask(node).await {
+                return Ok(Some(answer));
+            }
         }
-        if 2 * without > members.len() {
-            return Ok(None);
+        // After a change of members, the listed ones may all be former members. Then at least the leader is a present one.
+        let leader = self.find_leader(to).await;
+        if let Some(unlisted) = leader.filter(|leader| !nodes.contains(leader))
+            && let Some(answer) = ask(unlisted).await
+        {
+            return Ok(Some(answer));
+        }
+        if 2 * members.iter().filter(|member| without.contains(member)).count() > members.len() {
+            return match leader {
+                Some(leader) if without.contains(&leader) => Ok(None),
+                Some(_) => Err(GroupClientError::NotExecuted(why)),
+                None => Err(GroupClientError::NotExecuted(format!("{to} has no leader"))),
+            };
         }
         // This node's routing table may be too old to tell.
         match self.query(shardmaster::query::Query::Routing { newer_than: 0 }, Duration::ZERO).await {

@@ -121,6 +121,11 @@ impl NodeContext {
         if self.env.platform().is_some() { 0 } else { monitoring::process::memory_bytes() }
     }
 
+    /// Whether the disk of this node is full. Its followers then apply nothing, although they know their leaders.
+    pub(crate) fn has_full_disk(&self) -> bool {
+        self.node.has_full_disk(self.directory.node)
+    }
+
     /// A replica of an earlier group with this id doesn't count. It stays until the shardmaster confirms that it is gone.
     pub(crate) fn has_replica(&self, group: GroupId) -> bool {
         let listed = self.directory.table().groups.get(&group).map(|entry| entry.generation);

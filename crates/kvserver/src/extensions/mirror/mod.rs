@@ -13,7 +13,7 @@ use futures_util::future::select_ok;
 use kvstore::mirror::{MirrorAnswer, MirrorQuery};
 use kvstore::query::{Answer, Query};
 use shardmaster::ids::{GroupRef, ShardId};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request};
 use tonic::{Code, Status};
@@ -37,7 +37,8 @@ pub(crate) async fn follow_role(feeds: Arc<Feeds>) {
     let mut updates = context.node.updates();
     loop {
         updates.mark_unchanged();
-        let is_local = context.read_mirror_role().await;
+        // With a full disk, the local replicas miss a switchover.
+        let is_local = context.read_mirror_role().await && !context.has_full_disk();
         if !is_local {
             read_role_at_leader(&feeds).await;
         }
@@ -47,7 +48,7 @@ pub(crate) async fn follow_role(feeds: Arc<Feeds>) {
             _ => REMOTE_INTERVAL,
         })
         .await;
-        if is_local && updates.changed().await.is_err() {
+        if is_local && matches!(timeout(UNPAIRED_INTERVAL, updates.changed()).await, Ok(Err(_))) {
             return;
         }
     }

@@ -150,8 +150,11 @@ impl Feed {
         match at_leader {
             ShardChanges::Changes { through, .. } => self.seen.is_some_and(|seen| seen < *through),
             // A replica that has missed a move would report no changes for good.
-            ShardChanges::Elsewhere(_) => self.served_by == Some(group),
-            ShardChanges::Gap | ShardChanges::Unwatched | ShardChanges::Behind => false,
+            ShardChanges::Elsewhere(Some(_)) => self.served_by == Some(group),
+            ShardChanges::Elsewhere(None)
+            | ShardChanges::Gap
+            | ShardChanges::Unwatched
+            | ShardChanges::Behind => false,
         }
     }
 }
@@ -374,6 +377,7 @@ impl Feeds {
 
     fn check_leaders(&self) {
         let mut leaders = self.context.node.leaders();
+        leaders.retain(|(group, _)| self.context.has_replica(*group));
         // The leader of a disputed group serves as little as none.
         for (group, leader) in &mut leaders {
             *leader = leader.or_else(|| self.groups.distant_leader(*group));
@@ -509,9 +513,8 @@ impl Feeds {
     /// does one with a full disk.
     fn is_here(&self, group: GroupRef) -> bool {
         let NodeContext { node, directory, .. } = &*self.context;
-        let is_stalled = || {
-            node.has_full_disk(directory.node) && self.context.leader_of(group.group) != Some(directory.node)
-        };
+        let is_stalled =
+            || self.context.has_full_disk() && self.context.leader_of(group.group) != Some(directory.node);
         node.generation(group.group) == Some(group.generation)
             && self.groups.distant_leader(group.group).is_none()
             && !is_stalled()

@@ -1,6 +1,8 @@
 //! Tests how marks, followers and watchers interact.
 
+use paxos::ids::Generation;
 use runtime::api::CallResult;
+use shardmaster::ids::Epoch;
 use tonic::Code;
 
 use super::*;
@@ -97,7 +99,12 @@ async fn a_busy_watcher_leaves_a_node_that_lags_in_another_group() {
 
 #[tokio::test(start_paused = true)]
 async fn a_replica_lags_if_it_still_serves_a_shard_that_has_left_its_leader() {
-    for (here, lags) in [(nothing(5), true), (ShardChanges::Elsewhere(None), false)] {
+    let arriving = ShardChanges::Elsewhere(None);
+    let group = GroupRef { group: GroupId(9), generation: Generation(1) };
+    let moved = ShardChanges::Elsewhere(Some(Owner { group, epoch: Epoch(2) }));
+    let cases =
+        [(nothing(5), moved.clone(), true), (moved.clone(), moved, false), (nothing(5), arriving, false)];
+    for (here, at_leader, lags) in cases {
         let node = Arc::new(FakeNode::default());
         let feeds = FakeNode::parts(&node, |_| {}).feeds;
         let mut watcher = feeds.subscribe(WatchedKeys::Key("a".into()), false, &BTreeMap::new()).unwrap();
@@ -106,9 +113,9 @@ async fn a_replica_lags_if_it_still_serves_a_shard_that_has_left_its_leader() {
         let read = begin_read(&feeds, shard);
         feeds.mark(&read, vec![(shard, here)]);
 
-        let moved = Answer::Changes(vec![(shard, ShardChanges::Elsewhere(None))]);
+        let answer = Answer::Changes(vec![(shard, at_leader)]);
         *node.respond.lock() =
-            Some(Box::new(move |_| CallResult::Found(machine::Answer::Store(moved.clone()))));
+            Some(Box::new(move |_| CallResult::Found(machine::Answer::Store(answer.clone()))));
         timeout(2 * LAG_MAX + TICK, feeds.find_lagging()).await.unwrap_err();
         assert_eq!(feeds.state.lock().lagging.contains(&read.group), lags);
     }
