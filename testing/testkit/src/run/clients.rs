@@ -271,8 +271,9 @@ impl Clients {
     }
 }
 
-/// Checks the guarantees that hold only without faults. The clients of the plan have finished.
-pub(super) async fn check_calm_guarantees(plan: &Plan, cluster: &Cluster) {
+/// Checks the guarantees that hold only without faults. The clients of the plan have finished. If `cluster` is a mirrored
+/// pair, `primary` is its side that serves them.
+pub(super) async fn check_calm_guarantees(plan: &Plan, cluster: &Cluster, primary: &Cluster) {
     if plan.is_held {
         for breach in upgrade::breaches(&cluster.access, &cluster.endpoints).await {
             cluster.violated("P21", breach);
@@ -289,7 +290,7 @@ pub(super) async fn check_calm_guarantees(plan: &Plan, cluster: &Cluster) {
         holders::check_removal(cluster).await;
     }
     if plan.has_step(|step| matches!(step, Step::Hold(..) | Step::Nap(..))) {
-        waiters::check_order(cluster).await;
+        waiters::check_order(cluster, primary).await;
     }
 }
 

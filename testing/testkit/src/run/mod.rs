@@ -200,7 +200,7 @@ async fn through(plan: &Plan, observer: &Arc<RunObserver>, restored: Option<Back
             clients.finish(ending::WORK).await;
         }
         if observer.violation().is_none() {
-            clients::check_calm_guarantees(plan, &cluster).await;
+            clients::check_calm_guarantees(plan, &cluster, &cluster).await;
         }
         if observer.violation().is_none() {
             let ending = ending::reach(&cluster, clients, healed_us).await;

@@ -20,12 +20,12 @@ const WAIT: Duration = Duration::from_secs(120);
 const OPTIONS: ClaimOptions = ClaimOptions { ttl: Duration::from_secs(12), wait: WAIT };
 
 /// Lets clients wait for a lock, and its holder ask again as the last one. Elections and moves may still happen, and
-/// excuse a wrong order.
-pub(super) async fn check_order(cluster: &Cluster) {
-    let before = count_changes(cluster);
+/// excuse a wrong order if they happen in `primary`, the cluster that serves the clients.
+pub(super) async fn check_order(cluster: &Cluster, primary: &Cluster) {
+    let before = count_changes(primary);
     match take_turns(cluster).await {
         Err(error) => cluster.violated("P23", format!("a waiter doesn't get its lock: {error}")),
-        Ok(_) if count_changes(cluster) != before => {}
+        Ok(_) if count_changes(primary) != before => {}
         Ok(order) if order.is_sorted() => {
             cluster.observer.count(|figures| figures.ordered_waiters += order.len() as u64)
         }

@@ -130,8 +130,8 @@ async fn switch_under_load(
     let healed_us = pair.now_us();
     let (switched, ()) = tokio::join!(operator.switch_over(primary.other()), clients.finish(ending::WORK));
     switched?;
-    clients::check_calm_guarantees(&plan, &pair).await;
     let mut primary = primary.other();
+    clients::check_calm_guarantees(&plan, &pair, &clusters[primary as usize]).await;
     if let Some(keys_max) = plan.keys_max {
         primary = primary.other();
         switch_with_full_tenant(&pair, operator, primary, keys_max).await?;
