@@ -199,6 +199,12 @@ impl Node for FakeNode {
         self.address.clone()
     }
 
+    fn own_address(&self) -> String {
+        String::new()
+    }
+
+    fn learn_address(&self, _node: NodeId, _address: &str) {}
+
     fn counters(&self) -> &Counters {
         &self.counters
     }

@@ -212,7 +212,7 @@ impl Groups for InterGroupService {
         // This raises the log time to that of the replicas, which no call may have asked for a long time.
         context.status_or_unavailable().await?;
         let log_time = context.log_time();
-        Ok(Response::new(v1::LogTimeResponse { log_time }))
+        Ok(Response::new(v1::LogTimeResponse { log_time, peer_address: context.node.own_address() }))
     }
 
     async fn load(&self, request: Request<v1::LoadRequest>) -> Result<Response<v1::LoadResponse>, Status> {

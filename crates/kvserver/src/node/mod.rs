@@ -82,6 +82,16 @@ pub(crate) trait Node: Send + Sync {
         self.handle().address_of(node)
     }
 
+    /// Like [`Handle::own_address`].
+    fn own_address(&self) -> String {
+        self.handle().own_address()
+    }
+
+    /// Like [`Handle::learn_address`].
+    fn learn_address(&self, node: NodeId, address: &str) {
+        self.handle().learn_address(node, address);
+    }
+
     fn counters(&self) -> &Counters {
         self.handle().counters()
     }

@@ -1959,10 +1959,13 @@ pub struct LogTimeRequest {
     #[prost(bytes = "bytes", tag = "2")]
     pub cluster: ::prost::bytes::Bytes,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogTimeResponse {
     #[prost(uint64, tag = "1")]
     pub log_time: u64,
+    /// of the node that answers. A caller that needed a detour may know only an old one.
+    #[prost(string, tag = "2")]
+    pub peer_address: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StepMembersRequest {

@@ -1849,10 +1849,12 @@ class LogTimeRequest(_message.Message):
     def __init__(self, cluster: _Optional[bytes] = ..., **kwargs) -> None: ...
 
 class LogTimeResponse(_message.Message):
-    __slots__ = ("log_time",)
+    __slots__ = ("log_time", "peer_address")
     LOG_TIME_FIELD_NUMBER: _ClassVar[int]
+    PEER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     log_time: int
-    def __init__(self, log_time: _Optional[int] = ...) -> None: ...
+    peer_address: str
+    def __init__(self, log_time: _Optional[int] = ..., peer_address: _Optional[str] = ...) -> None: ...
 
 class StepMembersRequest(_message.Message):
     __slots__ = ("group", "generation", "cluster", "number", "desired")

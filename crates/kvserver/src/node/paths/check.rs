@@ -156,6 +156,10 @@ async fn ping(paths: &Paths, channel: Channel, next: NodeId, node: NodeId) -> Op
     let mut request = tonic::Request::new(v1::LogTimeRequest { from: context.directory.node.0, cluster });
     request.metadata_mut().insert(NODE_KEY, node.0.into());
     let began = Instant::now();
-    timeout(PING_TIMEOUT, GroupsClient::new(channel).log_time(request)).await.ok()?.ok()?;
+    let answer = timeout(PING_TIMEOUT, GroupsClient::new(channel).log_time(request)).await.ok()?.ok()?;
+    // After a change of addresses, this node may need `node` to reach the shardmaster, which has the new ones.
+    if next != node {
+        context.node.learn_address(node, &answer.get_ref().peer_address);
+    }
     Some(began.elapsed())
 }

@@ -19,6 +19,7 @@ use crate::node::api::inbox::{Inbox, Submitted};
 use crate::node::api::status::{Counters, LogView, NodeStatus};
 use crate::node::api::trace::{Trace, TraceReader};
 use crate::node::api::{Call, Sink};
+use crate::peers::addresses::AddressSource;
 use crate::peers::{LinkFaults, Network, dialing};
 use crate::record::GroupInstance;
 use crate::routing_file::RoutingFile;
@@ -353,6 +354,16 @@ impl<S: StateMachine> Handle<S> {
     /// The peer's link tries all addresses, so this one soon follows a change. `None` if no address is known.
     pub fn address_of(&self, peer: NodeId) -> Option<String> {
         self.shared.network.addresses.first(peer)
+    }
+
+    /// `host:port` of this node's port, as it tells its peers.
+    pub fn own_address(&self) -> String {
+        self.shared.network.myself.address.clone()
+    }
+
+    /// Adds an address that a peer has sent through another node. A link checks it before it relies on it.
+    pub fn learn_address(&self, peer: NodeId, address: &str) {
+        self.shared.network.addresses.learn(peer, AddressSource::Peer, address);
     }
 
     /// Connects to a peer's port, at the first of its addresses where it proves its identity. Returns that address and
