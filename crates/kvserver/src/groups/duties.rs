@@ -205,10 +205,11 @@ impl Duties {
             }
         }
         let expired = self.expired(&messages, now);
-        self.send_due(messages, now);
         let mut commands = self.responses.lock().release(&expired, now);
         commands.extend(expired);
+        // The aborts go first. Otherwise the queries for their decisions could take the last place in the queue each time.
         self.log(commands);
+        self.send_due(messages, now);
         self.forget(began, &led, &read, next);
         let stores = led.iter().filter(|group| **group != SHARDMASTER).count();
         is_complete && read.len() == stores && self.tasks.lock().is_empty()
