@@ -146,7 +146,16 @@ impl<C: SnapshotSource, S: Secondary> Transfer<'_, C, S> {
                 self.send_differences(group, copy.shard, outbox).await?;
             }
         }
-        self.send_delta(group, self.base, based, outbox).await?;
+        let sent = outbox.totals.records;
+        match self.send_delta(group, self.base, based.clone(), outbox).await {
+            // A delta needs both snapshots in one replica. New members lack the base, and old ones may lag.
+            Err(Error::SnapshotGone) if outbox.totals.records == sent => {
+                for shard in based {
+                    self.send_differences(group, shard, outbox).await?;
+                }
+            }
+            result => result?,
+        }
         self.send_delta(group, None, empty, outbox).await
     }
 
