@@ -277,35 +277,29 @@ impl GroupClient {
         let mut nodes = self.candidates(to);
         let leader = self.last_leader(to.group);
         nodes.sort_by_key(|node| (*node != self.context.directory.node, Some(*node) != leader));
-        let mut without = Vec::new();
-        let mut why = format!("{to} isn't known here");
-        let mut ask = async |node| {
-            match self.call_node(node, to, &call).await.map(|answers| found_in(to.group, answers)) {
-                Ok(Some(machine::Answer::Store(answer))) if lacks(&answer) => without.push(node),
-                Ok(Some(machine::Answer::Store(answer))) => return Some(answer),
-                Ok(_) => why = unreadable(),
-                Err(failure) => why = format!("{node}: {}", failure.why),
-            }
-            None
+        let read_at = async |node| match self.call_node(node, to, &call).await {
+            Ok(answers) => match found_in(to.group, answers) {
+                Some(machine::Answer::Store(answer)) => Ok(Some(answer).filter(|answer| !lacks(answer))),
+                _ => Err(unreadable()),
+            },
+            Err(failure) => Err(format!("{node}: {}", failure.why)),
         };
-        for node in nodes.clone() {
-            if let Some(answer) = ask(node).await {
-                return Ok(Some(answer));
+        let mut without = 0;
+        let mut why = format!("{to} isn't known here");
+        for node in nodes {
+            match read_at(node).await {
+                Ok(Some(answer)) => return Ok(Some(answer)),
+                Ok(None) => without += usize::from(members.contains(&node)),
+                Err(failure) => why = failure,
             }
         }
-        // After a change of members, the listed ones may all be former members. Then at least the leader is a present one.
-        let leader = self.find_leader(to).await;
-        if let Some(unlisted) = leader.filter(|leader| !nodes.contains(leader))
-            && let Some(answer) = ask(unlisted).await
-        {
-            return Ok(Some(answer));
-        }
-        if 2 * members.iter().filter(|member| without.contains(member)).count() > members.len() {
-            return match leader {
-                Some(leader) if without.contains(&leader) => Ok(None),
-                Some(_) => Err(GroupClientError::NotExecuted(why)),
-                None => Err(GroupClientError::NotExecuted(format!("{to} has no leader"))),
-            };
+        // These nodes may have lagged, or be former members. A leader that has answered a read has applied all earlier entries.
+        let at_leader = match self.find_leader(to).await {
+            Some(leader) => read_at(leader).await,
+            None => Err(format!("{to} has no leader")),
+        };
+        if matches!(at_leader, Ok(Some(_))) || 2 * without > members.len() {
+            return at_leader.map_err(GroupClientError::NotExecuted);
         }
         // This node's routing table may be too old to tell.
         match self.query(shardmaster::query::Query::Routing { newer_than: 0 }, Duration::ZERO).await {
