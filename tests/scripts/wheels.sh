@@ -21,12 +21,12 @@ fail() {
   exit 1
 }
 
-# Writes the code blocks below a heading to block.1, block.2 and so on.
+# Writes the code blocks below a heading to block.1, block.2 and so on. It skips those with output.
 extract() {
   rm -f block.*
   awk -v heading="## $1" '
     /^## / { inside = $0 == heading }
-    inside && /^```/ { file = file ? "" : "block." ++count; next }
+    inside && /^```/ { file = file ? "" : /text/ ? "/dev/null" : "block." ++count; next }
     file { print >file }' "$page"
 }
 

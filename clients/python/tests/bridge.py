@@ -18,7 +18,7 @@ def start_loop() -> asyncio.AbstractEventLoop:
 
 
 class Bridge:
-    """Runs the methods of a client, lock, watch or transaction on an event loop in another thread."""
+    """Runs the methods of a client, cache, lock, watch or transaction on an event loop in another thread."""
 
     def __init__(self, inner: Any) -> None:
         self.inner = inner
@@ -35,13 +35,16 @@ class Bridge:
                 result = await result
             if inspect.isasyncgen(result):
                 return self._iterate(result)
-            return Bridge(result) if isinstance(result, synod.aio.Lock | synod.aio.Watch) else result
+            return Bridge(result) if isinstance(result, synod.aio.Cache | synod.aio.Lock | synod.aio.Watch) else result
 
         return lambda *args, **kwargs: asyncio.run_coroutine_threadsafe(call(*args, **kwargs), self.loop).result()
 
     def run(self, function: Callable[[Any], object], **kwargs: Any) -> Any:
         """The plain function runs on a thread of its own."""
         return self.__getattr__("run")(lambda tx: asyncio.to_thread(function, Bridge(tx)), **kwargs)
+
+    def lead(self, name: bytes, value: str, function: Callable[[Any], object], **kwargs: Any) -> Any:
+        return self.__getattr__("lead")(name, value, lambda lock: asyncio.to_thread(function, Bridge(lock)), **kwargs)
 
     def _iterate(self, items: AsyncGenerator[Any, None]) -> Iterator[Any]:
         async def take() -> Any:

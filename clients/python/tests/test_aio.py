@@ -29,7 +29,7 @@ def forbid_calls_on_the_loop(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Transport, "attempt", checked)
 
 
-@pytest.mark.parametrize("name", ["Client", "Lock", "Watch"])
+@pytest.mark.parametrize("name", ["Cache", "Client", "Lock", "Transaction", "Watch"])
 def test_both_clients_have_the_same_methods(name: str) -> None:
     def describe(kind: type) -> object:
         methods = [(name, it) for name, it in inspect.getmembers(kind, inspect.isfunction) if name[0] != "_"]

@@ -49,8 +49,8 @@ def describe(cls: type) -> Interface:
     found |= {f"{name}.{field}": [f"at {index}"] for index, field in enumerate(getattr(cls, "_fields", []))}
     protocols = ["__enter__", "__exit__", "__iter__", "__next__", "__bool__"]
     protocols += ["__aenter__", "__aexit__", "__aiter__", "__anext__"]
-    # The package itself creates locks, watches and the transactions of functions.
-    if cls not in (synod.Lock, synod.Watch, synod.Transaction, aio.Lock, aio.Watch, aio.Transaction):
+    # The package itself creates caches, locks, watches and the transactions of functions.
+    if name not in ("Cache", "Lock", "Watch", "Transaction"):
         protocols.append("__init__")
     for member, value in inspect.getmembers(cls):
         if member.startswith("_") and member not in protocols:

@@ -4,6 +4,7 @@ import importlib
 from typing import TYPE_CHECKING
 
 from ._batch import Batch
+from ._cache import Cache
 from ._client import Client
 from ._errors import (
     AccessError,
@@ -34,6 +35,7 @@ __all__ = [
     "AccessError",
     "Batch",
     "BatchError",
+    "Cache",
     "Client",
     "ClosedError",
     "ConflictError",

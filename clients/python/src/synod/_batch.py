@@ -99,7 +99,9 @@ async def execute(caller: Caller, batch: Batch, consistency: pb.Consistency) -> 
     try:
         ticket.stamp(request.session)
         first_write = next(filter(None, map(find_write, request.operations)), None)
-        results = await run_operations(caller, request, size, [(first_write, request.session)] if first_write else [])
+        call = partial(run_operations, caller, request, size, [(first_write, request.session)] if first_write else [])
+        link = caller.transport.link
+        results = await (link.carry("Batch", request, call, may_lose=bool(first_write)) if link else call())
         ticket.close()
     finally:
         ticket.close()

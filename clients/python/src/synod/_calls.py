@@ -3,6 +3,7 @@
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, TypeVar, cast
 
 import grpc
@@ -62,23 +63,17 @@ class Caller:
             raise ValueError(f"timeout must be above 0 and at most {TIMEOUT_S_MAX} seconds, not {self.timeout}")
 
     async def read(self, method: str, request: Message, response: type[Response]) -> Response:
-        try:
-            return await self._call(method, request, response)
-        except Error as error:
-            error.outcome = Outcome.NOT_EXECUTED
-            raise
+        # The checks of a lock would fill the timeline of a test.
+        if (link := self.transport.link) and not self.lock_token:
+            return await link.carry(method, request, partial(self._read, method, request, response))
+        return await self._read(method, request, response)
 
     async def write(self, method: str, request: Write | pb.TxnRequest, response: type[Response]) -> Response:
-        if isinstance(request, pb.TxnRequest) and _replies.may_be_large(request):
-            return cast(Response, await self._transact(request))
-        ticket = self.pin.open() if self.pin else _sessions.writes.open(1)
-        try:
-            ticket.stamp(request.session)
-            result = await self._call(method, request, response)
-            ticket.close()
-        finally:
-            ticket.close()
-        return result
+        if link := self.transport.link:
+            return await link.carry(
+                method, request, partial(self._write, method, request, response), may_lose=not self.pin
+            )
+        return await self._write(method, request, response)
 
     def first_attempt_s(self, size: int) -> float:
         return min(ATTEMPT_S + size * _TRANSFER_S_PER_BYTE, self.timeout / 2)
@@ -139,6 +134,25 @@ class Caller:
         while not search.is_over() and now() < end:
             await self.sleep(_SEARCH_POLL_S)
         route.move_to(min(candidates, key=search.rank))
+
+    async def _read(self, method: str, request: Message, response: type[Response]) -> Response:
+        try:
+            return await self._call(method, request, response)
+        except Error as error:
+            error.outcome = Outcome.NOT_EXECUTED
+            raise
+
+    async def _write(self, method: str, request: Write | pb.TxnRequest, response: type[Response]) -> Response:
+        if isinstance(request, pb.TxnRequest) and _replies.may_be_large(request):
+            return cast(Response, await self._transact(request))
+        ticket = self.pin.open() if self.pin else _sessions.writes.open(1)
+        try:
+            ticket.stamp(request.session)
+            result = await self._call(method, request, response)
+            ticket.close()
+        finally:
+            ticket.close()
+        return result
 
     async def _greet(self, node: Node, lane: Lane, timeout: float, deadline: float) -> None:
         self.transport.greet(node, lane, timeout, deadline - now())
@@ -291,8 +305,11 @@ class Caller:
         mark = (("synod-lock-token", str(self.lock_token)),) if self.lock_token else ()
 
         def send(connection: Connection, timeout: float) -> bytes:
+            metadata = self.transport.metadata + mark
+            if link := self.transport.link:
+                timeout = link.delay(connection.channel, method, request, timeout, metadata, self.transport.closed)
             call: grpc.UnaryUnaryMultiCallable[bytes, bytes] = connection.channel.unary_unary(f"/synod.v1.Kv/{method}")
-            response, finished = call.with_call(request, timeout, self.transport.metadata + mark)
+            response, finished = call.with_call(request, timeout, metadata)
             self.transport.read_headers(connection, finished)
             return response
 

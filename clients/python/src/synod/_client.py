@@ -11,6 +11,7 @@ from typing import Any
 from . import _acknowledgements, _snapshots
 from ._batch import Batch
 from ._blocking import run
+from ._cache import Cache, load
 from ._calls import Caller
 from ._keeper import Keeper
 from ._lock import Lock, acquire
@@ -20,7 +21,7 @@ from ._read_keys import KeysRead
 from ._scan import Scan, ScanOptions
 from ._threads import Result
 from ._tls import Tls
-from ._transaction import Transaction, run_function
+from ._transaction import Transaction, refuse_coroutine, run_function
 from ._transport import Transport
 from ._txn import Txn, TxnResult
 from ._values import Consistency, Data, Entry, Seconds, encode, to_seconds
@@ -58,6 +59,10 @@ class Client:
         """Returns the value with its version, or `None` if the key is absent."""
         return run(self._operations.get_entry(key, timeout=timeout, consistency=consistency))
 
+    def get_json(self, key: Data, *, timeout: Seconds | None = None, consistency: Consistency | None = None) -> Any:
+        """Returns the parsed value, or `None` if it is absent or `null`. If it isn't JSON, the code is `DECODE`."""
+        return run(self._operations.get_json(key, timeout=timeout, consistency=consistency))
+
     def mget(self, keys: Data | Iterable[Data], /, *more: Data, timeout: Seconds | None = None) -> list[bytes | None]:
         """Reads up to 4,096 keys atomically, given as a list or one by one. An absent key has `None` as its value."""
         return run(self._operations.mget(keys, *more, timeout=timeout))
@@ -71,6 +76,10 @@ class Client:
     def put(self, key: Data, value: Data, *, ttl: Seconds | None = None, timeout: Seconds | None = None) -> int:
         """Sets a key, and returns its version. Without `ttl`, the key becomes permanent."""
         return run(self._operations.put(key, value, ttl=ttl, timeout=timeout))
+
+    def put_json(self, key: Data, value: object, *, ttl: Seconds | None = None, timeout: Seconds | None = None) -> int:
+        """Like `put`, with the value as compact JSON. NaN and infinity raise `ValueError`."""
+        return run(self._operations.put_json(key, value, ttl=ttl, timeout=timeout))
 
     def append(self, key: Data, value: Data, *, timeout: Seconds | None = None) -> int:
         """Appends to a value, and returns the new length. An absent key counts as empty."""
@@ -196,15 +205,48 @@ class Client:
         """
         return Watch(self._caller, build_request(encode(prefix), exact, with_state, previous, cursor))
 
-    def lock(self, name: Data, *, ttl: Seconds = 12, wait: Seconds = math.inf) -> Lock:
+    def cache(self, prefix: Data) -> Cache:
+        """Loads the keys with a prefix, and keeps that copy fresh with a watch. It fails unless it gets all keys."""
+        return run(load(Cache, self._caller, encode(prefix)))
+
+    def lock(self, name: Data, *, value: Data | None = None, ttl: Seconds = 12, wait: Seconds = math.inf) -> Lock:
         """Acquires a lock, and renews it in the background. It isn't reentrant.
 
         It waits while another client has it, and while the cluster is unavailable or full. The wait ends after
         `wait`, unless a claim is in flight. If the holder vanishes, or nothing references the lock, others have to wait
         for `ttl`. Waiters get the lock in their order of arrival. A `wait` of 0 tries once, and doesn't queue.
+
+        `leader` returns the holder's `value`, which by default describes its process.
         """
         times = to_seconds(ttl, "ttl"), to_seconds(wait, "wait")
-        return run(acquire(Lock, self._caller, self._keeper.add, encode(name), *times))
+        return run(acquire(Lock, self._caller, self._keeper.add, encode(name), value, *times))
+
+    def campaign(self, name: Data, value: Data, *, ttl: Seconds = 12, wait: Seconds = math.inf) -> Lock:
+        """Waits until this client is elected. It is `lock` with a value, such as the leader's address."""
+        return self.lock(name, value=encode(value), ttl=ttl, wait=wait)
+
+    def leader(self, name: Data, *, timeout: Seconds | None = None) -> bytes | None:
+        """Returns the value of the holder of a lock, or `None` if it is free. The read is always linearizable."""
+        return run(self._operations.leader(name, timeout=timeout))
+
+    def lead(
+        self,
+        name: Data,
+        value: Data,
+        function: Callable[[Lock], Result],
+        *,
+        ttl: Seconds = 12,
+        wait: Seconds = math.inf,
+    ) -> Result:
+        """Waits until this client is elected, calls `function` with the lock, releases that, and returns the result.
+
+        The lock is lost after half of `ttl` without a renewal, so the function has the other half to stop. Nothing
+        interrupts it: `lock.run` raises, and `lock.wait_lost` returns true. `lead` then raises `LockLostError`.
+        """
+        with self.campaign(name, value, ttl=ttl, wait=wait) as lock, lock._leading():
+            result = function(lock)
+            refuse_coroutine(result)
+            return result
 
     def close(self) -> None:
         """Cancels all calls, and ends all watches. Its locks are lost, and expire unless they are released."""

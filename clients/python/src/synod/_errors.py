@@ -73,7 +73,7 @@ class AccessError(Error):
 
 
 class ClosedError(Error):
-    """The client or the watch is closed, or can't be used in this process."""
+    """The client, the watch or the cache is closed, or can't be used in this process."""
 
 
 class BatchError(Error):
@@ -87,7 +87,7 @@ class LockHeldError(Error):
 
 
 class LockLostError(Error):
-    """The lock was lost before a transaction that it guards, or before its `with` block ended."""
+    """The lock was lost before a transaction that it guards, or before its `with` block or `Client.lead` ended."""
 
 
 _BY_CODE: dict[str, type[Error]] = {

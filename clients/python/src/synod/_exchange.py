@@ -43,7 +43,10 @@ class Exchange:
 
     def _send(self, connection: Connection, timeout: float) -> None:
         request = self._request.SerializeToString()
-        with stream(connection.channel, "Batch", request, timeout, self._transport.metadata) as call:
+        metadata = self._transport.metadata
+        if link := self._transport.link:
+            timeout = link.delay(connection.channel, "Batch", request, timeout, metadata, self._transport.closed)
+        with stream(connection.channel, "Batch", request, timeout, metadata) as call:
             for number, response in enumerate(call):
                 connection.answered_at = now()
                 if number == 0:

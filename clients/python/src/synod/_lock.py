@@ -11,8 +11,8 @@ import math
 import os
 import socket
 import threading
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import NamedTuple, TypeVar
 
@@ -25,7 +25,7 @@ from ._sessions import Pin
 from ._threads import Flag, Result, is_exiting
 from ._transaction import Transaction, run_function
 from ._txn import Txn, execute
-from ._values import Seconds, to_ms, to_seconds
+from ._values import Data, Seconds, encode, to_ms, to_seconds
 from ._waiter import Waiter, held_error
 from .generated import synod_pb2 as pb
 
@@ -57,6 +57,8 @@ class BaseLock:
         self._caller = caller
         self._ttl = ttl
         self._renewed = since
+        # Time without a renewal after which the holder gives up.
+        self._patience_s = ttl * 0.75
         self._ended = Flag()
         self._entered = threading.Lock()
         self._was_held: bool | None = None
@@ -68,7 +70,7 @@ class BaseLock:
         transport = self._caller.transport
         if transport.is_forked():
             return False
-        if transport.closed.is_set() or transport.identity.has_failed_over or now() - self._renewed >= self._ttl * 0.75:
+        if transport.closed.is_set() or transport.identity.has_failed_over or now() - self._renewed >= self._patience_s:
             self._ended.set()
         return not self._ended.is_set() and self._was_held is None
 
@@ -85,6 +87,23 @@ class BaseLock:
 
     def _when_held(self) -> Txn:
         return Txn().when_version(self.name, "==", self.token)
+
+    def _check_held(self) -> None:
+        """A holder that is cut off would otherwise learn nothing from its calls."""
+        self._caller.transport.check_open()
+        if not self.is_held:
+            raise LockLostError("LOCK_LOST", f"the lock {self.name!r} is lost, so the function has written nothing")
+
+    @contextmanager
+    def _leading(self) -> Iterator[None]:
+        """Gives the lock up as soon as it is at risk. After that, a failed call only shows the cause of the loss."""
+        self._patience_s = self._ttl / 2
+        try:
+            yield
+        except UnavailableError as error:
+            if self.is_held:
+                raise
+            raise self._lost_error() from error
 
     def _make_plain_caller(self, timeout: Seconds | None) -> Caller:
         """The holder's own transactions don't use the lock's session, and count towards its tenant's rate."""
@@ -151,6 +170,7 @@ class Lock(BaseLock):
 
     def run(self, function: Callable[[Transaction], Result], *, timeout: Seconds | None = None) -> Result:
         """Like `Client.run`. Once the lock is lost, it raises `LockLostError`, and writes nothing."""
+        self._check_held()
         return run_function(self._make_plain_caller(timeout), Guard(self.name, self.token), function)
 
     def wait_lost(self, timeout: Seconds = math.inf) -> bool:
@@ -173,14 +193,52 @@ class Lock(BaseLock):
 AnyLock = TypeVar("AnyLock", bound=BaseLock)
 
 
+class _Claim:
+    """A waiter's write of the key. Rivals may have the same value, unless it is the default one."""
+
+    def __init__(self, name: bytes, value: Data | None, ttl: float) -> None:
+        self.name = name
+        self.ttl = ttl
+        self._is_unique = value is None
+        # `kvctl lock list` recognizes this form. The random part identifies a claim whose response was lost.
+        default = f"process {os.getpid()} on {socket.gethostname()} ({os.urandom(8).hex()})"
+        self._value = encode(default if value is None else value)
+        self._token: int | None = None
+
+    async def send(self, caller: Caller) -> int | Error:
+        """Returns the token. If only that identifies the claim, a cancellation must not lose it."""
+        return await (self._write(caller) if self._is_unique else caller.finish(self._write(caller)))
+
+    def has_written(self, found: pb.GetResponse) -> bool:
+        return found.value == self._value if self._is_unique else found.version == self._token
+
+    def make_removal(self) -> Txn | None:
+        if self._is_unique:
+            return Txn().when_value(self.name, "==", self._value).delete(self.name)
+        return Txn().when_version(self.name, "==", self._token).delete(self.name) if self._token else None
+
+    async def _write(self, caller: Caller) -> int | Error:
+        request = pb.CasRequest(key=self.name, value=self._value, ttl_ms=to_ms(self.ttl))
+        try:
+            self._token = (await caller.write("Cas", request, pb.WriteResponse)).version
+        except Error as error:
+            return error
+        return self._token
+
+
 async def acquire(
-    kind: type[AnyLock], caller: Caller, keep: Callable[[BaseLock], None], name: bytes, ttl: float, wait: float
+    kind: type[AnyLock],
+    caller: Caller,
+    keep: Callable[[BaseLock], None],
+    name: bytes,
+    value: Data | None,
+    ttl: float,
+    wait: float,
 ) -> AnyLock:
     """`keep` begins the renewals."""
     if not (TTL_S_MIN <= ttl < math.inf and wait >= 0):
         raise ValueError(f"a lock needs a ttl of at least {TTL_S_MIN} seconds, and a wait of at least 0")
-    # `kvctl lock list` recognizes this form. The random part identifies a claim whose response was lost.
-    holder = f"process {os.getpid()} on {socket.gethostname()} ({os.urandom(8).hex()})".encode()
+    claim = _Claim(name, value, ttl)
     pin = Pin()
     caller = replace(caller, pin=pin)
     deadline = now() + wait
@@ -194,7 +252,7 @@ async def acquire(
             has_turn = False
             try:
                 has_turn = not may_hold and await waiter.await_turn()
-                token, since = await _take(caller, waiter, name, holder, ttl, has_turn=has_turn)
+                token, since = await _take(caller, waiter, claim, has_turn=has_turn)
                 lock = kind(replace(caller, lock_token=token), name, token, ttl, since)
                 _begin_renewals(lock, keep)
                 pin.fix()
@@ -217,7 +275,7 @@ async def acquire(
     except BaseException as failure:
         is_refused = isinstance(failure, Error) and not isinstance(failure, UnavailableError | ClosedError)
         if pin.has_written() and not is_refused:
-            await caller.finish(_undo(caller, pin, name, holder))
+            await caller.finish(_undo(caller, pin, claim))
         raise
 
 
@@ -227,15 +285,16 @@ def _is_temporary(error: Error) -> bool:
     return isinstance(error, LockHeldError | UnavailableError) or error.code in _TEMPORARY
 
 
-async def _undo(caller: Caller, pin: Pin, name: bytes, holder: bytes) -> None:
+async def _undo(caller: Caller, pin: Pin, claim: _Claim) -> None:
     """A claim that succeeded unnoticed would block others until it expires."""
     caller = replace(caller, timeout=min(ATTEMPT_S, caller.timeout))
     deadline = now() + caller.timeout
     # Earlier writes of other locks may still be open in the session.
     while not (pin.may_acknowledge() or caller.transport.closed.is_set()) and now() < deadline:
         await caller.sleep(_POLL_S)
-    with suppress(Error):
-        await _remove(caller, Txn().when_value(name, "==", holder).delete(name))
+    if removal := claim.make_removal():
+        with suppress(Error):
+            await _remove(caller, removal)
 
 
 async def _remove(caller: Caller, removal: Txn) -> bool:
@@ -264,22 +323,20 @@ def _begin_renewals(lock: BaseLock, keep: Callable[[BaseLock], None]) -> None:
         raise
 
 
-async def _take(
-    caller: Caller, waiter: Waiter, name: bytes, holder: bytes, ttl: float, *, has_turn: bool
-) -> tuple[int, float]:
+async def _take(caller: Caller, waiter: Waiter, claim: _Claim, *, has_turn: bool) -> tuple[int, float]:
     """Returns the token, and the time from which the key lives for `ttl`."""
+    name, ttl = claim.name, claim.ttl
     taken = held_error(name)
     found = pb.GetResponse() if has_turn else await waiter.read_key()
     token = found.version
     since = -math.inf
     if not found.found:
         since = now()
-        try:
-            request = pb.CasRequest(key=name, value=holder, ttl_ms=to_ms(ttl))
-            token = (await caller.write("Cas", request, pb.WriteResponse)).version
-        except Error as error:
-            raise (taken if error.code == "MISMATCH" else error) from None
-    elif found.value != holder:
+        result = await claim.send(caller)
+        if isinstance(result, Error):
+            raise taken if result.code == "MISMATCH" else result
+        token = result
+    elif not claim.has_written(found):
         raise await waiter.explain_holder()
     # After a late or lost response, the key may be about to expire.
     while now() - since > ttl / 4:

@@ -13,7 +13,7 @@ from ._range import encode_range
 from ._read_keys import KeysRead, read_keys
 from ._scan import ScanOptions
 from ._txn import Txn, TxnResult, execute
-from ._values import Consistency, Data, Entry, Seconds, encode, encode_keys, to_ms, to_seconds
+from ._values import Consistency, Data, Entry, Seconds, decode_json, encode, encode_json, encode_keys, to_ms, to_seconds
 from .generated import synod_pb2 as pb
 
 _CONSISTENCIES = {"linearizable": pb.LINEARIZABLE, "lease": pb.LEASE, "stale": pb.STALE}
@@ -41,6 +41,12 @@ class Operations:
         response = await self._within(timeout).read("Get", request, pb.GetResponse)
         return Entry(encode(key), response.value, response.version) if response.found else None
 
+    async def get_json(
+        self, key: Data, *, timeout: Seconds | None = None, consistency: Consistency | None = None
+    ) -> Any:
+        """Returns the parsed value, or `None` if it is absent or `null`. If it isn't JSON, the code is `DECODE`."""
+        return decode_json(key, await self.get(key, timeout=timeout, consistency=consistency))
+
     async def mget(
         self, keys: Data | Iterable[Data], /, *more: Data, timeout: Seconds | None = None
     ) -> list[bytes | None]:
@@ -62,6 +68,12 @@ class Operations:
         """Sets a key, and returns its version. Without `ttl`, the key becomes permanent."""
         request = pb.PutRequest(key=encode(key), value=encode(value), ttl_ms=to_ms(ttl))
         return (await self._within(timeout).write("Put", request, pb.WriteResponse)).version
+
+    async def put_json(
+        self, key: Data, value: object, *, ttl: Seconds | None = None, timeout: Seconds | None = None
+    ) -> int:
+        """Like `put`, with the value as compact JSON. NaN and infinity raise `ValueError`."""
+        return await self.put(key, encode_json(value), ttl=ttl, timeout=timeout)
 
     async def append(self, key: Data, value: Data, *, timeout: Seconds | None = None) -> int:
         """Appends to a value, and returns the new length. An absent key counts as empty."""
@@ -149,6 +161,10 @@ class Operations:
     async def delete_prefix(self, prefix: Data, *, timeout: Seconds | None = None) -> int:
         """Removes the keys with a prefix, which must not be empty, and returns their number. It isn't atomic."""
         return await _prefix.delete_prefix(self._within(timeout), encode(prefix))
+
+    async def leader(self, name: Data, *, timeout: Seconds | None = None) -> bytes | None:
+        """Returns the value of the holder of a lock, or `None` if it is free. The read is always linearizable."""
+        return await self.get(name, timeout=timeout, consistency="linearizable")
 
     def _within(self, timeout: Seconds | None) -> Caller:
         return self._caller if timeout is None else replace(self._caller, timeout=to_seconds(timeout, "timeout"))

@@ -3,6 +3,7 @@
 import inspect
 import threading
 from collections.abc import Callable, Iterable
+from typing import Any
 
 from . import _blocking
 from ._calls import Caller
@@ -11,7 +12,7 @@ from ._read_set import Guard
 from ._run import Run, run_until_committed
 from ._scan import ScanOptions
 from ._threads import Result
-from ._values import Data, Entry, Seconds, encode, encode_keys, to_ms
+from ._values import Data, Entry, Seconds, decode_json, encode, encode_json, encode_keys, to_ms
 from .generated import synod_pb2 as pb
 
 
@@ -27,6 +28,10 @@ class BaseTransaction:
         self._write(name, pb.TxnOp(put=pb.TxnPut(key=name, value=encode(value))))
         if ttl_ms is not None:
             self.expire(name, ttl)
+
+    def put_json(self, key: Data, value: object, *, ttl: Seconds | None = None) -> None:
+        """Like `put`, with the value as compact JSON. NaN and infinity raise `ValueError`."""
+        self.put(key, encode_json(value), ttl=ttl)
 
     def delete(self, key: Data) -> None:
         """Removes a key."""
@@ -87,6 +92,10 @@ class Transaction(BaseTransaction):
         """Returns the value, or `None` if the key is absent."""
         return self.mget([key])[0]
 
+    def get_json(self, key: Data) -> Any:
+        """Like `Client.get_json`."""
+        return decode_json(key, self.get(key))
+
     def mget(self, keys: Data | Iterable[Data], /, *more: Data) -> list[bytes | None]:
         """Reads several keys in one call, which is much faster than one after the other."""
         with self._turn:
@@ -124,9 +133,7 @@ def run_function(caller: Caller, guard: Guard | None, function: Callable[[Transa
             result = function(Transaction(run))
         except StopIteration as stop:
             raise _Stopped(stop) from None
-        if inspect.iscoroutine(result):
-            result.close()
-            raise TypeError("the blocking client runs a plain function: for `async def`, use synod.aio.Client")
+        refuse_coroutine(result)
         return result
 
     try:
@@ -134,3 +141,9 @@ def run_function(caller: Caller, guard: Guard | None, function: Callable[[Transa
     except _Stopped as stopped:
         stop = stopped.stop
     raise stop
+
+
+def refuse_coroutine(result: object) -> None:
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError("the blocking client runs a plain function: for `async def`, use synod.aio.Client")

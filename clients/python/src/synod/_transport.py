@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 
 import grpc
 
-from . import _replies, _silence, _streams
+from . import _link, _replies, _silence, _streams
 from ._budget import RetryBudget
 from ._clock import now
 from ._errors import ClosedError, Error, Outcome, UnavailableError, translate
@@ -76,6 +76,7 @@ class Transport:
         self._search: Search | None = None
         self.retry_budget = RetryBudget()
         self.closed = Flag()
+        self.link = None if addresses.isdisjoint(_link.endpoints) else _link.Link()
         # Only shielded work takes it. It is reentrant for a signal handler in a process that can start no worker.
         self._mutex = threading.RLock()
         # With one endpoint, calls can't leave a silent node.
@@ -210,6 +211,7 @@ class Transport:
         spare._mutex = self._mutex
         spare.identity = self.identity
         spare.log_time = self.log_time
+        spare.link = self.link
         return spare
 
     def _attempt_endless(
@@ -376,6 +378,8 @@ class Transport:
         with self._mutex, nullcontext() if Transport._grpc_pid else _without_fork_handlers():
             Transport._grpc_pid = os.getpid()
             self.check_open()
+            if self.link and self.link.is_cut:
+                raise UnavailableError("UNAVAILABLE", f"{node.address}: the test has cut this client off")
             if connection := node.find_connection(lane):
                 return connection
             if self._pems:

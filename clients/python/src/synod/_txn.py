@@ -54,8 +54,14 @@ class Txn:
         """Compares the value byte by byte."""
         return self._when(key, value=pb.ValueCondition(relation=_parse(relation), value=encode(value)))
 
-    def when_number(self, key: Data, relation: Relation, number: int) -> Txn:
-        """Compares the value as a decimal number. An absent key counts as 0."""
+    def when_number(self, key: Data, relation: Relation | Literal["<=", ">="], number: int) -> Txn:
+        """Compares the value as a decimal 64-bit number. An absent key counts as 0."""
+        if (relation, number) in (("<=", 2**63 - 1), (">=", -(2**63))):
+            raise ValueError(f"{relation} {number} is true for every number")
+        if relation == "<=":
+            return self.when_number(key, "<", number + 1)
+        if relation == ">=":
+            return self.when_number(key, ">", number - 1)
         return self._when(key, number=pb.NumberCondition(relation=_parse(relation), number=number))
 
     def when_version(self, key: Data, relation: Relation, version: int) -> Txn:
@@ -143,5 +149,5 @@ def _decode_result(operation: pb.TxnOp, result: pb.TxnResult) -> Entry | int | N
 
 def _parse(relation: Relation) -> pb.Relation:
     if relation not in _RELATIONS:
-        raise ValueError(f"a relation is one of {', '.join(_RELATIONS)}, not {relation!r}")
+        raise ValueError(f"a relation is one of {', '.join(_RELATIONS)}, or <= or >= in when_number, not {relation!r}")
     return _RELATIONS[relation]

@@ -1,9 +1,12 @@
 """Keys, values and times to live."""
 
+import json
 import math
 from collections.abc import Iterable
 from datetime import timedelta
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple, NoReturn
+
+from ._errors import PreconditionError
 
 Data = str | bytes
 Seconds = float | timedelta
@@ -16,6 +19,10 @@ class Entry(NamedTuple):
     key: bytes
     value: bytes
     version: int
+
+    def json(self) -> Any:
+        """Parses the value, like `Client.get_json`."""
+        return decode_json(self.key, self.value)
 
 
 def encode(data: Data) -> bytes:
@@ -31,6 +38,22 @@ def encode_keys(keys: Data | Iterable[Data], *more: Data) -> list[bytes]:
     """Takes a list of keys, or the keys one by one."""
     first = [keys] if isinstance(keys, str | bytes | bytearray) else keys
     return [encode(key) for key in (*first, *more)]
+
+
+def encode_json(value: object) -> bytes:
+    return json.dumps(value, ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode()
+
+
+def decode_json(key: Data, value: bytes | None) -> Any:
+    try:
+        # From bytes, Python would also take UTF-16, which other clients refuse.
+        return None if value is None else json.loads(value.decode(), parse_constant=_refuse_constant)
+    except (ValueError, RecursionError) as error:
+        raise PreconditionError("DECODE", f"the value of {encode(key)!r} isn't JSON: {error}") from None
+
+
+def _refuse_constant(name: str) -> NoReturn:
+    raise ValueError(f"{name} is no number")
 
 
 def to_seconds(time: Seconds, name: str) -> float:

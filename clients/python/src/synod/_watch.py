@@ -62,7 +62,7 @@ class BaseWatch:
 
     def __init__(self, transport: Transport, request: pb.WatchRequest, notify: Callable[[], object]) -> None:
         self.cursor = request.cursor
-        self._reader = _Reader(transport, request, notify)
+        self._reader = Reader(transport, request, notify)
         weakref.finalize(self, self._reader.stop)
 
     @property
@@ -98,8 +98,7 @@ class Watch(BaseWatch):
     """
 
     def __init__(self, caller: Caller, request: pb.WatchRequest) -> None:
-        if has_eventlet():
-            raise RuntimeError("a watch would block the process, as grpcio doesn't support eventlet: use gevent")
+        refuse_eventlet()
         super().__init__(caller.transport, request, lambda: None)
         try:
             start("synod-watch", self._reader.run)
@@ -144,7 +143,7 @@ class _Page:
     cursor: bytes
 
 
-class _Reader:
+class Reader:
     """It has no reference to its `Watch`, so that a forgotten watch is collected and closed."""
 
     def __init__(self, transport: Transport, request: pb.WatchRequest, notify: Callable[[], object]) -> None:
@@ -220,12 +219,15 @@ class _Reader:
             if error.code == "TIMEOUT" and self._connect_s < _CONNECT_S_MAX:
                 self._connect_s *= 2
             self._route.record_failure(error)
-            pause = self._retries.choose_pause(error)
+            pause = self._choose_pause(error)
             self.error = self._retries.reason
             if pause is not None:
                 logging.getLogger("synod").info("a watch was interrupted: %s", error)
             return pause
         return _TICK_S
+
+    def _choose_pause(self, error: Error) -> float | None:
+        return self._retries.choose_pause(error)
 
     def _follow(self, connection: Connection, _timeout: float) -> None:
         self._silent_since = now()
@@ -270,6 +272,11 @@ class _Reader:
         self._pages.append(page)
         self._page_added.set()
         self._notify()
+
+
+def refuse_eventlet() -> None:
+    if has_eventlet():
+        raise RuntimeError("a watch would block the process, as grpcio doesn't support eventlet: use gevent")
 
 
 def build_request(prefix: bytes, exact: bool, with_state: bool, previous: bool, cursor: bytes) -> pb.WatchRequest:

@@ -1,15 +1,19 @@
-"""The fixture `synod_cluster`. pytest finds it through the package's entry point.
+"""The fixture `synod_cluster`, and the timeline of a failed test. pytest finds them through the package's entry point.
 
 Every run of pytest imports this module, so its import must work with any version of pytest.
 """
 
 from __future__ import annotations
 
+import os
+import shlex
 import shutil
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
+from typing import Any
 
 import pytest
 
+from . import _timeline
 from .testing import Cluster
 
 _KEYWORDS = ("nodes", "groups", "replicas", "shards", "restore", "redis", "tls")
@@ -17,6 +21,19 @@ _KEYWORDS = ("nodes", "groups", "replicas", "shards", "restore", "redis", "tls")
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "synod(*flags, **keywords): flags of `kvctl demo` for the fixture synod_cluster")
+
+
+def pytest_runtest_logstart() -> None:
+    _timeline.begin()
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+    report = (yield).get_result()
+    if report.failed and (lines := _timeline.render()):
+        path = os.path.relpath(item.path, item.config.invocation_params.dir)
+        command = shlex.join(["pytest", f"{path}::{item.nodeid.partition('::')[2]}"])
+        report.sections.append(("Synod: the last faults and calls", "\n".join([*lines, f"Run it again: {command}"])))
 
 
 @pytest.fixture

@@ -14,10 +14,15 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from . import _link, _timeline
+from ._client import Client
 from ._tls import Tls
 from ._values import Seconds, to_seconds
+
+if TYPE_CHECKING:
+    from . import aio
 
 Argument = str | float | os.PathLike[str]
 
@@ -42,6 +47,9 @@ class Cluster:
         self._program = _find_kvctl()
         # A paused node can't report or end the faults of its links, so `pause` notes who has some.
         self._had_link_faults: dict[int, bool] = {}
+        self._clients: list[Client] = []
+        self._faulty_links: set[_link.Link] = set()
+        self.endpoints: list[str] = []
         log = None
         if directory is not None:
             directory = Path(directory).resolve()
@@ -70,7 +78,8 @@ class Cluster:
             except BaseException:
                 self.close()
                 raise
-        self.endpoints: list[str] = self._demo["endpoints"]
+        self.endpoints = self._demo["endpoints"]
+        _link.endpoints.update(self.endpoints)
         self.directory = Path(self._demo["nodes"][0]["data_dir"]).parents[1]
         files = (self.directory / "certs" / name for name in ("ca.pem", "admin.pem", "admin.key"))
         self.tls = Tls(*files) if "--tls" in demo else None
@@ -82,6 +91,12 @@ class Cluster:
             raise AttributeError('there is no gateway: pass "--redis", with the fixture in @pytest.mark.synod(…)')
         return str(self._demo["redis"])
 
+    def client(self, **options: Any) -> Client:
+        """Returns a new client with the cluster's endpoints and `tls`, and further options. `close` closes it too."""
+        client = Client(self.endpoints, **{"tls": self.tls, **options})
+        self._clients.append(client)
+        return client
+
     def kvctl(self, *arguments: Argument) -> str:
         """Runs a command of `kvctl` on this cluster, and returns its output."""
         words = [_to_text(argument) for argument in arguments]
@@ -89,6 +104,8 @@ class Cluster:
         done = subprocess.run([self._program, *words], env=env, input="", capture_output=True, encoding="utf-8")
         if done.returncode:
             raise RuntimeError(f"kvctl {' '.join(words)} exited with {done.returncode}: {done.stderr}")
+        if "fault" in words[:3] and "list" not in words:
+            _timeline.add_fault(" ".join(words[words.index("fault") + 1 :]))
         return done.stdout
 
     def leader(self, group: int = 1) -> int:
@@ -172,9 +189,28 @@ class Cluster:
         """Executes the next `count` writes, but drops their replies. Each retry counts as a write."""
         self.kvctl("fault", "drop-replies", count)
 
-    def delay_requests(self, delay: Seconds) -> None:
-        """Delays each read and write. A write is executed even if its client has given up."""
-        self.kvctl("fault", "delay-requests", _to_delay_ms(delay))
+    def lose_next_reply(self, client: Client | aio.Client) -> None:
+        """Executes the client's next call that may write, but fails it with an unknown outcome.
+
+        The call ends as if none of its attempts had got a reply, but without waiting for its timeout. Reads and the
+        requests of locks don't count.
+        """
+        self._begin_fault(client, "loses the reply to its next write").losses.append(None)
+
+    def cut_off(self, client: Client | aio.Client) -> None:
+        """Breaks the connections of one client, and lets its new ones fail. Its locks expire."""
+        self._begin_fault(client, "is cut off").is_cut = True
+        transport = client._caller.transport
+        for node in transport.nodes.all:
+            transport.abandon(node)
+
+    def delay_requests(self, delay: Seconds, *, client: Client | aio.Client | None = None) -> None:
+        """Delays each read and write, of one client or of all. A write is executed even after its timeout."""
+        delay_ms = _to_delay_ms(delay)
+        if client is None:
+            self.kvctl("fault", "delay-requests", delay_ms)
+        else:
+            self._begin_fault(client, f"has its requests delayed by {delay_ms} ms").delay_s = delay_ms / 1000
 
     def disconnect(self) -> None:
         """Breaks the connections of all clients once, except those to paused nodes."""
@@ -185,10 +221,15 @@ class Cluster:
         _reject(self._list_nodes(), [node for node, had in self._had_link_faults.items() if had], "paused")
         self.kvctl("fault", "heal")
         self._had_link_faults.clear()
+        while self._faulty_links:
+            self._faulty_links.pop().heal()
 
     def close(self) -> None:
-        """Stops all nodes, and waits for them."""
+        """Closes the results of `client`, stops all nodes, and waits for them."""
+        while self._clients:
+            self._clients.pop().close()
         if self._process.returncode is None:
+            _link.endpoints.difference_update(self.endpoints)
             self._process.communicate(b"\n")
 
     def __enter__(self) -> Cluster:
@@ -196,6 +237,16 @@ class Cluster:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    def _begin_fault(self, client: Client | aio.Client, description: str) -> _link.Link:
+        if not hasattr(client, "_caller"):
+            raise TypeError(f"this fault hits a synod.Client or a synod.aio.Client, not {type(client).__name__}")
+        transport = client._caller.transport
+        if not (transport.link and any(node.address in self.endpoints for node in transport.nodes.all)):
+            raise ValueError("the client has none of this cluster's endpoints: create it with `client` or `endpoints`")
+        _timeline.add_fault(f"{transport.link.name} {description}")
+        self._faulty_links.add(transport.link)
+        return transport.link
 
     def _list_nodes(self) -> list[dict[str, Any]]:
         return list(json.loads(self.kvctl("-o", "json", "fault", "list"))["nodes"])

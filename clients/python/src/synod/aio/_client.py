@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import closing
 from pathlib import Path
 
+from .._cache import load
 from .._keeper import Keeper
 from .._lock import acquire
 from .._operations import Operations
@@ -17,6 +19,7 @@ from .._tls import Tls
 from .._transport import Transport
 from .._values import Consistency, Data, Entry, Seconds, encode, to_seconds
 from .._watch import build_request
+from ._cache import Cache
 from ._calls import AsyncCaller
 from ._lock import Lock
 from ._opening import Opening, OpeningWatch
@@ -90,10 +93,37 @@ class Client(Operations):
         request = build_request(encode(prefix), exact, with_state, previous, cursor)
         return OpeningWatch(self._caller, request)
 
-    def lock(self, name: Data, *, ttl: Seconds = 12, wait: Seconds = math.inf) -> Opening[Lock]:
+    def cache(self, prefix: Data) -> Opening[Cache]:
+        """Like `synod.Client.cache`, for `await` or `async with`."""
+        return Opening(load(Cache, self._caller, encode(prefix)))
+
+    def lock(
+        self, name: Data, *, value: Data | None = None, ttl: Seconds = 12, wait: Seconds = math.inf
+    ) -> Opening[Lock]:
         """Like `synod.Client.lock`, for `await` or `async with`."""
         times = to_seconds(ttl, "ttl"), to_seconds(wait, "wait")
-        return Opening(acquire(Lock, self._caller, self._keeper.add, encode(name), *times))
+        return Opening(acquire(Lock, self._caller, self._keeper.add, encode(name), value, *times))
+
+    def campaign(self, name: Data, value: Data, *, ttl: Seconds = 12, wait: Seconds = math.inf) -> Opening[Lock]:
+        """Like `synod.Client.campaign`, for `await` or `async with`."""
+        return self.lock(name, value=encode(value), ttl=ttl, wait=wait)
+
+    async def lead(
+        self,
+        name: Data,
+        value: Data,
+        function: Callable[[Lock], Awaitable[Result]],
+        *,
+        ttl: Seconds = 12,
+        wait: Seconds = math.inf,
+    ) -> Result:
+        """Like `synod.Client.lead`, for a coroutine function. Its task is cancelled when the lock is lost.
+
+        The lock is released only after that task has ended, even if the caller is cancelled.
+        """
+        async with self.campaign(name, value, ttl=ttl, wait=wait) as lock:
+            with lock._leading():
+                return await lock._supervise(asyncio.ensure_future(function(lock)))
 
     async def close(self) -> None:
         """Cancels all calls, and ends all watches. Its locks are lost, and expire unless they are released."""

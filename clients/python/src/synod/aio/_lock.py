@@ -21,6 +21,7 @@ class Lock(BaseLock):
         self, function: Callable[[Transaction], Awaitable[Result]], *, timeout: Seconds | None = None
     ) -> Result:
         """Like `synod.Lock.run`, for a coroutine function."""
+        self._check_held()
         return await run_function(self._make_plain_caller(timeout), Guard(self.name, self.token), function)
 
     async def wait_lost(self, timeout: Seconds = math.inf) -> bool:
@@ -33,6 +34,21 @@ class Lock(BaseLock):
     async def release(self) -> bool:
         """Releases the lock, even if the task is cancelled. Returns whether it was held until then."""
         return await self._caller.finish(self._release())
+
+    async def _supervise(self, work: asyncio.Future[Result]) -> Result:
+        async def cancel_when_lost() -> None:
+            await self.wait_lost()
+            work.cancel()
+
+        supervisor = asyncio.create_task(cancel_when_lost())
+        try:
+            # This passes each cancellation of the caller on, and raises it only when the work has ended.
+            await asyncio.gather(work, return_exceptions=True)
+        finally:
+            supervisor.cancel()
+        if work.cancelled() and not self.is_held:
+            raise self._lost_error()
+        return work.result()
 
     async def __aenter__(self) -> Lock:
         self._enter()

@@ -7,14 +7,15 @@ from typing import Any, TypeVar
 from .._calls import Caller
 from .._watch import Event
 from ..generated import synod_pb2 as pb
+from ._cache import Cache
 from ._lock import Lock
 from ._watch import Events, Watch, begin
 
-Resource = TypeVar("Resource", bound=Lock | Watch)
+Resource = TypeVar("Resource", bound=Cache | Lock | Watch)
 
 
 class Opening(Coroutine[Any, Any, Resource]):
-    """A coroutine that returns a lock or a watch. In `async with`, it also ends that after the block."""
+    """A coroutine that returns a cache, a lock or a watch. In `async with`, it also ends that after the block."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, Resource]) -> None:
         self._coroutine = coroutine

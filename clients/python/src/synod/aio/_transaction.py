@@ -3,13 +3,14 @@
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Iterable
+from typing import Any
 
 from .._calls import Caller
 from .._read_set import Guard
 from .._run import Run, run_until_committed
 from .._threads import Result
 from .._transaction import BaseTransaction
-from .._values import Data, Entry
+from .._values import Data, Entry, decode_json
 
 _NO_COROUTINE = "the client for asyncio runs a coroutine function: define it with `async def`, and await its reads"
 
@@ -24,6 +25,10 @@ class Transaction(BaseTransaction):
     async def get(self, key: Data) -> bytes | None:
         """Returns the value, or `None` if the key is absent."""
         return (await self.mget([key]))[0]
+
+    async def get_json(self, key: Data) -> Any:
+        """Like `synod.Client.get_json`."""
+        return decode_json(key, await self.get(key))
 
     async def mget(self, keys: Data | Iterable[Data], /, *more: Data) -> list[bytes | None]:
         """Reads several keys in one call, which is much faster than `asyncio.gather`."""
