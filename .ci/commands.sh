@@ -86,7 +86,7 @@ lint_packages() {
   # The features that other packages enable could hide a missing one in the pure packages.
   cargo check --locked -p scripted
   # A user's tests build the nodes without their command lines.
-  cargo clippy --locked -p testcluster -- -D warnings
+  cargo clippy --locked -p synod-testcluster -- -D warnings
 }
 
 # Checks the format and the lints of the workspace in the folder $1.
@@ -203,5 +203,5 @@ check_macos() (
     PATH=$toolchain/bin:$PATH
   fi
   RUSTFLAGS='-D warnings' CC_aarch64_apple_darwin=true AR_aarch64_apple_darwin=true cargo check --locked \
-    --target "$target" --target-dir target/macos -p kvserver -p kvctl -p client -p testcluster -p xtask -p kvmon -p kvmirror
+    --target "$target" --target-dir target/macos -p synod-kvserver -p synod-kvctl -p synod-client -p synod-testcluster -p xtask -p kvmon -p kvmirror
 )

@@ -83,7 +83,7 @@ async fn main() -> Result<()> {
         data: absolute(arguments.data, "--data")?,
         kvserver: absolute(
             arguments.kvserver,
-            "--kvserver: cargo build --profile dist -p kvserver makes one",
+            "--kvserver: cargo build --profile dist -p synod-kvserver makes one",
         )?,
         peers: arguments.peers,
     };

@@ -2,7 +2,7 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --locked --profile dist -p kvserver -p kvctl -p kvmon -p kvmirror -p kvredis \
+RUN cargo build --locked --profile dist -p synod-kvserver -p synod-kvctl -p kvmon -p kvmirror -p kvredis \
     && bash deploy/container/files.sh target/dist /image
 
 FROM scratch

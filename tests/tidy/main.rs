@@ -23,6 +23,8 @@ use std::path::{Path, PathBuf};
 /// Allowed dependencies of a pure crate: values, codecs, hashes, seeded random numbers, errors. Only `views`
 /// uses serde: the events and pictures of the console are JSON.
 const PURE_DEPENDENCIES: &[&str] = &[
+    "base",
+    "types",
     "paxos",
     "shardmaster",
     "kvstore",
@@ -43,6 +45,8 @@ const PURE_DEPENDENCIES: &[&str] = &[
 /// The crates that must be pure. Optional dependencies don't count, because the pure build doesn't contain
 /// them.
 const PURE_CRATES: &[&str] = &[
+    "crates/base",
+    "crates/types",
     "crates/paxos",
     "crates/shardmaster",
     "crates/kvstore",

@@ -5,7 +5,7 @@ use super::{Tree, assert_none, laboratory, the_tree};
 
 const FEATURE: &str = "mutants";
 const FLAG: &str = "--features";
-pub(super) const LIST: &str = "crates/paxos/src/mutants.rs";
+pub(super) const LIST: &str = "crates/base/src/mutants.rs";
 /// The only file that starts a build with seeded bugs, for command lines that request one by name.
 const MAKER: &str = "crates/scripted/src/mutants.rs";
 

@@ -49,7 +49,7 @@ pub(crate) fn install(args: &[OsString]) -> Result<(), u8> {
 /// Builds the optimized programs, and returns their directory. In one build, they share all dependencies.
 pub(crate) fn build() -> Result<PathBuf, u8> {
     let mut args = vec!["build", "--locked", "--profile", "dist"];
-    args.extend(PROGRAMS.iter().flat_map(|name| ["-p", name]));
+    args.extend(["synod-kvserver", "synod-kvctl", "kvmon", "kvmirror"].iter().flat_map(|name| ["-p", name]));
     if has_cpp_compiler() {
         args.extend(["-p", "kvredis"]);
     } else {

@@ -265,7 +265,7 @@ fn redis(args: &[OsString]) -> Result<(), u8> {
 }
 
 fn build_demo(more: &[&str]) -> Result<(), u8> {
-    cargo(&[&["build", "-p", "kvserver", "-p", "kvctl", "-p", "test-features"], more].concat())
+    cargo(&[&["build", "-p", "synod-kvserver", "-p", "synod-kvctl", "-p", "test-features"], more].concat())
 }
 
 /// Builds and runs a program of the laboratory's workspace.

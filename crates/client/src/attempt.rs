@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use paxos::ids::{ClientId, NodeId, Sequence};
+use base::ids::{ClientId, NodeId, Sequence};
 use tokio::sync::mpsc;
 
 /// Maximum number of attempts that wait for a receiver.

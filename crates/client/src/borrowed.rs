@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use paxos::ids::{ClientId, Sequence};
+use base::ids::{ClientId, Sequence};
 use tokio::time::{Instant, timeout};
 use wire::v1;
 use wire::v1::kv_client::KvClient;

@@ -8,14 +8,14 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use base::codec;
+use base::ids::GroupId;
 use bytes::Bytes;
-use kvstore::command::{Op, Reply, ShardId};
-use kvstore::query::{Answer, Query, Ttl};
-use kvstore::txn::Txn;
 use parking_lot::Mutex;
-use paxos::codec;
-use paxos::ids::GroupId;
 use tokio::time::Instant;
+use types::command::{Op, Reply, ShardId};
+use types::query::{Answer, Query, Ttl};
+use types::txn::Txn;
 
 pub(crate) use self::any_node::AnyNode;
 use crate::access::probe::Observer;
@@ -385,9 +385,9 @@ fn txn_bytes(txn: &Txn) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use kvstore::command::Request;
-    use kvstore::txn::{FirstCondition as Condition, Relation};
-    use paxos::ids::{ClientId, LogTime, Sequence};
+    use base::ids::{ClientId, LogTime, Sequence};
+    use types::command::Request;
+    use types::txn::{FirstCondition as Condition, Relation};
 
     use super::*;
     use crate::transaction::Transaction;

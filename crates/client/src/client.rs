@@ -14,19 +14,19 @@ mod waiter;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvstore::backup::Header;
-use kvstore::command::{Op, Reply, ShardId};
-use kvstore::key::shard_of;
-use kvstore::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use kvstore::query::{Query, Values, WatchedKeys};
-use kvstore::range::KeyRange;
-use kvstore::reader;
-use kvstore::txn::{Compare, TxnReply, TxnResult};
-use paxos::ids::{ClientId, Sequence};
+use base::ids::{ClientId, Sequence};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use types::backup::Header;
+use types::command::{Op, Reply, ShardId};
+use types::key::shard_of;
+use types::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use types::query::{Query, Values, WatchedKeys};
+use types::range::KeyRange;
+use types::reader;
+use types::txn::{Compare, TxnReply, TxnResult};
 
 use self::groups::CallGroups;
 use crate::access::probe::{self, Probe};
@@ -539,10 +539,10 @@ impl Client {
         expiries: impl IntoIterator<Item = KeyExpiry>,
         txn: impl Into<Txn>,
     ) -> Result<TxnReply, Error> {
-        let mut txn = kvstore::txn::Txn::from(txn.into());
+        let mut txn = types::txn::Txn::from(txn.into());
         let compare = |NumberCompare { key, relation, number }| Compare {
             key,
-            condition: kvstore::txn::Condition::Number(relation, number),
+            condition: types::txn::Condition::Number(relation, number),
         };
         txn.compares.extend(numbers.into_iter().map(compare));
         for expiry in expiries {
@@ -564,7 +564,7 @@ impl Client {
         expiries: impl IntoIterator<Item = KeyExpiry>,
         txn: impl Into<Txn>,
     ) -> Result<TxnReply, Error> {
-        let mut txn = kvstore::txn::Txn::from(txn.into());
+        let mut txn = types::txn::Txn::from(txn.into());
         for expiry in expiries {
             expiry.add_to(&mut txn)?;
         }
@@ -582,7 +582,7 @@ impl Client {
         Box::pin(self.read_only(op, txn)).await
     }
 
-    async fn read_only(&self, op: &Op<&[u8]>, txn: &kvstore::txn::Txn) -> Result<TxnReply, Error> {
+    async fn read_only(&self, op: &Op<&[u8]>, txn: &types::txn::Txn) -> Result<TxnReply, Error> {
         transaction::check(txn, self.shards())?;
         let observed = self.shared().observer().and_then(|observer| Some((observer, observer.on_write(op)?)));
         let reply = reader::transact(&CallGroups::new(self, Consistency::Linearizable), txn).await;

@@ -6,7 +6,7 @@ mod cause;
 
 use std::fmt;
 
-use kvstore::txn::TxnError;
+use types::txn::TxnError;
 
 pub use cause::{Cause, StorageLimit};
 

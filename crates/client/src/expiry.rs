@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use kvstore::limits::TTL_MS_MAX;
-use kvstore::query::Ttl as StoredTtl;
-use kvstore::txn::{Branch, Compare, Condition, Expiry, ExpiryChange, Txn};
+use types::limits::TTL_MS_MAX;
+use types::query::Ttl as StoredTtl;
+use types::txn::{Branch, Compare, Condition, Expiry, ExpiryChange, Txn};
 
 use crate::error::{Error, ErrorKind};
 

@@ -143,12 +143,12 @@ mod transaction;
 mod watch;
 mod watch_channels;
 
-pub use ::shardmaster::ids::{ConfigNum, Epoch, GroupRef};
 pub use access::{Access, Authorized, Bearer, Dialer, Identity, Tls, Token};
 #[doc(hidden)]
 pub use access::{probe, take_over_client_faults};
 pub use admin::{admin, shardmaster};
 pub use attempt::Attempt;
+pub use base::ids::{ClientId, Generation, GroupId, LogTime, NodeId, Sequence};
 #[doc(hidden)]
 pub use boot_time::BootTime;
 pub use borrowed::BorrowedSession;
@@ -159,14 +159,7 @@ pub use expiry::{Deadline, KeyExpiry, Ttl};
 pub use extra_time::resolve_throttled_writes;
 #[doc(hidden)]
 pub use extra_time::resolve_writes;
-pub use kvstore::backup::{Header as BackupHeader, Part as BackupPart, Position as BackupPosition};
-pub use kvstore::cluster_snapshot::{ClusterSnapshotId, Entry as SnapshotEntry};
-pub use kvstore::command::ShardId;
-pub use kvstore::query::WatchedKeys;
-pub use kvstore::txn::Compare;
-pub use kvstore::txn::{FirstCondition as Condition, Relation, TxnError, TxnOp, TxnReply, TxnResult};
 pub use options::{ClientOptions, Consistency, Cursors, ScanOptions};
-pub use paxos::ids::{ClientId, Generation, GroupId, LogTime, NodeId, Sequence};
 pub use read_keys::{KeyState, KeysRead};
 pub use results::{Number, Versioned, Written};
 #[doc(hidden)]
@@ -187,6 +180,13 @@ pub use trace::traced;
 #[doc(hidden)]
 pub use transaction::is_guarded;
 pub use transaction::{NumberCompare, Transaction, Txn};
+pub use types::backup::{Header as BackupHeader, Part as BackupPart, Position as BackupPosition};
+pub use types::cluster_snapshot::{ClusterSnapshotId, Entry as SnapshotEntry};
+pub use types::command::ShardId;
+pub use types::ids::{ConfigNum, Epoch, GroupRef};
+pub use types::query::WatchedKeys;
+pub use types::txn::Compare;
+pub use types::txn::{FirstCondition as Condition, Relation, TxnError, TxnOp, TxnReply, TxnResult};
 pub use watch::{Watch, WatchCursor, WatchEvent, WatchFrom, WatchKind, WatchOptions};
 pub use wire::channel::{Carry, Channel, Dial, Timeouts};
 pub use wire::traceparent::TraceParent;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use paxos::ids::{ClientId, Sequence};
+use base::ids::{ClientId, Sequence};
 
 use crate::access::Access;
 

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kvstore::command::ShardId;
-use kvstore::key::shard_of;
-use kvstore::limits::{KEY_BYTES_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX};
-use kvstore::query::{self, Answer, KeysAnswer, Query};
-use paxos::ids::GroupId;
+use base::ids::GroupId;
 use tokio::time::{Instant, sleep};
+use types::command::ShardId;
+use types::key::shard_of;
+use types::limits::{KEY_BYTES_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX};
+use types::query::{self, Answer, KeysAnswer, Query};
 
 use crate::access::probe::Observer;
 use crate::call::{self, Shared};

@@ -1,9 +1,9 @@
 //! The public view of the routing table: the group of each shard, with its members and its leader.
 
-use kvstore::command::ShardId;
-use kvstore::key::shard_of;
-use paxos::ids::{Generation, GroupId, NodeId};
-use shardmaster::ids::{ConfigNum, Epoch};
+use base::ids::{Generation, GroupId, NodeId};
+use types::command::ShardId;
+use types::ids::{ConfigNum, Epoch};
+use types::key::shard_of;
 
 /// A copy of the client's routing table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

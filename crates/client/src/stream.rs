@@ -12,12 +12,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use paxos::codec;
-use paxos::ids::{Generation, GroupId, LogTime, NodeId};
-use shardmaster::ids::{Epoch, GroupRef, Owner};
+use base::codec;
+use base::ids::{Generation, GroupId, LogTime, NodeId};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use tokio_stream::Stream;
+use types::ids::{Epoch, GroupRef, Owner};
 use wire::v1::{self, ClientFrame, answer};
 
 use crate::access::probe::Observer;

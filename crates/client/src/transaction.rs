@@ -1,15 +1,15 @@
 //! Transactions: the builder, the check of limits, and errors that name the failed operation.
 
-use kvstore::command::Op;
-use kvstore::limits::{KEY_BYTES_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX, VALUE_BYTES_MAX};
-use kvstore::txn::{
+use types::command::Op;
+use types::limits::{KEY_BYTES_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX, VALUE_BYTES_MAX};
+use types::txn::{
     AsClause, Clause, Compare, FirstCondition as Condition, InvalidTxn, Predicate, Relation, TxnError, TxnOp,
 };
 
 use crate::error::{Error, ErrorKind, Outcome};
 
 /// A transaction: conditions, and operations on any keys that run atomically.
-pub type Txn = kvstore::txn::Txn<Condition>;
+pub type Txn = types::txn::Txn<Condition>;
 
 /// A version that no key reaches.
 const NO_VERSION: u64 = u64::MAX;
@@ -173,12 +173,12 @@ impl From<Transaction> for Txn {
 }
 
 /// Whether a transaction has a guard. The client then sends it as one or more other transactions.
-pub fn is_guarded<C: AsClause>(txn: &kvstore::txn::Txn<C>) -> bool {
+pub fn is_guarded<C: AsClause>(txn: &types::txn::Txn<C>) -> bool {
     txn.clauses().any(|(_, clause)| clause == GUARD_MARK)
 }
 
 /// Checks the limits before anything is sent.
-pub(crate) fn check(txn: &kvstore::txn::Txn, shards: u16) -> Result<(), Error> {
+pub(crate) fn check(txn: &types::txn::Txn, shards: u16) -> Result<(), Error> {
     for (key, _) in txn.uses() {
         Error::check_size(key, KEY_BYTES_MAX, "a key")?;
     }
@@ -211,7 +211,7 @@ pub(crate) fn make_large(op: &mut Op<&[u8]>) {
 
 /// Describes a failed operation. The reply has the index of the operation but not its branch, so the key is
 /// named only if just one branch has an operation with that index.
-pub(crate) fn failed(txn: &kvstore::txn::Txn, op: u32, error: TxnError) -> Error {
+pub(crate) fn failed(txn: &types::txn::Txn, op: u32, error: TxnError) -> Error {
     let at = usize::try_from(op).unwrap_or(usize::MAX);
     let otherwise = if txn.compares.is_empty() { None } else { txn.otherwise.get(at) };
     let culprit = match (txn.then.get(at), otherwise) {

@@ -8,13 +8,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvstore::cursor::Cursor;
-use kvstore::key::shard_of;
-use kvstore::limits::KEY_BYTES_MAX;
-use kvstore::query::WatchedKeys;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tonic::{Code, Status, Streaming};
+use types::key::shard_of;
+use types::limits::KEY_BYTES_MAX;
+use types::query::WatchedKeys;
+use types::watch::cursor::Cursor;
 use wire::v1::kv_client::KvClient;
 use wire::{hedge, v1};
 

@@ -9,13 +9,13 @@ use paxos::codec::{self, CodecError};
 use paxos::ids::{ClientId, Sequence};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::RequestId;
-use shardmaster::ids::ShardId;
 
 use crate::command::MARK;
-use crate::extensions::types::{ClusterSnapshotCommand, MirrorCommand, QuotaCommand, RestoreCommand};
-use crate::handoff::HandoffCommand;
-use crate::pins::PinCommand;
-use crate::txn::TxnCommand;
+use crate::extensions::types::{ClusterSnapshotCommand, QuotaCommand};
+use crate::handoff::{Chunk, CopyPosition, HandoffCommand, Item};
+use crate::txn::{TxnCommand, has_series};
+
+pub use types::entry::GroupCommand;
 
 /// Minimum size of a request whose retries are worth extra work to recognize, in bytes.
 pub(crate) const LARGE_REQUEST_BYTES: usize = 4 << 10;
@@ -30,52 +30,6 @@ pub struct GroupRequest {
     pub sequence: Sequence,
     /// The command.
     pub command: GroupCommand,
-}
-
-/// A command from one group to another, or from a group's leader to its own group.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
-pub enum GroupCommand {
-    /// About a moving shard.
-    Handoff(HandoffCommand),
-    /// About a transaction over several groups.
-    Txn(TxnCommand),
-    /// From a node whose clients watch shards: records their changes for the next ten minutes. Repeating the
-    /// command extends this time.
-    Watch {
-        /// The shards. Those that the group doesn't serve are ignored.
-        shards: Vec<ShardId>,
-        /// Whether to record previous values, too.
-        previous: bool,
-    },
-    /// From a node that takes a cluster snapshot, or whose client reads one.
-    ClusterSnapshot(ClusterSnapshotCommand),
-    /// From a node whose client restores a backup.
-    Restore(RestoreCommand),
-    /// From a node that lacks memory or disk space for the changelogs: drops the changes of each of these
-    /// shards through a version, in whatever copy the group holds.
-    TrimChangelogs(Vec<(ShardId, u64)>),
-    /// From a node whose client mirrors the cluster.
-    Mirror(MirrorCommand),
-    /// From the coordinator of quotas.
-    Quota(QuotaCommand),
-    /// From the leader, before the first request of its group: turns bundles on for good.
-    StartBundles,
-    /// Commands about transactions, joined into one entry. Votes, refusals and acknowledgements count at its end.
-    Txns(Vec<TxnCommand>),
-    /// From a node whose client reads a pin.
-    Pin(PinCommand),
-}
-
-impl From<HandoffCommand> for GroupCommand {
-    fn from(command: HandoffCommand) -> GroupCommand {
-        GroupCommand::Handoff(command)
-    }
-}
-
-impl From<TxnCommand> for GroupCommand {
-    fn from(command: TxnCommand) -> GroupCommand {
-        GroupCommand::Txn(command)
-    }
 }
 
 impl GroupRequest {
@@ -117,7 +71,10 @@ impl GroupRequest {
     /// The formats that a release must support to read the request.
     pub fn formats(&self) -> Formats {
         match &self.command {
-            GroupCommand::Handoff(command) => command.formats(),
+            GroupCommand::Handoff(HandoffCommand::Chunk(chunk)) => formats_of(chunk),
+            GroupCommand::Handoff(
+                HandoffCommand::Order(_) | HandoffCommand::Start { .. } | HandoffCommand::Freeze { .. },
+            ) => Formats::BASE,
             GroupCommand::Txn(command) => command.formats(),
             GroupCommand::Watch { .. } => Formats::CHANGELOGS,
             GroupCommand::Mirror(_)
@@ -142,10 +99,26 @@ impl GroupRequest {
     }
 }
 
+/// The formats that a release must support to read a chunk.
+fn formats_of(chunk: &Chunk) -> Formats {
+    if chunk.items.iter().any(|item| matches!(item, Item::Record { record: Some(it), .. } if has_series(it)))
+    {
+        return Formats::BUNDLES;
+    }
+    if chunk.items.iter().any(|item| matches!(item, Item::Mirror(_))) {
+        return Formats::MIRRORS;
+    }
+    let of_changelog = |base: &CopyPosition| matches!(base, CopyPosition::Changelog(_));
+    if of_changelog(&chunk.from.base) || of_changelog(&chunk.to.base) {
+        return Formats::CHANGELOGS;
+    }
+    if chunk.shard_ms().is_some() { Formats::EXPIRY } else { Formats::BASE }
+}
+
 #[cfg(test)]
 mod tests {
     use paxos::ids::LogTime;
-    use shardmaster::ids::Epoch;
+    use shardmaster::ids::{Epoch, ShardId};
 
     use super::*;
     use crate::command::{Op, Request, is_group_request};

@@ -27,7 +27,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 use crate::command::{BusyReason, Op, Refusal, Reply, Request};
 use crate::digest::{StateDigest, Table, halves, hash_numbers};
 use crate::limits::{Limits, OUTCOME_BYTES, SESSION_BYTES_MAX};
-use crate::txn::{TxnReply, TxnResult};
+
+pub use types::session::{Outcome, SessionRow};
 
 const _: () = assert!(size_of::<Outcome>() == OUTCOME_BYTES, "the limit on outcomes counts on it");
 /// Number of rows that the sweep checks per request, in batches of older formats.
@@ -35,35 +36,7 @@ pub(crate) const SWEEP_STEPS: usize = 2;
 /// Maximum number of passes over a table in the lifetime of a session, unless the table is full. A pass checks every row,
 /// so it waits until it can drop many. `apply` uses the value, so it is the same in all releases.
 const PASSES_PER_TTL: u64 = 20;
-/// Maximum memory of a reply that isn't worth an acknowledgement of its own, in bytes. Replies without values fit,
-/// unless they have several hundred results.
-const SMALL_REPLY_BYTES_MAX: usize = 12 << 10;
 const ROW_BYTES: usize = (size_of::<ClientId>() + size_of::<Arc<Row>>()) * 4 / 3 + size_of::<Row>() + 48;
-
-/// A session row, as it is sent to other groups and stored in snapshots.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
-pub struct SessionRow {
-    /// Nothing at or below this sequence is executed again.
-    pub ack_through: Sequence,
-    /// Newest stamp of the client's requests.
-    pub newest_sent_at: LogTime,
-    /// Outcomes in ascending order of their sequences, all above `ack_through`.
-    pub outcomes: Vec<Outcome>,
-}
-
-/// The outcome of a request. Only final outcomes are recorded, never refusals. If a sequence is reused for
-/// another request, which the hash shows, the reply is an error and never an old reply.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
-pub struct Outcome {
-    /// Sequence of the request.
-    pub sequence: Sequence,
-    /// Stamp of the request.
-    pub sent_at: LogTime,
-    /// Hash of the request's bytes.
-    pub request_hash: u64,
-    /// The reply.
-    pub reply: Reply,
-}
 
 /// A client's row in the session table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -145,17 +118,11 @@ impl Context<'_> {
     }
 }
 
-impl Outcome {
-    fn hash(&self, shard: ShardId, client: ClientId) -> u128 {
-        let [high, low] = halves(client.0);
-        let [kind, a, b] = reply_numbers(&self.reply);
-        let numbers = [high, low, self.sequence.0, self.sent_at.0, self.request_hash, kind, a, b];
-        hash_numbers(Table::Outcome, shard, numbers)
-    }
-
-    fn bytes(&self) -> usize {
-        OUTCOME_BYTES + reply_bytes(&self.reply)
-    }
+fn hash_outcome(outcome: &Outcome, shard: ShardId, client: ClientId) -> u128 {
+    let [high, low] = halves(client.0);
+    let [kind, a, b] = reply_numbers(&outcome.reply);
+    let numbers = [high, low, outcome.sequence.0, outcome.sent_at.0, outcome.request_hash, kind, a, b];
+    hash_numbers(Table::Outcome, shard, numbers)
 }
 
 fn reply_numbers(reply: &Reply) -> [u64; 3] {
@@ -184,25 +151,6 @@ fn reply_numbers(reply: &Reply) -> [u64; 3] {
     }
 }
 
-impl Reply {
-    /// Whether a client should acknowledge this reply to a write at once. Otherwise the shard stores it until the
-    /// client's next write there, and it counts towards the memory limit.
-    pub fn is_large(&self) -> bool {
-        reply_bytes(self) > SMALL_REPLY_BYTES_MAX
-    }
-}
-
-/// Memory that a recorded reply takes in addition to its own size, in bytes.
-fn reply_bytes(reply: &Reply) -> usize {
-    let Reply::Txn(reply) = reply else { return 0 };
-    let value = |result: &TxnResult| match result {
-        TxnResult::Value(Some((value, _))) => value.len(),
-        _ => 0,
-    };
-    size_of::<TxnReply>()
-        + reply.results.iter().map(|result| size_of::<TxnResult>() + value(result)).sum::<usize>()
-}
-
 impl Row {
     fn new(ack_through: Sequence) -> Row {
         Row { ack_through, newest_sent_at: LogTime(0), outcomes: VecDeque::with_capacity(1), reply_bytes: 0 }
@@ -228,14 +176,14 @@ impl Row {
     pub(crate) fn add_to(&self, shard: ShardId, client: ClientId, digest: &mut StateDigest) {
         digest.add(self.head_hash(shard, client), ROW_BYTES);
         for outcome in &self.outcomes {
-            digest.add(outcome.hash(shard, client), outcome.bytes());
+            digest.add(hash_outcome(outcome, shard, client), outcome.bytes());
         }
     }
 
     fn remove_from(&self, shard: ShardId, client: ClientId, digest: &mut StateDigest) {
         digest.remove(self.head_hash(shard, client), ROW_BYTES);
         for outcome in &self.outcomes {
-            digest.remove(outcome.hash(shard, client), outcome.bytes());
+            digest.remove(hash_outcome(outcome, shard, client), outcome.bytes());
         }
     }
 
@@ -276,7 +224,7 @@ impl Row {
         let kept = || self.outcomes.iter().skip_while(|o| Row::passes(o, head.ack_through, context));
         let few = (self.outcomes.len() as u64) < window || (kept().count() as u64) < window;
         let small = |bytes: usize| bytes < SESSION_BYTES_MAX;
-        few && (small(self.reply_bytes) || small(kept().map(|o| reply_bytes(&o.reply)).sum()))
+        few && (small(self.reply_bytes) || small(kept().map(|o| o.reply.heap_bytes()).sum()))
     }
 
     /// Updates the floor and the newest stamp, drops acknowledged and expired outcomes, and records the reply
@@ -298,8 +246,8 @@ impl Row {
         while let Some(first) = self.outcomes.front()
             && Row::passes(first, self.ack_through, context)
         {
-            digest.remove(first.hash(shard, client), first.bytes());
-            self.reply_bytes -= reply_bytes(&first.reply);
+            digest.remove(hash_outcome(first, shard, client), first.bytes());
+            self.reply_bytes -= first.reply.heap_bytes();
             self.outcomes.pop_front();
         }
         let Some(reply) = reply else { return };
@@ -309,34 +257,11 @@ impl Row {
             request_hash: head.request_hash,
             reply: reply.clone(),
         };
-        digest.add(outcome.hash(shard, client), outcome.bytes());
-        self.reply_bytes += reply_bytes(reply);
+        digest.add(hash_outcome(&outcome, shard, client), outcome.bytes());
+        self.reply_bytes += reply.heap_bytes();
         // Requests of one client may arrive out of order, so the new outcome isn't always the last.
         let (Ok(at) | Err(at)) = self.place(head.sequence);
         self.outcomes.insert(at, outcome);
-    }
-}
-
-impl SessionRow {
-    /// Approximate encoded length, in bytes.
-    pub(crate) fn bytes(&self) -> usize {
-        self.outcomes.iter().map(|outcome| 48 + reply_bytes(&outcome.reply)).sum()
-    }
-
-    /// Whether the outcomes are in ascending order and above the floor.
-    pub fn is_ordered(&self) -> bool {
-        let sequences = std::iter::once(self.ack_through).chain(self.outcomes.iter().map(|o| o.sequence));
-        sequences.is_sorted_by(|a, b| a < b)
-    }
-
-    /// Drops the outcomes that were recorded after their sequence had been acknowledged or reused. A group without
-    /// bundles does that for a transaction that reads too much. Retries of such a transaction are still refused (P9).
-    pub fn drop_late_outcomes(&mut self) {
-        self.outcomes.retain(|outcome| outcome.sequence > self.ack_through);
-        // The late outcome comes before the other one with its sequence.
-        self.outcomes.reverse();
-        self.outcomes.dedup_by_key(|outcome| outcome.sequence);
-        self.outcomes.reverse();
     }
 }
 
@@ -345,7 +270,7 @@ impl From<SessionRow> for Row {
         // A client that sends one request at a time never has more than one outcome.
         let mut outcomes = VecDeque::with_capacity(row.outcomes.len().max(1));
         outcomes.extend(row.outcomes);
-        let reply_bytes = outcomes.iter().map(|outcome: &Outcome| reply_bytes(&outcome.reply)).sum();
+        let reply_bytes = outcomes.iter().map(|outcome: &Outcome| outcome.reply.heap_bytes()).sum();
         Row { ack_through: row.ack_through, newest_sent_at: row.newest_sent_at, outcomes, reply_bytes }
     }
 }

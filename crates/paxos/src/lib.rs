@@ -12,15 +12,12 @@
 //!
 //! Lines that begin with `seeded::bug!` are deliberate mistakes for tests, which normal builds leave out. Skip them.
 
-pub mod codec;
 pub mod durable;
-pub mod ids;
 pub mod invariants;
 pub mod io;
 pub mod limits;
 pub mod log;
 pub mod message;
-pub mod mutants;
 pub mod quorum;
 pub mod replica;
 pub mod rsm;
@@ -28,4 +25,5 @@ pub mod salvage;
 mod seeded;
 pub mod trace;
 
+pub use base::{codec, ids, mutants};
 pub use replica::Replica;

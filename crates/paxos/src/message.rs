@@ -283,3 +283,20 @@ pub struct Envelope<C> {
     /// The message.
     pub message: Message<C>,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec;
+
+    #[test]
+    fn long_payloads_share_the_memory_they_came_in_and_short_ones_do_not() {
+        for (length, is_shared) in [(codec::LONG_BYTES, true), (codec::LONG_BYTES - 1, false)] {
+            let payload = Payload(vec![7; length].into());
+            let bytes = Bytes::from(codec::encode(&payload));
+            let decoded: Payload = codec::decode_shared(&bytes).unwrap();
+            assert_eq!(decoded, payload);
+            assert_eq!(bytes.as_ptr_range().contains(&decoded.0.as_ptr()), is_shared, "{length}");
+        }
+    }
+}

@@ -33,7 +33,7 @@ pub enum Error {
     Invalid(String),
     /// No `kvserver` program was found.
     #[error(
-        "no kvserver to run: looked at {}; build one (`cargo build -p kvserver`) or install one, and name it by {} or Builder::binary",
+        "no kvserver to run: looked at {}; build one (`cargo build -p synod-kvserver`) or install one, and name it by {} or Builder::binary",
         paths(.looked),
         BINARY_VARIABLE
     )]

@@ -7,9 +7,9 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvstore::command::{Op, Reply};
-use kvstore::range::KeyRange;
 use tonic::codegen::{BoxFuture, StdError};
+use types::command::{Op, Reply};
+use types::range::KeyRange;
 use wire::channel::{Channel, Dial, Timeouts};
 
 use super::{Access, Dialer};

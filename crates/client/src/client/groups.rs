@@ -1,13 +1,13 @@
-//! The way of one read to the groups. [`kvstore::reader`] decides what to ask them.
+//! The way of one read to the groups. [`types::reader`] decides what to ask them.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use kvstore::command::{Op, ShardId};
-use kvstore::query::{Answer, Query};
-use kvstore::reader::{Failure, Groups};
-use kvstore::txn::{Txn, TxnReply};
-use paxos::ids::GroupId;
+use base::ids::GroupId;
 use tokio::time::{Instant, sleep};
+use types::command::{Op, ShardId};
+use types::query::{Answer, Query};
+use types::reader::{Failure, Groups};
+use types::txn::{Txn, TxnReply};
 
 use super::Client;
 use crate::engine::Response;

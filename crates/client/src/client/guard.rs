@@ -10,13 +10,13 @@
 //!    the writes on the condition that the guards hold and that this comparison still fails.
 //! 4. If the keys have changed in between, nothing was written yet, and the client starts again.
 
-use kvstore::command::Op;
-use kvstore::limits::{KEY_BYTES_MAX, TXN_BYTES_MAX};
-use kvstore::txn::{
+use tokio::time::{Instant, sleep, timeout_at};
+use types::command::Op;
+use types::limits::{KEY_BYTES_MAX, TXN_BYTES_MAX};
+use types::txn::{
     AsClause as _, Branch, Clause, Compare, Condition, ExpiryChange, Predicate, Relation, Txn, TxnOp,
     TxnReply,
 };
-use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Client;
 use crate::backoff;

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use kvstore::command::{Op, Reply, ShardId};
-use kvstore::limits::VALUE_BYTES_MAX;
-use kvstore::txn::Txn;
-use paxos::ids::{ClientId, Sequence};
+use base::ids::{ClientId, Sequence};
 use tokio::sync::Mutex;
+use types::command::{Op, Reply, ShardId};
+use types::limits::VALUE_BYTES_MAX;
+use types::txn::Txn;
 
 use super::{Client, failed, written};
 use crate::call;

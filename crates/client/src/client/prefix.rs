@@ -1,6 +1,6 @@
 //! Deletes all keys with a prefix, a page at a time.
 
-use kvstore::txn::TxnResult;
+use types::txn::TxnResult;
 
 use super::Client;
 use super::scan::Pair;

@@ -12,8 +12,8 @@ mod writes;
 
 use std::time::Duration;
 
-use kvstore::txn::{Expiry, Txn, TxnOp, TxnReply, TxnResult};
 use tokio::time::{Instant, sleep};
+use types::txn::{Expiry, Txn, TxnOp, TxnReply, TxnResult};
 
 use self::reads::Reads;
 pub use self::scan::TxScan;

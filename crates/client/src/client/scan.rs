@@ -1,6 +1,6 @@
 //! Scans: the keys of a range over all shards, in order, as they were at one moment.
 //!
-//! The client reads a short result itself, without locks ([`kvstore::reader`]). If the result is long, or its keys keep
+//! The client reads a short result itself, without locks ([`types::reader`]). If the result is long, or its keys keep
 //! changing, a node makes a `snapshot` of the range. A paged scan reads each page by itself, and needs neither.
 
 mod snapshot;
@@ -8,10 +8,10 @@ mod snapshot;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use kvstore::limits::KEY_BYTES_MAX;
-use kvstore::query::{Entry, PageOptions, SCAN_PAIRS_MAX};
-use kvstore::range::{KeyRange, Order};
-use kvstore::reader::{Groups as _, Isolation, Page, RangeRead};
+use types::limits::KEY_BYTES_MAX;
+use types::query::{Entry, PageOptions, SCAN_PAIRS_MAX};
+use types::range::{KeyRange, Order};
+use types::reader::{Groups as _, Isolation, Page, RangeRead};
 
 use self::snapshot::{Answered, ScanSnapshot};
 use super::Client;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kvstore::command::{Op, ShardId};
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status, Streaming};
+use types::command::{Op, ShardId};
 use wire::v2::locks_client::LocksClient;
 use wire::v2::{Ticket, WaitRequest, WaitResponse};
 use wire::{hedge, ordered_watch};

@@ -22,7 +22,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
 
-use kvstore::command::ShardId;
+use types::command::ShardId;
 
 use super::call_state::{Call, Phase, Share};
 use super::session::Session;

@@ -14,10 +14,10 @@
 
 use std::task::Waker;
 
+use base::ids::{ClientId, GroupId, Sequence};
 use bytes::Bytes;
-use kvstore::command::ShardId;
-use paxos::ids::{ClientId, GroupId, Sequence};
 use tokio::time::Instant;
+use types::command::ShardId;
 use wire::traceparent::TraceParent;
 use wire::v1;
 

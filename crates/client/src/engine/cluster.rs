@@ -31,13 +31,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use kvstore::command::ShardId;
-use kvstore::query::Answer;
-use paxos::ids::NodeId;
+use base::ids::NodeId;
 use rand::rngs::SmallRng;
-use shardmaster::ids::Owner;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
+use types::command::ShardId;
+use types::ids::Owner;
+use types::query::Answer;
 use wire::v1::{self, Code};
 
 pub(super) use frame::{encode_call, probed_group};

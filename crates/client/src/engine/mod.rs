@@ -63,14 +63,14 @@ mod window;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use base::ids::{ClientId, LogTime, NodeId, Sequence};
 use bytes::Bytes;
-use kvstore::command::{Reply, ShardId};
-use kvstore::query::Answer;
-use paxos::ids::{ClientId, LogTime, NodeId, Sequence};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use shardmaster::ids::Owner;
 use tokio::time::Instant;
+use types::command::{Reply, ShardId};
+use types::ids::Owner;
+use types::query::Answer;
 use wire::traceparent::TraceParent;
 use wire::v1;
 

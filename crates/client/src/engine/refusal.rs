@@ -21,9 +21,9 @@ mod tests;
 
 use std::time::Duration;
 
-use kvstore::command::{BusyReason, Refusal};
-use paxos::ids::NodeId;
-use shardmaster::ids::Owner;
+use base::ids::NodeId;
+use types::command::{BusyReason, Refusal};
+use types::ids::Owner;
 use wire::v1::Code;
 
 use super::call_state::{Call, Kind};

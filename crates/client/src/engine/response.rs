@@ -1,9 +1,9 @@
 //! The decoded answers of nodes.
 
-use kvstore::command::Reply;
-use kvstore::query::Answer;
-use paxos::ids::NodeId;
-use shardmaster::ids::Owner;
+use base::ids::NodeId;
+use types::command::Reply;
+use types::ids::Owner;
+use types::query::Answer;
 use wire::v1::Code;
 
 use crate::error::StorageLimit;

@@ -10,10 +10,10 @@
 
 use std::time::Duration;
 
-use kvstore::command::BusyReason;
-use kvstore::txn::Conflict;
 use rand::rngs::SmallRng;
 use tokio::time::Instant;
+use types::command::BusyReason;
+use types::txn::Conflict;
 
 use super::router::GroupIndex;
 use crate::backoff;

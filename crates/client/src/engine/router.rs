@@ -22,9 +22,9 @@
 
 use std::collections::BTreeMap;
 
-use kvstore::command::ShardId;
-use paxos::ids::{Generation, GroupId, NodeId};
-use shardmaster::ids::{ConfigNum, Epoch, GroupRef, Owner};
+use base::ids::{Generation, GroupId, NodeId};
+use types::command::ShardId;
+use types::ids::{ConfigNum, Epoch, GroupRef, Owner};
 
 use crate::routing::{Group, Member, Routing};
 

@@ -29,9 +29,9 @@
 
 use std::collections::VecDeque;
 
-use kvstore::command::ShardId;
-use kvstore::limits::SESSION_WINDOW;
-use paxos::ids::{ClientId, LogTime, Sequence};
+use base::ids::{ClientId, LogTime, Sequence};
+use types::command::ShardId;
+use types::limits::SESSION_WINDOW;
 
 /// Maximum number of writes with one home shard, from the lowest unanswered one on. A shard keeps no more replies for
 /// one session. The number is small, so the conversion loses nothing.

@@ -3,11 +3,11 @@
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use base::ids::{ClientId, GroupId, LogTime, NodeId, Sequence};
 use bytes::Bytes;
-use kvstore::command::{Op, Request, ShardId};
-use kvstore::query::Answer;
-use paxos::ids::{ClientId, GroupId, LogTime, NodeId, Sequence};
 use tokio::time::Instant;
+use types::command::{Op, Request, ShardId};
+use types::query::Answer;
 use wire::v1;
 
 use super::{Engine, Kind, LinkId, NextFrame, Path, Target};
@@ -56,7 +56,7 @@ fn a_cluster_of_another_id_is_not_spoken_to() {
 fn an_answer_to_an_unknown_call_or_probe_is_ignored() {
     let mut engine = engine();
     let answer =
-        |id| (id, Response::Found(kvstore::query::Answer::WrongGroup { shard: ShardId(0), owner: None }));
+        |id| (id, Response::Found(types::query::Answer::WrongGroup { shard: ShardId(0), owner: None }));
     let answers = [u64::MAX >> 1, (1 << 63) + 1, u64::MAX].map(answer);
     engine.on_answers(LinkId(0), answers.into(), LogTime(1), Instant::now());
     assert_eq!(engine.cluster.link_to(NodeId(1)), Some(LinkId(0)));
@@ -161,7 +161,7 @@ fn error_of_put_with_ttl(engine: &mut Engine, answer: impl FnOnce(u64) -> Vec<(u
         shard: ShardId(0),
         op: Op::PutFor { key: b"k".to_vec(), value: Vec::new(), ttl_ms: 1000 },
     };
-    error_of(engine, Kind::Write, paxos::codec::encode(&request), answer)
+    error_of(engine, Kind::Write, base::codec::encode(&request), answer)
 }
 
 /// Sends a call to node 1, which gives this answer. Returns the error of the call at its deadline.

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use kvstore::backup::{Export, Part, Position};
+use types::backup::{Export, Part, Position};
 
 use crate::call::unexpected;
 use crate::error::Error;

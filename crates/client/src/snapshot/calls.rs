@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use base::codec;
 use bytes::Bytes;
-use kvstore::cluster_snapshot::{ClusterSnapshotAnswer, ClusterSnapshotId, ClusterSnapshotQuery};
-use kvstore::command::Reply;
-use kvstore::entry::GroupCommand;
-use kvstore::limits::CLUSTER_SNAPSHOT_HOLD_MS_MAX;
-use kvstore::query::Answer;
-use paxos::codec;
-use shardmaster::ids::GroupRef;
 use tonic::{Code, Response, Status};
+use types::cluster_snapshot::{ClusterSnapshotAnswer, ClusterSnapshotId, ClusterSnapshotQuery};
+use types::command::Reply;
+use types::entry::GroupCommand;
+use types::ids::GroupRef;
+use types::limits::CLUSTER_SNAPSHOT_HOLD_MS_MAX;
+use types::query::Answer;
 use wire::v1;
 use wire::v1::snapshot_call_request::Kind;
 use wire::v1::snapshots_client::SnapshotsClient;

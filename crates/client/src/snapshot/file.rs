@@ -10,8 +10,8 @@
 
 use std::io::{self, Read, Write};
 
-use kvstore::backup::{Header, Part, Position};
-use paxos::codec;
+use base::codec;
+use types::backup::{Header, Part, Position};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const MAGIC: &[u8] = b"SYNODBAK";
@@ -229,10 +229,10 @@ fn read_up_to(from: &mut impl Read, length: usize) -> io::Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use kvstore::command::Reply;
-    use kvstore::handoff::{Outcome, SessionRow};
-    use kvstore::txn::TxnError;
-    use paxos::ids::{ClientId, LogTime, Sequence};
+    use base::ids::{ClientId, LogTime, Sequence};
+    use types::command::Reply;
+    use types::session::{Outcome, SessionRow};
+    use types::txn::TxnError;
 
     use super::*;
 

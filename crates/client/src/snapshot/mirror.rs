@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use kvstore::cluster_snapshot::{
+use base::codec;
+use types::cluster_snapshot::{
     ClusterSnapshotAnswer, ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotQuery, MirrorSnapshot,
 };
-use kvstore::command::Reply;
-use kvstore::entry::GroupCommand;
-use kvstore::mirror::{MirrorAnswer, MirrorCommand, MirrorQuery, MirrorReply};
-use kvstore::query::Answer;
-use paxos::codec;
-use shardmaster::ids::GroupRef;
+use types::command::Reply;
+use types::entry::GroupCommand;
+use types::ids::GroupRef;
+use types::mirror::{MirrorAnswer, MirrorCommand, MirrorQuery, MirrorReply};
+use types::query::Answer;
 use wire::v1::{self, mirror_request::Kind};
 
 use crate::call::{Shared, unexpected};

@@ -10,18 +10,18 @@ mod restore;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvstore::backup::{Header, Position};
-use kvstore::cluster_snapshot::{
+use base::ids::{Generation, GroupId};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use types::backup::{Header, Position};
+use types::cluster_snapshot::{
     ClusterSnapshotAnswer, ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotQuery, Entry, Manifest,
     Reader,
 };
-use kvstore::cursor::Cursor;
-use kvstore::entry::GroupCommand;
-use kvstore::limits::{CLUSTER_SNAPSHOT_KEEP_MS, KEY_BYTES_MAX};
-use paxos::ids::{Generation, GroupId};
-use shardmaster::ids::GroupRef;
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use types::entry::GroupCommand;
+use types::ids::GroupRef;
+use types::limits::{CLUSTER_SNAPSHOT_KEEP_MS, KEY_BYTES_MAX};
+use types::watch::cursor::Cursor;
 
 use crate::background::Connection;
 use crate::call::{self, unexpected};

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvstore::backup::{Header, Part, RestoreCommand, RestoreRefusal, RestoreReply};
-use kvstore::cluster_snapshot::ClusterSnapshotId;
-use kvstore::command::Reply;
-use kvstore::entry::GroupCommand;
-use paxos::ids::{Generation, GroupId};
-use shardmaster::ids::{GroupRef, ShardId};
+use base::ids::{Generation, GroupId};
 use tokio::time::{Instant, sleep};
+use types::backup::{Header, Part, RestoreCommand, RestoreRefusal, RestoreReply};
+use types::cluster_snapshot::ClusterSnapshotId;
+use types::command::Reply;
+use types::entry::GroupCommand;
+use types::ids::{GroupRef, ShardId};
 use wire::v1::Migration;
 
 use crate::call::{Shared, unexpected};

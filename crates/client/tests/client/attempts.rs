@@ -1,7 +1,7 @@
 //! Tests that a client reports each time that it sends a write.
 
+use base::ids::{NodeId, Sequence};
 use fakecluster::{Act, Fake};
-use paxos::ids::{NodeId, Sequence};
 
 #[tokio::test(start_paused = true)]
 async fn each_attempt_is_reported_with_its_node_and_number() {

@@ -6,9 +6,9 @@ use client::{
     Cause, Claim, ClaimOptions, Client, ClientOptions, Consistency, ErrorKind, Outcome, Transaction, Ttl,
 };
 use fakecluster::{Act, Fake};
-use kvstore::command::Op;
-use kvstore::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use tokio::time::{Instant, sleep, timeout};
+use types::command::Op;
+use types::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use wire::v1::Code;
 
 const NAME: &[u8] = b"nightly";

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use base::ids::{ClientId, LogTime, Sequence};
 use client::{Client, ClientOptions, ErrorKind, Outcome};
 use fakecluster::{Act, Fake, Seen, sequences};
-use kvstore::command::Op;
-use paxos::ids::{ClientId, LogTime, Sequence};
+use types::command::Op;
 
 fn all_equal(seen: &[Seen]) -> bool {
     seen.windows(2).all(|pair| pair[0].bytes == pair[1].bytes)

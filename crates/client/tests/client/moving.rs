@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use base::ids::GroupId;
 use client::{Client, ClientOptions, Consistency, ErrorKind, Outcome, ScanOptions};
 use fakecluster::{Fake, SHARDS, key_of};
-use paxos::ids::GroupId;
 use tokio::time::Instant;
 
 #[tokio::test(start_paused = true)]

@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use base::ids::{GroupId, NodeId};
 use client::{Client, ClientOptions, Consistency, ErrorKind, Outcome, ScanOptions, Versioned};
 use fakecluster::{Fake, SHARDS};
-use paxos::ids::{GroupId, NodeId};
 
 #[tokio::test(start_paused = true)]
 async fn basic_operations_return_their_results() {

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use client::{Client, ClientOptions, Consistency, Error, ErrorKind, Number, Outcome};
 use fakecluster::{Act, Fake, SHARDS, key_of};
-use kvstore::txn::Conflict;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
+use types::txn::Conflict;
 use wire::v1::Code;
 
 #[derive(Clone, Debug)]

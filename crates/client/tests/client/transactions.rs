@@ -6,10 +6,10 @@ use client::{
     Client, ClientOptions, Consistency, ErrorKind, Outcome, Transaction, TxnError, TxnResult, Versioned,
 };
 use fakecluster::{Act, Fake, SHARDS, key_of};
-use kvstore::command::Op;
-use kvstore::key::shard_of;
-use kvstore::txn::Conflict;
 use tokio::time::Instant;
+use types::command::Op;
+use types::key::shard_of;
+use types::txn::Conflict;
 use wire::v1::Code;
 
 async fn value(client: &Client, key: &[u8]) -> Option<Vec<u8>> {

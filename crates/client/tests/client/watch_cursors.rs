@@ -2,9 +2,9 @@
 
 use client::{ErrorKind, WatchCursor, WatchFrom, WatchOptions, WatchedKeys};
 use fakecluster::SHARDS;
-use kvstore::cursor::Cursor;
-use kvstore::key::shard_of;
-use kvstore::limits::KEY_BYTES_MAX;
+use types::key::shard_of;
+use types::limits::KEY_BYTES_MAX;
+use types::watch::cursor::Cursor;
 use wire::v1;
 
 use crate::watch_nodes::{WatchNodes, cursor_at, response, send};

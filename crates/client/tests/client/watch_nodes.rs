@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use client::{Carry, Channel, Client, ClientOptions, Dial, Dialer, ShardId, Timeouts};
 use fakecluster::{Fake, SHARDS};
-use kvstore::cursor::Cursor;
 use parking_lot::Mutex;
 use tokio_stream::StreamExt;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, BoxStream, StdError, http};
 use tonic::server::{Grpc, ServerStreamingService, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
+use types::watch::cursor::Cursor;
 use wire::codec::PlainCodec;
 use wire::v1;
 use wire::v1::client_client::ClientClient;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{WatchCursor, WatchFrom, WatchKind, WatchOptions, WatchedKeys};
-use kvstore::cursor::Cursor;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::StreamExt;
 use tonic::Status;
 use tonic::codegen::BoxStream;
+use types::watch::cursor::Cursor;
 use wire::v1;
 
 use crate::watch_nodes::{WatchNodes, cursor_at, response};

@@ -349,7 +349,7 @@ pub fn program_path(name: &str) -> Result<PathBuf, Failure> {
         return Ok(path);
     }
     Err(Failure::new(Exit::Usage, "NO_SERVER", format!("{} isn't there", path.display())).hint(format!(
-        "it must be beside kvctl: build or install both, such as with cargo build -p {name} -p kvctl"
+        "it must be beside kvctl: build or install both, such as with cargo build --bin {name} --bin kvctl"
     )))
 }
 

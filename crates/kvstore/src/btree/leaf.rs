@@ -7,6 +7,8 @@ use memchr::{memchr, memchr_iter};
 use prefetch_index::prefetch_index;
 use xxhash_rust::xxh3::xxh3_64;
 
+pub(crate) use types::limits::HAS_DEADLINE;
+
 use crate::btree::block::{Block, HEADER_BYTES, PAGE_BYTES};
 use crate::btree::deadlines::NEVER;
 use crate::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -29,8 +31,6 @@ const LENGTH_BYTES: usize = 2;
 const VERSION_BYTES: usize = 8;
 /// Size of the deadline between the version and the value, in bytes. Only values that expire have one.
 const DEADLINE_BYTES: usize = 8;
-/// Bit of a stored version that says that a deadline follows. No version is as high as that.
-pub(crate) const HAS_DEADLINE: u64 = 1 << 63;
 
 /// Size of a cache line, in bytes.
 const CACHE_LINE: usize = 64;

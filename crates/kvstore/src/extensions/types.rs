@@ -3,14 +3,9 @@
 
 pub(crate) use super::backup::{Origin, RestoreCommand};
 pub(crate) use super::cluster_snapshot::{
-    ClusterSnapshotAnswer, ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotQuery,
-    ClusterSnapshotReply, ClusterSnapshotTable, ClusterSnapshots,
+    ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotTable, ClusterSnapshots,
 };
-pub(crate) use super::mirror::{
-    MirrorAnswer, MirrorCommand, MirrorQuery, MirrorReply, MirrorState, Mirrored, Progress, Role, Staged,
-};
-pub(crate) use super::quota::{
-    Accounts, Counters, GrantNumber, GroupUsage, PendingWrite, QuotaCommand, QuotaRefusal, Rounds,
-};
-pub use super::watch::changelog::{Change, ChangeKind, KeyFilter};
+pub(crate) use super::mirror::{MirrorCommand, MirrorQuery, MirrorState, Mirrored, Progress, Role, Staged};
+pub(crate) use super::quota::{Accounts, GrantNumber, QuotaCommand};
+pub(crate) use super::watch::changelog::{Change, ChangeKind};
 pub(crate) use super::watch::changelog::{Changelog, Previous, Recorded};

@@ -19,14 +19,13 @@
 mod apply;
 mod dirty;
 mod discarded;
-mod messages;
 mod pull;
 mod state;
 
 pub use crate::command::HandoffReply;
 pub use crate::query::{CopyPhase, CopyStatus, Duty};
 pub use crate::session::{Outcome, SessionRow};
-pub use messages::{Chunk, CopyPosition, HandoffCommand, Item, Position, Pulled, Seal};
+pub use types::handoff::{Chunk, CopyPosition, HandoffCommand, Item, Position, Pulled, Seal};
 
 pub(crate) use apply::apply;
 pub(crate) use dirty::{Dirty, DirtyItem, DirtyRecord};

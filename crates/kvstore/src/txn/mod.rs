@@ -31,12 +31,9 @@ mod bundle;
 mod bundled;
 mod commit;
 mod ephemeral;
-mod evaluate;
 mod foresee;
 mod hashed;
-mod language;
 mod locks;
-mod messages;
 mod overlay;
 mod pinning;
 mod plan;
@@ -47,11 +44,11 @@ mod seeded;
 mod step;
 mod table;
 
-pub use language::{
+pub use types::txn::{
     Access, AsClause, Branch, Clause, Compare, Condition, Expiry, ExpiryChange, FirstCondition, InvalidTxn,
     LockedRange, Predicate, Relation, Txn, TxnError, TxnOp, TxnReply, TxnResult,
 };
-pub use messages::{
+pub use types::txn::{
     Age, Attempt, Changes, Conflict, Decision, PreparedVote, TxnAnswer, TxnCommand, TxnDuty, TxnState,
     TxnStatus,
 };
@@ -62,14 +59,13 @@ pub(crate) use bundle::{begin_bundle, expire_queued, wakes_in_ms};
 pub(crate) use bundled::Bundled;
 pub(crate) use commit::{apply_between, count_responses, grant_locks, is_well_formed, refuse_waiters};
 pub(crate) use ephemeral::{Due, LastBatch};
-pub(crate) use evaluate::{Bounds, evaluate};
 pub(crate) use foresee::foresee;
 pub(crate) use hashed::Hashed;
 pub(crate) use locks::Lock;
-pub(crate) use messages::ChangesView;
 pub(crate) use pinning::{lapse_locks, next_lapse_in_ms};
 pub(crate) use queue::Queue;
 pub(crate) use record::{Record, RecordState, has_series};
 pub(crate) use run::{committed_bytes, foresee_growth};
 pub(crate) use step::Step;
 pub(crate) use table::{Parked, Txns, is_record_that_moves};
+pub(crate) use types::txn::ChangesView;

@@ -15,10 +15,10 @@ use shardmaster::ids::ShardId;
 use crate::btree::HAS_DEADLINE;
 use crate::key::shard_of;
 use crate::txn::bundled::{KeyUse, by_shard, keys_of};
-use crate::txn::evaluate::{Bounds, Evaluated, evaluate};
-use crate::txn::messages::VotedValue;
 use crate::txn::record::Undecided;
 use crate::txn::{Expiry, Predicate, Txn, TxnError, TxnResult, seeded};
+use types::txn::VotedValue;
+use types::txn::{Bounds, Evaluated, evaluate};
 
 /// Stands for the version of a value that an earlier transaction wrote. The shard assigns the real one when it installs
 /// the value. No shard counts this far.

@@ -32,12 +32,12 @@ use crate::legacy;
 use crate::session::Head;
 use crate::store::Store;
 use crate::txn::bundled::{Bundled, KeyUse, Wait, by_shard, keys_of};
-use crate::txn::evaluate::{Bounds, Evaluated, Writes, evaluate};
 use crate::txn::overlay::Overlay;
 use crate::txn::record::{ParticipantVote, Record, Undecided};
 use crate::txn::{
     Changes, ChangesView, Conflict, Decision, Expiry, LockedRange, Step, Txn, TxnError, pinning, seeded,
 };
+use types::txn::{Bounds, Evaluated, Writes, evaluate};
 
 /// Number of operations from which the keys of a transaction are prefetched. Prefetching overlaps the cache misses of
 /// several searches, but costs an extra search for each key, so it doesn't pay for a few keys. The value affects only

@@ -12,7 +12,7 @@ use shardmaster::ids::ShardId;
 
 use crate::btree::HAS_DEADLINE;
 use crate::txn::bundled::Bundled;
-use crate::txn::{Attempt, Changes, Clause, Decision, Predicate, Txn, TxnOp};
+use crate::txn::{Attempt, Changes, Decision};
 
 /// A bundle must have the age of its oldest transaction. The bug returns the youngest one instead.
 pub(super) fn take_youngest<'a>(oldest: &'a Bundled, txns: &'a [Bundled]) -> &'a Bundled {
@@ -65,12 +65,4 @@ pub(super) fn drop_earlier_writes(mut steps: Vec<Changes>) -> Vec<Changes> {
         }
     }
     steps
-}
-
-/// Whether a transaction releases a client's lock: it compares the version of a key, and deletes that key.
-pub(super) fn is_release(txn: &Txn) -> bool {
-    let mut clauses = txn.clauses();
-    let Some((compared, Clause::Compare(Predicate::Version(..)))) = clauses.next() else { return false };
-    let [TxnOp::Delete { key }] = &txn.then[..] else { return false };
-    compared == key && clauses.next().is_none()
 }

@@ -2,8 +2,8 @@
 
 pub mod assembled;
 pub mod batch;
-pub mod formats;
 pub mod led_time;
-pub mod room;
 pub mod state_machine;
 pub mod work;
+
+pub use base::{formats, room};

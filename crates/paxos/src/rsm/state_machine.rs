@@ -4,18 +4,11 @@
 
 use std::ops::ControlFlow;
 
-use crate::ids::{ClientId, LogTime, Sequence, Slot};
+use crate::ids::{LogTime, Slot};
 use crate::rsm::room::{Room, Shortage};
 use crate::rsm::work::ValueUse;
 
-/// Identifies a request across all retries. Replies are matched by this id, never by slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RequestId {
-    /// The client's session.
-    pub client: ClientId,
-    /// The position of the request in its session.
-    pub sequence: Sequence,
-}
+pub use base::ids::RequestId;
 
 /// A request of a batch, described for display.
 #[derive(Clone, Debug, PartialEq, Eq)]

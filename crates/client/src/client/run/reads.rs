@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kvstore::range::KeyRange;
-use kvstore::txn::{Compare, Condition, Relation, Txn};
+use types::range::KeyRange;
+use types::txn::{Compare, Condition, Relation, Txn};
 
 use crate::client::scan::Pair;
 use crate::results::Versioned;

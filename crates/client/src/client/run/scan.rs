@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kvstore::limits::TXN_KEYS_MAX;
-use kvstore::range::{KeyRange, Order};
+use types::limits::TXN_KEYS_MAX;
+use types::range::{KeyRange, Order};
 
 use super::Tx;
 use crate::client::scan::{Pair, Scan};

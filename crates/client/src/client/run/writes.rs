@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use kvstore::command::number;
-use kvstore::range::KeyRange;
-use kvstore::txn::{Branch, Expiry, ExpiryChange, Txn, TxnOp};
+use types::command::number;
+use types::range::KeyRange;
+use types::txn::{Branch, Expiry, ExpiryChange, Txn, TxnOp};
 
 use crate::error::{Error, ErrorKind};
 use crate::results::Versioned;

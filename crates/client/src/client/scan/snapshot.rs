@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvstore::limits::KEY_BYTES_MAX;
-use kvstore::query::{Entry, PageOptions};
-use kvstore::range::{KeyRange, Order};
-use kvstore::reader::Page;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::Request;
+use types::limits::KEY_BYTES_MAX;
+use types::query::{Entry, PageOptions};
+use types::range::{KeyRange, Order};
+use types::reader::Page;
 use wire::relay::CLUSTER_KEY;
 use wire::v1;
 use wire::v1::kv_client::KvClient;

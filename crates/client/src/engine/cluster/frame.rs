@@ -1,8 +1,8 @@
 //! Builds the frames that a stream sends: calls, and probes for leaders.
 
+use base::codec;
 use bytes::Bytes;
-use kvstore::query::Query;
-use paxos::codec;
+use types::query::Query;
 use wire::v1;
 
 use crate::engine::router::{GroupIndex, Router};

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::task::Waker;
 use std::time::Duration;
 
-use paxos::ids::NodeId;
+use base::ids::NodeId;
 use tokio::time::Instant;
 use wire::hedge;
 

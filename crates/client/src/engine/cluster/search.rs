@@ -15,7 +15,7 @@
 
 use std::collections::VecDeque;
 
-use paxos::ids::NodeId;
+use base::ids::NodeId;
 use rand::rngs::SmallRng;
 use tokio::time::Instant;
 

@@ -1,9 +1,9 @@
 //! Tables of refusals, with the actions for the current attempt and for a superseded one.
 
-use kvstore::command::ShardId;
-use kvstore::txn::Conflict;
-use paxos::rsm::room::Shortage;
+use base::room::Shortage;
 use tokio::time::Instant;
+use types::command::ShardId;
+use types::txn::Conflict;
 
 use super::Action::{
     Fail, FailAsUnknown, FindLeader, FindOwner, ForgetLeader, Ignore, LeaveNode, Retry, SkipMember,

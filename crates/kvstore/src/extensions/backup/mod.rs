@@ -8,14 +8,11 @@
 //! the data is there. The parts pass through the groups' logs, and the last part of a shard makes it serve.
 
 mod apply;
-mod command;
-mod content;
-mod export;
 
 pub use crate::command::{RestoreRefusal, RestoreReply};
-pub use command::RestoreCommand;
-pub use content::{Header, Part, Position, revision_after_failover};
-pub use export::Export;
+pub use types::backup::Export;
+pub use types::backup::RestoreCommand;
+pub use types::backup::{Header, Part, Position, revision_after_failover};
 
 pub(crate) use apply::apply;
-pub(crate) use command::Origin;
+pub(crate) use types::backup::Origin;

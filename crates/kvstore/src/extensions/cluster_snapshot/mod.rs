@@ -15,19 +15,19 @@
 //! [`Manifest`] resolves both, and a [`Reader`] returns the resulting keys.
 
 mod apply;
-mod command;
 mod coordinator;
-mod manifest;
-mod query;
 mod read;
-mod reader;
 mod table;
 
-pub use command::{ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotReply, MirrorSnapshot};
 pub use coordinator::{Action, ClusterSnapshotFailure, Coordinator};
-pub use manifest::{Manifest, MissingShard};
-pub use query::{ClusterSnapshotAnswer, ClusterSnapshotQuery, Commit, CopySummary, Entry, Summary};
-pub use reader::Reader;
+pub use types::cluster_snapshot::Reader;
+pub use types::cluster_snapshot::{
+    ClusterSnapshotAnswer, ClusterSnapshotQuery, Commit, CopySummary, Entry, Summary,
+};
+pub use types::cluster_snapshot::{
+    ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotReply, MirrorSnapshot,
+};
+pub use types::cluster_snapshot::{Manifest, MissingShard};
 
 pub(crate) use apply::{apply, end_overdue};
 pub(crate) use read::read;

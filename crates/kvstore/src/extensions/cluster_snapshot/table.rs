@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 
-use crate::extensions::cluster_snapshot::command::{ClusterSnapshotId, ClusterSnapshotReply};
 use crate::limits::{
     CLUSTER_SNAPSHOT_FIRST_KEEP_MS, CLUSTER_SNAPSHOT_HOLD_MS_MAX, CLUSTER_SNAPSHOT_KEEP_MS,
     CLUSTER_SNAPSHOTS_MAX,
 };
+use types::cluster_snapshot::{ClusterSnapshotId, ClusterSnapshotReply};
 
 /// The replicated part of [`ClusterSnapshots`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]

@@ -11,18 +11,17 @@
 //! - `query`, `read`: the reads that find differences.
 
 mod apply;
-mod command;
-mod query;
+mod pending;
 mod read;
 mod roles;
 mod staged;
-mod state;
 
-pub use command::{Action, MirrorCommand, Part, RoleChange, pending_write};
-pub use query::{MirrorAnswer, MirrorQuery, RecordKey};
-pub use state::{
+pub use pending::pending_write;
+pub use types::mirror::{Action, MirrorCommand, Part, RoleChange};
+pub use types::mirror::{
     Contents, Era, Fork, MirrorReply, MirrorState, Pair, Progress, Role, Round, ShardReport, Side,
 };
+pub use types::mirror::{MirrorAnswer, MirrorQuery, RecordKey};
 
 pub(crate) use apply::apply;
 pub(crate) use read::{read, read_live, staged_items};

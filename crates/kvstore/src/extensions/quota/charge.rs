@@ -6,8 +6,6 @@ use std::sync::Arc;
 use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
-use super::accounts::{Allowance, Resource};
-use super::messages::{QuotaRefusal, RefusalReason};
 use crate::command::{Refusal, Reply, Request};
 use crate::growth::written_length;
 use crate::handoff::NotServing;
@@ -15,6 +13,8 @@ use crate::key::shard_of;
 use crate::session::Head;
 use crate::store::Store;
 use crate::usage::Usage;
+use types::quota::{Allowance, Resource};
+use types::quota::{QuotaRefusal, RefusalReason};
 
 /// The growth that a write adds to the tenant with this index.
 pub(crate) struct Charge {

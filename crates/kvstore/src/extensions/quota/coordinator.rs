@@ -13,12 +13,12 @@ use shardmaster::group::Group;
 use shardmaster::ids::GroupRef;
 use shardmaster::tenants::{Tenancy, TenantTable};
 
-use super::accounts::{Account, Allowance, Grant, GrantNumber, MILLI, QuotaCommand, Resource, StorageGrant};
-use super::messages::{Counters, Demand, GroupUsage, Rounds};
 use super::shares;
 use crate::extensions::cluster_snapshot;
 use crate::query::{Answer, Query};
 use crate::usage::Usage;
+use types::quota::{Account, Allowance, Grant, GrantNumber, MILLI, QuotaCommand, Resource, StorageGrant};
+use types::quota::{Counters, Demand, GroupUsage, Rounds};
 
 /// Grants allowances in rounds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

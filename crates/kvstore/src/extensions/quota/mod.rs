@@ -10,17 +10,15 @@
 //! `accounts` has the replicated state and its commands, `charge` checks writes, and `read` measures a group.
 //! `coordinator` and `shares` aren't replicated: they run on the shardmaster's leader.
 
-mod accounts;
 mod charge;
 mod coordinator;
-mod messages;
 mod read;
 mod shares;
 
-pub use accounts::{
-    Account, Accounts, Allowance, Grant, GrantNumber, MILLI, PerResource, QuotaCommand, StorageGrant,
-};
 pub(crate) use charge::{Charge, charge_writes, check_request, spend};
 pub use coordinator::{Coordinator, Message, Outcome, total_usage};
-pub use messages::{Counters, Demand, GroupUsage, PendingWrite, QuotaRefusal, RefusalReason, Rounds};
 pub(crate) use read::{counters, rounds, usage};
+pub use types::quota::{
+    Account, Accounts, Allowance, Grant, GrantNumber, MILLI, PerResource, QuotaCommand, StorageGrant,
+};
+pub use types::quota::{Counters, Demand, GroupUsage, PendingWrite, QuotaRefusal, RefusalReason, Rounds};

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::messages::{Counters, GroupUsage, PendingWrite, Rounds};
 use crate::handoff::ShardCopy;
 use crate::key::shard_of;
 use crate::store::Store;
 use crate::txn::RecordState;
 use crate::usage::Usage;
+use types::quota::{Counters, GroupUsage, PendingWrite, Rounds};
 
 /// Maximum size of the list of pending writes, in bytes.
 const PENDING_BYTES_MAX: usize = 256 << 10;

@@ -2,8 +2,8 @@
 
 use paxos::mutants::{self, Mutant};
 
-use super::accounts::Allowance;
-use super::messages::Demand;
+use types::quota::Allowance;
+use types::quota::Demand;
 
 /// The new unspent allowances. `room` is the limit minus the usage and the uninstalled writes.
 pub(super) fn storage(room: u64, allowances: &[Allowance]) -> Vec<u64> {

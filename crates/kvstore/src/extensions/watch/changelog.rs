@@ -5,13 +5,11 @@
 //! ones (P11), on any replica, after a restart, and after a move. Nothing is sent when a change is applied.
 
 mod block;
-mod filter;
 
 use std::ops::ControlFlow;
 use std::slice;
 use std::sync::Arc;
 
-use bincode::{Decode, Encode};
 use imbl::Vector;
 use prefetch_index::prefetch_index;
 use shardmaster::ids::ShardId;
@@ -20,48 +18,13 @@ use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 use crate::digest::{StateDigest, Table, hash_numbers};
 use crate::key::INLINE_BYTES_MAX;
 use block::Block;
-pub use filter::KeyFilter;
+pub(crate) use types::watch::{Change, ChangeKind, KeyFilter};
 
 /// Overhead of an allocation, in bytes.
 const ALLOCATION_BYTES: usize = 32;
 /// Memory that a change takes in the list, in bytes. It decides which changes are dropped, so it must be the same in all
 /// releases, however they store it.
 const RECORDED_BYTES: usize = 96;
-
-/// A change of a key.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
-pub struct Change {
-    /// The key.
-    pub key: Vec<u8>,
-    /// Revision of the shard after the change. For a new value, this is its version.
-    pub version: u64,
-    /// The kind of the change.
-    pub kind: ChangeKind,
-    /// Version and value before the change, if the key existed and previous values are recorded.
-    pub previous: Option<(u64, Arc<[u8]>)>,
-}
-
-impl Change {
-    /// Approximate size, in bytes.
-    pub fn bytes(&self) -> usize {
-        let value = match &self.kind {
-            ChangeKind::Put(value) => value.len(),
-            ChangeKind::Deleted | ChangeKind::Expired => 0,
-        };
-        self.key.len() + value + self.previous.as_ref().map_or(0, |(_, previous)| previous.len())
-    }
-}
-
-/// The kind of a change of a key.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
-pub enum ChangeKind {
-    /// It has a new value.
-    Put(Arc<[u8]>),
-    /// A client removed it.
-    Deleted,
-    /// It expired.
-    Expired,
-}
 
 /// A value with its version.
 pub(crate) type Previous = (u64, Arc<[u8]>);

@@ -5,7 +5,6 @@
 //! So a shard that nobody watches has no changelog, and costs nothing.
 
 pub(super) mod changelog;
-pub mod cursor;
 pub mod resync;
 
 use std::ops::Range;

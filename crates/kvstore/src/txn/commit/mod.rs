@@ -59,11 +59,11 @@ use crate::key::shard_of;
 use crate::limits::{BUNDLE_TXNS_MAX, KEY_BYTES_MAX, LARGE_TXN_KEYS_FACTOR, TXN_RANGES_MAX};
 use crate::store::Store;
 use crate::txn::locks::are_in_order;
-use crate::txn::messages::ChangesView;
 use crate::txn::step::Response;
 use crate::txn::{
     Attempt, Conflict, Decision, LockedRange, PreparedVote, Step, TxnAnswer, TxnCommand, TxnDuty, seeded,
 };
+use types::txn::ChangesView;
 
 pub(crate) use self::coordinator::count_responses;
 pub(super) use self::coordinator::{begin, next_attempt, set_record};

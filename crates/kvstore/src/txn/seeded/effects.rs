@@ -5,9 +5,9 @@ use shardmaster::ids::ShardId;
 
 use crate::extensions;
 use crate::store::Store;
-use crate::txn::evaluate::{Bounds, Evaluated};
 use crate::txn::overlay::Overlay;
 use crate::txn::{Decision, Txn};
+use types::txn::{Bounds, Evaluated};
 
 /// The bug turns a commit into an abort if the participant has no allowance for its writes.
 pub(in crate::txn) fn check_quota_again(store: &mut Store, shard: ShardId, decision: Decision) -> Decision {

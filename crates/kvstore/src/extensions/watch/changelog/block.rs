@@ -7,7 +7,8 @@ use std::{mem, slice};
 
 use prefetch_index::prefetch_index;
 
-use super::filter::{Fingerprint, KeyFilter};
+use types::watch::{Fingerprint, KeyFilter};
+
 use super::{Change, RECORDED_BYTES, Recorded, RecordedKind};
 
 /// A block with changes of this size is full, in bytes as [`Recorded::bytes`] counts them.
