@@ -2,7 +2,7 @@
 //!
 //! Start `cargo demo`, then run `cargo run -p examples --example client [ADDRESS]`.
 
-use client::{Client, ClientOptions, Consistency, Error, ErrorKind, ScanOptions};
+use client::{Client, ClientOptions, Error, ErrorKind};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
@@ -12,7 +12,7 @@ async fn main() -> Result<(), Error> {
 
     client.put(b"fruit/apple", b"red").await?;
     client.put(b"fruit/banana", b"yellow").await?;
-    if let Some(apple) = client.get(b"fruit/apple", Consistency::Linearizable).await? {
+    if let Some(apple) = client.get(b"fruit/apple").await? {
         println!("the apple is {}", apple.value.escape_ascii());
     }
 
@@ -26,7 +26,7 @@ async fn main() -> Result<(), Error> {
         Err(error) => return Err(error),
     }
 
-    let mut scan = client.scan(b"fruit/", ScanOptions::default());
+    let mut scan = client.scan(b"fruit/");
     while let Some(page) = scan.next_page().await? {
         for pair in page {
             println!("{} = {}", pair.key.escape_ascii(), pair.value.escape_ascii());

@@ -2,7 +2,7 @@
 //!
 //! Start `cargo demo`, then run `cargo run -p examples --example run [ADDRESS]`.
 
-use client::{Client, ClientOptions, Error, ScanOptions, Tx};
+use client::{Client, ClientOptions, Error, Tx};
 
 /// A doctor may leave only if the other one stays.
 async fn leave(client: &Client, doctor: &str, other: &str) -> Result<bool, Error> {
@@ -37,12 +37,12 @@ async fn main() -> Result<(), Error> {
     let (ann, bob) = ("on-call/ann", "on-call/bob");
     client.multi_put(&[(ann, "yes"), (bob, "yes")]).await?;
     tokio::try_join!(leave(&client, ann, bob), leave(&client, bob, ann))?;
-    println!("doctors on call: {}", client.scan(b"on-call/", ScanOptions::default()).count().await?);
+    println!("doctors on call: {}", client.scan(b"on-call/").count().await?);
 
     client.delete_prefix("seats/").await?;
     book(&client, "max").await?;
     tokio::try_join!(book(&client, "ann"), book(&client, "bob"))?;
-    println!("seats taken: {}", client.scan(b"seats/", ScanOptions::default()).count().await?);
+    println!("seats taken: {}", client.scan(b"seats/").count().await?);
 
     client.close().await;
     Ok(())

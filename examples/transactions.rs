@@ -8,7 +8,7 @@ use client::{Client, ClientOptions, Error, NumberCompare, Relation, Transaction}
 async fn pay(client: &Client, from: &str, to: &str, amount: i64) -> Result<bool, Error> {
     let has_enough = NumberCompare::new(from, Relation::Greater, amount - 1);
     let transfer = Transaction::new().incr(from, -amount).incr(to, amount);
-    Ok(client.transact_if([has_enough], transfer).await?.held)
+    Ok(client.transact(transfer.with_numbers([has_enough])).await?.held)
 }
 
 #[tokio::main(flavor = "current_thread")]

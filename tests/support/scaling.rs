@@ -169,7 +169,7 @@ impl Caller {
                 Target::Transaction(client) => {
                     let txn =
                         Transaction::new().incr(format!("sum/{first}"), -1).incr(format!("sum/{second}"), 1);
-                    client.transact(txn).await.expect("a transaction succeeds");
+                    assert!(client.transact(txn).await.expect("a transaction succeeds").held);
                 }
                 Target::Listing(node) => {
                     let request = ScanRequest { prefix: "service/".into(), ..ScanRequest::default() };

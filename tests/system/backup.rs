@@ -109,7 +109,13 @@ impl Load {
                     let [from, to] =
                         [(); 2].map(|()| format!("account/{}", random.random_range(0..ACCOUNTS)));
                     let amount = random.random_range(1..100);
-                    client.transact(Transaction::new().incr(from, -amount).incr(to, amount)).await.unwrap();
+                    assert!(
+                        client
+                            .transact(Transaction::new().incr(from, -amount).incr(to, amount))
+                            .await
+                            .unwrap()
+                            .held
+                    );
                 }
             });
         }
@@ -198,7 +204,7 @@ fn a_backup_under_load_is_one_moment_and_comes_back_in_a_larger_cluster() {
     assert!(kvctl(&new.endpoints(), &["scan"]) == expected, "the restored cluster differs from the backup");
 
     assert_eq!(
-        runtime.block_on(early.get(b"late", Consistency::Lease)).unwrap_err().code(),
+        runtime.block_on(early.with_consistency(Consistency::Lease).get(b"late")).unwrap_err().code(),
         "ANOTHER_CLUSTER"
     );
     let fresh = runtime.block_on(connect(new.endpoints()));

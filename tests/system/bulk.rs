@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::process::Stdio;
 use std::time::Duration;
 
-use client::{Consistency, WatchKind, WatchOptions, WatchedKeys};
+use client::{WatchKind, WatchOptions, WatchedKeys};
 use serde_json::Value as Json;
 use tests::cluster::{connect, simulated};
 use tests::nodes::TIMEOUT;
@@ -201,7 +201,7 @@ async fn an_idle_cluster_moves_several_chunks_in_one_log_entry() {
     assert!((40..200).contains(&entries), "{entries} entries");
     for number in 0..250 {
         let value = if number < changed { b"changed".to_vec() } else { vec![number; 40_000] };
-        assert!(client.get(&key(number), Consistency::Linearizable).await.unwrap().unwrap().value == value);
+        assert!(client.get(&key(number)).await.unwrap().unwrap().value == value);
     }
 }
 

@@ -3,9 +3,7 @@
 
 use std::time::Duration;
 
-use client::{
-    Client, Consistency, Error, Transaction, TxnError, TxnReply, TxnResult, WatchOptions, WatchedKeys,
-};
+use client::{Client, Error, Transaction, TxnError, TxnReply, TxnResult, WatchOptions, WatchedKeys};
 use kvstore::limits::{BUNDLE_WAIT_MS, TXN_BYTES_MAX};
 use testcluster::{Builder, TestCluster};
 use tests::cluster::{assert_virtual_time, connect, simulated};
@@ -41,7 +39,7 @@ impl Bank {
         let [home, other] = [1, 2].map(|group| [0, 1].map(|number| key_of_group(&routing, group, number)));
         // The first transaction after all nodes have connected causes the switch.
         sleep(PREPARE).await;
-        client.transact(Transaction::new().get(&home[0]).get(&other[0])).await.unwrap();
+        assert!(client.transact(Transaction::new().get(&home[0]).get(&other[0])).await.unwrap().held);
         sleep(PROMPT).await;
         Bank { cluster, client, home, other }
     }
@@ -61,14 +59,14 @@ impl Bank {
         let mut longest = Duration::ZERO;
         for transfer in running {
             let (result, took) = transfer.await.unwrap();
-            result.unwrap();
+            assert!(result.unwrap().held);
             longest = longest.max(took);
         }
         assert_virtual_time(&self.cluster, what, longest, limit);
     }
 
     async fn value(&self, key: &str) -> Option<String> {
-        let found = self.client.get(key.as_bytes(), Consistency::Linearizable).await.unwrap();
+        let found = self.client.get(key.as_bytes()).await.unwrap();
         found.map(|found| String::from_utf8(found.value).unwrap())
     }
 }
@@ -88,7 +86,7 @@ async fn a_stuck_group_fails_no_unrelated_transaction_and_delays_it_by_one_timeo
     bank.transfer("behind a stuck bundle", Duration::from_millis(BUNDLE_WAIT_MS) + PROMPT).await;
     assert!(!first.is_finished());
     paused.heal().await.unwrap();
-    first.await.unwrap().0.unwrap();
+    assert!(first.await.unwrap().0.unwrap().held);
     bank.cluster.wait().quiescent().await.unwrap();
 
     let paused = bank.cluster.pause(4).await.unwrap();
@@ -102,7 +100,7 @@ async fn a_stuck_group_fails_no_unrelated_transaction_and_delays_it_by_one_timeo
     assert!(!waiting.iter().any(JoinHandle::is_finished));
     paused.heal().await.unwrap();
     for transfer in waiting {
-        transfer.await.unwrap().0.unwrap();
+        assert!(transfer.await.unwrap().0.unwrap().held);
     }
     assert_eq!(bank.value(&far).await.unwrap(), "10");
     assert_eq!(bank.value(&bank.other[0]).await.unwrap(), "640");
@@ -146,7 +144,7 @@ async fn a_full_tenant_fails_only_its_own_members() {
     let overwrites = write("full/first", 100);
     bank.transfer("beside a full tenant", PROMPT).await;
     assert!(adds.await.unwrap().0.unwrap_err().is_quota_exceeded());
-    overwrites.await.unwrap().0.unwrap();
+    assert!(overwrites.await.unwrap().0.unwrap().held);
     assert_eq!(bank.value(&bank.other[0]).await.unwrap(), "164");
     assert_eq!(bank.value("full/second").await, None);
 }

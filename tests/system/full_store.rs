@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Client, Consistency, ErrorKind, Transaction};
+use client::{Client, ErrorKind, Transaction};
 use kvserver::config::Config;
 use testcluster::{Builder, Mode, TestCluster};
 use tests::key_of_group;
@@ -133,7 +133,7 @@ async fn consumers_that_record_their_progress_drain_a_full_store() {
     for some in keys.rchunks(8) {
         assert_eq!(run_together(&consumer, some.iter().map(pop)).await, 0);
     }
-    let progress = consumer.get(b"progress/of/the/consumer", Consistency::Linearizable).await.unwrap();
+    let progress = consumer.get(b"progress/of/the/consumer").await.unwrap();
     assert_eq!(progress.unwrap().value, keys.len().to_string().as_bytes());
 }
 
@@ -145,7 +145,7 @@ async fn a_full_disk_accepts_a_transaction_that_deletes_more_than_it_writes() {
     let _full = cluster.full_disk(1, 3 << 20).await.unwrap();
     let keys = fill(&client, &[LARGE]).await;
     for key in &keys {
-        client.transact(Transaction::new().delete(key).incr("removed", 1)).await.unwrap();
+        assert!(client.transact(Transaction::new().delete(key).incr("removed", 1)).await.unwrap().held);
     }
 }
 
@@ -193,7 +193,7 @@ async fn overwrites_leave_the_last_space_to_deletes_if_another_program_fills_the
     }
     client.put(keys[0].as_bytes(), b"shorter").await.unwrap();
     for key in &keys {
-        client.transact(Transaction::new().delete(key).incr("removed", 0)).await.unwrap();
+        assert!(client.transact(Transaction::new().delete(key).incr("removed", 0)).await.unwrap().held);
     }
     sleep(Duration::from_secs(10)).await;
     client.put(b"new", &[7; LARGE]).await.unwrap();
@@ -216,6 +216,6 @@ async fn a_read_just_below_its_limit_succeeds_although_slow_links_repeat_its_vot
         faults.push(cluster.slow(a, b, Duration::from_millis(50)).await.unwrap());
     }
     for _ in 0..5 {
-        client.transact(keys.iter().fold(Transaction::new(), Transaction::get)).await.unwrap();
+        assert!(client.transact(keys.iter().fold(Transaction::new(), Transaction::get)).await.unwrap().held);
     }
 }

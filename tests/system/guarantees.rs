@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use client::{
-    Claim, ClaimOptions, Client, ClientId, Consistency, Error, Sequence, Ttl, WatchCursor, WatchFrom,
+    Claim, ClaimOptions, Client, ClientId, Error, Sequence, Ttl, WatchCursor, WatchFrom,
     WatchKind, WatchOptions, WatchedKeys,
 };
 use tests::kvctl;
@@ -14,7 +14,6 @@ use tests::nodes::{Nodes, Plan, TIMEOUT, addresses, until};
 use tests::work::{connect, runtime};
 use tokio::runtime::Runtime;
 
-const READ: Consistency = Consistency::Linearizable;
 const HOUR: Duration = Duration::from_secs(3600);
 const LOCK: ClaimOptions = ClaimOptions { ttl: HOUR, wait: Duration::ZERO };
 
@@ -96,7 +95,7 @@ impl Program {
     /// The old client and its lock end, and a new client takes their place.
     fn restart(&mut self, endpoints: &[String]) {
         until("the old client and its lock end", TIMEOUT, || {
-            let both = async { tokio::join!(self.client.get(b"app/a", READ), self.claim.confirm()) };
+            let both = async { tokio::join!(self.client.get(b"app/a"), self.claim.confirm()) };
             let (read, is_held) = self.runtime.block_on(both);
             (read.is_err_and(|error| error.is_another_cluster()) && is_held == Ok(false)).then_some(())
         });
@@ -112,7 +111,7 @@ impl Program {
         // The retry of another process has another timestamp, so it only learns that the number is used.
         let retry = self.runtime.block_on(increment(endpoints)).map_err(|error| error.kind);
         assert!([Ok(1), Err(client::ErrorKind::SequenceReused)].contains(&retry), "{retry:?}");
-        assert_eq!(self.runtime.block_on(self.client.get(b"app/n", READ)).unwrap().unwrap().value, b"1");
+        assert_eq!(self.runtime.block_on(self.client.get(b"app/n")).unwrap().unwrap().value, b"1");
     }
 
     /// The first event after the cursor.
@@ -125,7 +124,7 @@ impl Program {
     }
 
     fn key_keeps_its_time_and_expires(&self) {
-        let ttl = || self.runtime.block_on(self.client.ttl(b"app/lease", READ)).unwrap();
+        let ttl = || self.runtime.block_on(self.client.ttl(b"app/lease")).unwrap();
         assert!(matches!(ttl(), Ttl::In(left) if left <= HOUR && left > HOUR / 2), "{:?}", ttl());
         assert_eq!(
             self.runtime.block_on(self.client.expire(b"app/lease", Duration::from_millis(1))),
@@ -238,7 +237,7 @@ fn check_full_store(layout: Layout) {
     let (last, refusal) = (0..=255).find_map(|key| Some((key, put(key).err()?))).unwrap();
     assert!(refusal.is_state_full(), "{refusal}");
     assert_eq!(refusal.outcome, client::Outcome::NotExecuted, "{refusal}");
-    assert_eq!(program.runtime.block_on(program.client.get(&[0, last], READ)), Ok(None));
+    assert_eq!(program.runtime.block_on(program.client.get(&[0, last])), Ok(None));
     program.reads_the_whole_transaction();
     assert!([WatchKind::Put, WatchKind::Resync].contains(&program.resumed_watch()));
     program.key_keeps_its_time_and_expires();

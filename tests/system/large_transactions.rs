@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Consistency, ErrorKind, Transaction, TxnResult};
+use client::{ErrorKind, KeyParts, Transaction, TxnResult};
 use testcluster::{Builder, Mode, TestCluster};
 use tokio::time::sleep;
 
@@ -28,9 +28,9 @@ async fn loses_leadership(cluster: &TestCluster) -> bool {
 async fn a_leader_may_pause_only_after_a_large_transaction() {
     let cluster = simulated().start().await.unwrap();
     let client = cluster.client().await.unwrap();
-    client.transact_large([], puts(4096)).await.unwrap();
+    assert!(client.transact(puts(4096).large()).await.unwrap().held);
     assert!(loses_leadership(&cluster).await);
-    client.transact_large([], puts(4097)).await.unwrap();
+    assert!(client.transact(puts(4097).large()).await.unwrap().held);
     assert!(!loses_leadership(&cluster).await);
     sleep(Duration::from_secs(10)).await;
     assert!(loses_leadership(&cluster).await);
@@ -44,12 +44,12 @@ async fn large_values_are_counted_and_deleted_together() {
     for key in &keys[1..] {
         client.put(key.as_bytes(), &vec![7; (2 << 20) + 1]).await.unwrap();
     }
-    let read = client.read_keys_without_values(&keys, Consistency::Linearizable).await.unwrap();
+    let read = client.read_keys(&keys, KeyParts::Revisions).await.unwrap();
     let lengths = Vec::from_iter(read.states.iter().map(|state| state.as_ref().map(|it| it.value.len())));
     assert_eq!(lengths, [None, Some(0), Some(0), Some(0), Some(0)]);
 
     let deletes = keys.into_iter().fold(Transaction::new(), Transaction::delete);
     assert!(matches!(client.transact(deletes.clone()).await.unwrap_err().kind, ErrorKind::TxnFailed { .. }));
-    let results = client.transact_large([], deletes).await.unwrap().results;
+    let results = client.transact(deletes.large()).await.unwrap().results;
     assert_eq!(results, [false, true, true, true, true].map(|existed| TxnResult::Deleted { existed }));
 }

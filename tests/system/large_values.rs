@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Client, Consistency};
+use client::Client;
 use paxos::rsm::work::BATCH_WORK_BYTES;
 use testcluster::{Mode, TestCluster};
 use tokio::task::JoinSet;
@@ -44,7 +44,7 @@ async fn appends_to_a_large_value_take_many_batches_and_other_writes_pass_them()
     let mut appends = start_appends(&client);
     appends.join_next().await;
     other.put(b"small", b"1").await.unwrap();
-    let log = other.get(b"log", Consistency::Linearizable).await.unwrap().unwrap();
+    let log = other.get(b"log").await.unwrap().unwrap();
     assert!((log.value.len() as u64) < VALUE_BYTES + APPENDS);
     assert_eq!(appends.join_all().await.into_iter().max(), Some(VALUE_BYTES + APPENDS));
     assert!(applied_slots(&cluster).await - before >= BATCHES_MIN);

@@ -21,7 +21,7 @@ fn reads_of_more_than_may_wait_for_a_stream_all_end() {
         let mut reads = JoinSet::new();
         for n in 0..VALUES {
             let client = client.clone();
-            reads.spawn(async move { (n, client.get(&[n], Consistency::Lease).await) });
+            reads.spawn(async move { (n, client.with_consistency(Consistency::Lease).get(&[n]).await) });
         }
         for (n, found) in reads.join_all().await {
             assert!(found.unwrap().unwrap().value == vec![n; BYTES], "value {n}");

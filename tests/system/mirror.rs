@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, thread};
 
-use client::{Client, ClientOptions, Consistency, SnapshotOptions, Ttl};
+use client::{Client, ClientOptions, SnapshotOptions, Ttl};
 use kvmirror::{Environment, Event};
 use kvstore::mirror::Side;
 use parking_lot::Mutex;
@@ -249,10 +249,9 @@ fn a_mirror_catches_up_after_outages_of_its_process_and_of_either_cluster() {
     mirror.switch_to("target");
     runtime.block_on(async {
         let client = connect(mirror.endpoints.clone()).await;
-        let read = Consistency::Linearizable;
-        assert_eq!(client.get(b"deleted", read).await.unwrap(), None);
-        assert!(matches!(client.ttl(b"changed", read).await.unwrap(), Ttl::In(_)));
-        assert!(client.get(b"\xff\0", read).await.unwrap().unwrap().value == long);
+        assert_eq!(client.get(b"deleted").await.unwrap(), None);
+        assert!(matches!(client.ttl(b"changed").await.unwrap(), Ttl::In(_)));
+        assert!(client.get(b"\xff\0").await.unwrap().unwrap().value == long);
     });
 }
 

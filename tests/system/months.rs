@@ -41,7 +41,9 @@ async fn visit(client: Client, number: u64) {
     client.put_for(format!("login/{number}").as_bytes(), &[1; 100], Duration::from_secs(60)).await.unwrap();
     for step in 0..5 {
         let [a, b] = [key(number * 5 + step), key(number * 7 + step + 1)];
-        client.transact(Transaction::new().get(&b).put(&a, [number as u8; 1_000])).await.unwrap();
+        assert!(
+            client.transact(Transaction::new().get(&b).put(&a, [number as u8; 1_000])).await.unwrap().held
+        );
     }
     watch.next().await.unwrap();
     if number.is_multiple_of(2) {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use client::{Client, Consistency, ErrorKind, Outcome, ScanOptions};
+use client::{Client, Consistency, ErrorKind, Outcome};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value as Json;
@@ -46,7 +46,7 @@ impl Filled {
     }
 
     async fn assert_whole(&self) {
-        let mut scan = self.client.scan(b"bulk-", ScanOptions::default());
+        let mut scan = self.client.scan(b"bulk-");
         let mut found = Vec::new();
         while let Some(page) = scan.next_page().await.unwrap() {
             found.extend(page.into_iter().map(|pair| (pair.key, pair.value)));
@@ -260,7 +260,12 @@ async fn a_paused_old_owner_serves_nothing_when_it_comes_back() {
         let reads: Vec<_> = (0..40).map(read).collect();
         let through = tokio::spawn(async move {
             let through = tests::work::connect(vec![address]).await;
-            through.get(KEY, Consistency::Lease).await.unwrap().map(|found| number(&found.value))
+            through
+                .with_consistency(Consistency::Lease)
+                .get(KEY)
+                .await
+                .unwrap()
+                .map(|found| number(&found.value))
         });
         sleep(Duration::from_millis(100)).await;
         paused.heal().await.unwrap();
@@ -290,7 +295,7 @@ async fn p99(client: &Client, keys: &[String]) -> Duration {
         if number % 2 == 0 {
             client.put(key.as_bytes(), b"value").await.unwrap();
         } else {
-            client.get(key.as_bytes(), Consistency::Linearizable).await.unwrap();
+            client.get(key.as_bytes()).await.unwrap();
         }
         times.push(began.elapsed());
     }
@@ -346,7 +351,7 @@ async fn lose_a_group(builder: Builder, records: u64) {
 
     down.heal().await.unwrap();
     on.settle().await;
-    let found = client.get(theirs[0].as_bytes(), Consistency::Linearizable).await.unwrap();
+    let found = client.get(theirs[0].as_bytes()).await.unwrap();
     assert_eq!(found.unwrap().value, b"kept");
     on.assert_whole().await;
 }

@@ -24,7 +24,7 @@ struct Cache {
 impl Cache {
     async fn get(&mut self, key: &[u8]) -> Option<Vec<u8>> {
         if !self.known.contains_key(key) {
-            let found = self.client.get(key, Consistency::Linearizable).await.unwrap();
+            let found = self.client.get(key).await.unwrap();
             self.known.insert(key.to_vec(), found.map(|found| found.value));
         }
         self.known[key].clone()

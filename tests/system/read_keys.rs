@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use client::Consistency::Linearizable;
-use client::{KeyExpiry, KeyState, Transaction};
+use client::{KeyExpiry, KeyParts, KeyState, Transaction};
 use tests::cluster::{connect, simulated};
 use tests::key_of_group;
 use tests::nodes::TIMEOUT;
@@ -27,10 +26,8 @@ async fn a_ttl_counts_down_between_batches() {
     // Some reads meet a batch that is proposed, but not yet applied.
     while began.elapsed() < Duration::from_secs(3) {
         let passed = began.elapsed();
-        let state = client.read_keys(&["lease"], Linearizable).await.unwrap().states.remove(0).unwrap();
-        let client::Ttl::In(ttl) = client.ttl(b"lease", Linearizable).await.unwrap() else {
-            panic!("no TTL")
-        };
+        let state = client.read_keys(&["lease"], KeyParts::Values).await.unwrap().states.remove(0).unwrap();
+        let client::Ttl::In(ttl) = client.ttl(b"lease").await.unwrap() else { panic!("no TTL") };
         for ttl in [state.ttl.unwrap(), ttl] {
             assert!(ttl.abs_diff(HOUR - passed) < Duration::from_millis(60), "{ttl:?} after {passed:?}");
         }
@@ -45,9 +42,9 @@ async fn the_largest_read_is_confirmed_by_one_transaction_after_a_move() {
     let keys: Vec<String> = (0..4096).map(|number| format!("key{number}")).collect();
     let puts = keys.iter().fold(Transaction::new(), |txn, key| txn.put(key, [7; 100]));
     let expiries = keys.iter().step_by(2).map(|key| KeyExpiry::new(key, Some(HOUR)));
-    client.transact_with([], expiries, puts).await.unwrap();
+    assert!(client.transact(puts.with_expiries(expiries)).await.unwrap().held);
     let read = async || {
-        Vec::from_iter(client.read_keys(&keys, Linearizable).await.unwrap().states.into_iter().flatten())
+        Vec::from_iter(client.read_keys(&keys, KeyParts::Values).await.unwrap().states.into_iter().flatten())
     };
     let rewrite = async |states: &[KeyState]| {
         let mut txn = Transaction::new();
@@ -56,7 +53,7 @@ async fn the_largest_read_is_confirmed_by_one_transaction_after_a_move() {
             txn = txn.when_version(key, state.version).put(key, "new");
             expiries.extend([KeyExpiry::when_deadline(key, state.deadline), KeyExpiry::keep(key)]);
         }
-        client.transact_with([], expiries, txn).await.unwrap().held
+        client.transact(txn.with_expiries(expiries)).await.unwrap().held
     };
     let before = read().await;
     assert_eq!((before.len(), before.iter().filter(|state| state.ttl.is_some()).count()), (4096, 2048));
@@ -79,12 +76,12 @@ async fn reads_end_and_see_whole_transfers_while_other_groups_keep_locking_their
     for (group, pair) in (2..).zip(keys.chunks(2)) {
         let txn =
             Transaction::new().incr(key_of_group(&routing, group, 0), 1).incr(&pair[0], -1).incr(&pair[1], 1);
-        client.transact(txn.clone()).await.unwrap();
+        assert!(client.transact(txn.clone()).await.unwrap().held);
         for (client, txn) in vec![(client.clone(), txn); 3] {
             transfers.spawn(async move {
                 loop {
                     for _ in 0..8 {
-                        client.transact(txn.clone()).await.unwrap();
+                        assert!(client.transact(txn.clone()).await.unwrap().held);
                     }
                     // Two groups that stay in step would always free all keys at the same moment.
                     sleep(Duration::from_millis(group.into())).await;
@@ -95,7 +92,7 @@ async fn reads_end_and_see_whole_transfers_while_other_groups_keep_locking_their
     let number = |value: Vec<u8>| String::from_utf8(value).unwrap().parse::<i64>().unwrap();
     let mut divided = 0;
     for _ in 0..100 {
-        let read = client.read_keys(&keys, Linearizable).await.unwrap();
+        let read = client.read_keys(&keys, KeyParts::Values).await.unwrap();
         let sum: i64 = read.states.into_iter().flatten().map(|state| number(state.value)).sum();
         assert!(sum == 0 || !read.is_atomic, "P17");
         divided += usize::from(!read.is_atomic);
@@ -117,7 +114,7 @@ async fn a_tenant_pays_for_each_of_its_keys() {
     sleep(SETTLED).await;
     let began = Instant::now();
     for _ in 0..2 {
-        client.read_keys(&["free", "slow/a"].repeat(50), Linearizable).await.unwrap();
+        client.read_keys(&["free", "slow/a"].repeat(50), KeyParts::Values).await.unwrap();
     }
     assert!((3..6).contains(&began.elapsed().as_secs()), "a debt of 40 units took {:?}", began.elapsed());
 }

@@ -93,8 +93,8 @@ fn key(number: usize) -> Vec<u8> {
 async fn write_and_read(client: &Client, value: &[u8]) {
     for key in (0..KEYS).map(key) {
         client.put(&key, value).await.unwrap();
-        assert_eq!(client.get(&key, Consistency::Linearizable).await.unwrap().unwrap().value, value);
-        client.get(&key, Consistency::Stale).await.unwrap();
+        assert_eq!(client.get(&key).await.unwrap().unwrap().value, value);
+        client.with_consistency(Consistency::Stale).get(&key).await.unwrap();
     }
 }
 
@@ -138,7 +138,7 @@ async fn a_node_without_replicas_is_enough_wherever_the_other_addresses_lead() {
         client.shardmaster().move_shards(&[0], 1 + seed as u32 % 2, false).await.unwrap();
     }
     let stranger = stranger.client().await.unwrap();
-    assert_eq!(stranger.get(b"first", Consistency::Linearizable).await.unwrap(), None);
+    assert_eq!(stranger.get(b"first").await.unwrap(), None);
     assert_eq!(stranger.shardmaster().query(0).await.unwrap().config, 1);
 }
 
@@ -273,7 +273,7 @@ async fn relayed_clients_that_read_nothing_do_not_block_large_reads() {
     sleep(Duration::from_secs(10)).await;
 
     // The two streams have reserved all memory for large answers, so the leader has to end one of them.
-    assert_eq!(client.get(b"large", Consistency::Linearizable).await.unwrap().unwrap().value, value);
+    assert_eq!(client.get(b"large").await.unwrap().unwrap().value, value);
     let mut ended = 0;
     for mut frames in unread.into_iter().map(tonic::Response::into_inner) {
         let read_all = async { while let Ok(Some(_)) = frames.message().await {} };

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use client::{Access, Client, ClientOptions, Consistency, ErrorKind, Identity, ScanOptions, Tls};
+use client::{Access, Client, ClientOptions, ErrorKind, Identity, Tls};
 use kvstore::command::{Op, Request, ShardId};
 use kvstore::query::{Answer, ChangeQuery, Query, RangeQuery, ShardCursor, Source, Subject};
 use kvstore::range::KeyRange;
@@ -186,7 +186,7 @@ async fn a_long_scan_and_a_function_need_only_the_rights_of_their_keys() {
     admin.multi_put(&Vec::from_iter((0..3000).map(|at| (format!("catalog/{at}"), "1")))).await.unwrap();
     admin.put(b"secret", b"1").await.unwrap();
     let shop = Client::connect(options(&demo, "shop")).await.unwrap();
-    let scan = |prefix: &str| shop.scan(prefix.as_bytes(), ScanOptions::default());
+    let scan = |prefix: &str| shop.scan(prefix.as_bytes());
     assert_eq!(scan("catalog/").all().await.unwrap().len(), 3000);
     assert_eq!(scan("").from("catalog/").count().await.unwrap_err().kind, ErrorKind::NotAllowed);
     let copy_first = async |prefix: &str| {
@@ -299,7 +299,7 @@ async fn a_client_follows_its_roles_and_its_leader_while_access_files_differ() {
 
     let access = demo.dir().join("access.toml");
     let refusal_of = async |key: &[u8]| loop {
-        if let Err(error) = shop.get(key, Consistency::Linearizable).await {
+        if let Err(error) = shop.get(key).await {
             return error.kind;
         }
     };

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use client::Consistency;
 use testcluster::{Mode, TestCluster};
 use tokio::time::{Instant, sleep};
 use wire::v1;
@@ -22,7 +21,7 @@ async fn life_of_a_key(term: Duration, change: impl AsyncFn(&TestCluster)) -> Du
     let client = cluster.client().await.unwrap();
     let began = Instant::now();
     client.put_for(b"k", b"v", TTL).await.unwrap();
-    while client.get(b"k", Consistency::Linearizable).await.unwrap().is_some() {
+    while client.get(b"k").await.unwrap().is_some() {
         assert!(began.elapsed() < 20 * TTL, "the key doesn't expire");
         change(&cluster).await;
         sleep(term).await;

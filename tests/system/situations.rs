@@ -162,7 +162,7 @@ impl World {
             .unwrap();
         self.demo.reload(1);
         self.await_error(code, &self.endpoints[..1], async |client| {
-            client.get(b"key", Consistency::Stale).await.map(drop)
+            client.with_consistency(Consistency::Stale).get(b"key").await.map(drop)
         });
     }
 
@@ -175,7 +175,7 @@ impl World {
         self.kvctl("tenant set shop --prefix shop/ --read-rate 1 --write-rate 1");
         self.await_error("THROTTLED", &self.endpoints, put);
         self.await_error("THROTTLED", &self.endpoints, async |client| {
-            client.get(&key, Consistency::Lease).await.map(drop)
+            client.with_consistency(Consistency::Lease).get(&key).await.map(drop)
         });
     }
 
@@ -255,7 +255,7 @@ impl User {
         let [key, new] = ["key", "new"].map(|name| format!("{prefix}{name}").into_bytes());
         let soon = Duration::from_millis(1);
         match action {
-            "get" => assert_eq!(client.get(&key, Consistency::Linearizable).await?.unwrap().value, b"1"),
+            "get" => assert_eq!(client.get(&key).await?.unwrap().value, b"1"),
             "put" => drop(client.put(&new, b"").await?),
             "put with a new client" => drop(connect(&endpoints, LONG).await?.put(&new, b"").await?),
             "put with a short timeout" => {

@@ -175,7 +175,7 @@ async fn writes_in_progress_make_others_wait_but_not_fail() {
         writes.spawn(async move {
             client.put(&key(number % 8), &[7; LARGE]).await.unwrap();
             let both = Transaction::new().put(key(number % 8), [8; LARGE]).put(format!("last/{number}"), "");
-            client.transact(both).await.unwrap();
+            assert!(client.transact(both).await.unwrap().held);
         });
     }
     writes.join_all().await;
@@ -225,7 +225,7 @@ async fn large_replies_to_transactions_arent_stored() {
         let put = Op::Put(v1::TxnPut { key: key(number).into(), ..Default::default() });
         let get = Op::Get("large".into());
         let then = [put, get].map(|op| v1::TxnOp { op: Some(op) }).to_vec();
-        client.transact(Transaction::new().put(key(number), "").get("large")).await.unwrap();
+        assert!(client.transact(Transaction::new().put(key(number), "").get("large")).await.unwrap().held);
         kv.txn(v1::TxnRequest { then, ..Default::default() }).await.unwrap();
     }
     assert!(state_bytes(&cluster).await < LIMIT / 2);
@@ -279,7 +279,7 @@ async fn a_full_store_keeps_its_locks_reads_watches_and_expiry_and_a_refused_wri
     let error = client.append(b"short", &[7; 2 * KIB]).await.unwrap_err();
     assert!(error.is_state_full(), "{error}");
     assert_eq!(error.outcome, client::Outcome::NotExecuted, "{error}");
-    let found = client.get(b"short", client::Consistency::Linearizable).await.unwrap().unwrap();
+    let found = client.get(b"short").await.unwrap().unwrap();
     assert_eq!((found.value, found.version), (b"x".to_vec(), version));
     assert!(tokio::time::timeout(options.ttl, kept.at_risk()).await.is_err());
     client.delete(removed.name()).await.unwrap();
@@ -292,5 +292,5 @@ async fn a_full_store_keeps_its_locks_reads_watches_and_expiry_and_a_refused_wri
         exists = !matches!(watch.next().await.unwrap().kind, WatchKind::Expired | WatchKind::Synced);
     }
     sleep(Duration::from_secs(2)).await;
-    assert_eq!(client.get(b"short", client::Consistency::Linearizable).await, Ok(None));
+    assert_eq!(client.get(b"short").await, Ok(None));
 }

@@ -3,7 +3,6 @@
 //! both clusters, so only the cluster's id protects the new one.
 
 use bytes::Bytes;
-use client::Consistency;
 use kvstore::command::{HandoffReply, Reply};
 use kvstore::entry::GroupRequest;
 use kvstore::handoff::HandoffCommand;
@@ -134,6 +133,6 @@ async fn a_node_of_an_earlier_cluster_cannot_drop_a_frozen_shard() {
 
     let thaw = HandoffCommand::Order(Order::Thaw { shard, epoch: MOVE });
     assert!(member.submit(thaw).await.unwrap().applied, "the copy is still there");
-    assert_eq!(client.get(KEY, Consistency::Linearizable).await.unwrap().unwrap().value, b"the only copy");
+    assert_eq!(client.get(KEY).await.unwrap().unwrap().value, b"the only copy");
     cluster.stop().await;
 }

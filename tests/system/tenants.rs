@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use client::{ClaimOptions, Client, ClientOptions, Consistency, Error, Outcome, ScanOptions, Transaction};
+use client::{ClaimOptions, Client, ClientOptions, Consistency, Error, Outcome, Transaction};
 use client::{WatchKind, WatchOptions, WatchedKeys};
 use testcluster::TestCluster;
 use tests::cluster::{assert_virtual_time, connect, lead, on_processes, simulated, until};
@@ -59,7 +59,7 @@ async fn start(tenant: Tenant) -> (TestCluster, Client) {
 
 /// Checks that the computed usage equals a scan. Returns the number of keys.
 async fn checked_keys(client: &Client) -> u64 {
-    let mut scan = client.scan(b"shop/", ScanOptions::default());
+    let mut scan = client.scan(b"shop/");
     let mut found = Vec::new();
     while let Some(page) = scan.next_page().await.unwrap() {
         found.extend(page.iter().map(|pair| (pair.key.len() + pair.value.len()) as u64));
@@ -139,7 +139,7 @@ async fn fill_under_faults(cluster: TestCluster, limit: u64, callers: u64) {
     load.callers.join_all().await;
     assert_eq!((checked_keys(&client).await, load.done.load(Ordering::Relaxed)), (limit, limit));
 
-    let first = client.scan(b"shop/", ScanOptions::default()).next_page().await.unwrap().unwrap();
+    let first = client.scan(b"shop/").next_page().await.unwrap().unwrap();
     client.delete(&first[0].key).await.unwrap();
     let began = Instant::now();
     eventually("a put", async || client.put(b"shop/new", b"x").await.ok()).await;
@@ -173,14 +173,17 @@ async fn a_tenant_in_one_shard_gets_its_whole_limit_and_keeps_its_data_under_a_l
     client.put(b"shop/{tag}0", b"longer").await.unwrap();
     // Some of these are coordinated by another group, which learns from the votes that the keys exist.
     for home in ["a", "b", "c", "d"] {
-        client
-            .transact(Transaction::new().get(home).append("shop/{tag}1", "x").put("shop/{tag}2", "y"))
-            .await
-            .unwrap();
+        assert!(
+            client
+                .transact(Transaction::new().get(home).append("shop/{tag}1", "x").put("shop/{tag}2", "y"))
+                .await
+                .unwrap()
+                .held
+        );
         let error =
             client.transact(Transaction::new().put(home, "x").put("shop/new", "x")).await.unwrap_err();
         assert!(error.is_quota_exceeded());
-        assert!(client.get(home.as_bytes(), Consistency::Lease).await.unwrap().is_none());
+        assert!(client.with_consistency(Consistency::Lease).get(home.as_bytes()).await.unwrap().is_none());
     }
     set(&client, &[Tenant { max_bytes: Some(1), ..shop() }]).await;
     for home in ["a", "b", "c", "d"] {
@@ -201,8 +204,9 @@ async fn a_tenant_gets_its_rates_wherever_its_keys_are_and_keeps_its_lock() {
     let spread = Load::puts(&client, 32, "shop/").rate().await;
     lead(&cluster, 1, cluster.wait().leader(1).await.unwrap() % 3 + 1).await;
     let tagged = Load::puts(&client, 32, "shop/{tag}").rate().await;
-    let get =
-        |client: Client, _| async move { client.get(b"shop/large", Consistency::Lease).await.map(drop) };
+    let get = |client: Client, _| async move {
+        client.with_consistency(Consistency::Lease).get(b"shop/large").await.map(drop)
+    };
     let large = Load::start(&client, 8, get).rate().await;
     assert!(
         [spread, tagged, 2 * large].iter().all(|rate| (85..=115).contains(rate)),
@@ -232,7 +236,7 @@ async fn exhaust(client: &Client) {
     client.put(b"shop/{a}large", &large).await.unwrap();
     set(client, &[Tenant { max_keys: Some(0), read_rate: Some(1), write_rate: Some(1), ..shop() }]).await;
     client.put(b"shop/{a}large", &large).await.unwrap();
-    client.get(b"shop/{a}large", Consistency::Lease).await.unwrap();
+    client.with_consistency(Consistency::Lease).get(b"shop/{a}large").await.unwrap();
 }
 
 #[tokio::test]
@@ -253,7 +257,7 @@ async fn a_full_and_throttled_tenant_checks_renews_and_releases_its_locks() {
         timeout(SECOND, lock.lost()).await.unwrap();
     }
     assert!(timeout(5 * SECOND, kept.at_risk()).await.is_err());
-    assert!(holder.get(kept.name(), Consistency::Linearizable).await.unwrap_err().is_throttled());
+    assert!(holder.get(kept.name()).await.unwrap_err().is_throttled());
     let like_a_release = kept.guard(Transaction::new().delete(kept.name()));
     assert!(holder.transact(like_a_release).await.unwrap_err().is_throttled());
     assert_eq!(kept.release().await, Ok(true));
@@ -295,7 +299,7 @@ async fn a_full_and_throttled_tenant_counts_once_reads_the_latest_and_sees_chang
         client.watch(WatchedKeys::Prefix("shop/{a}".into()), WatchOptions::default()).await.unwrap();
     let count = |client: Client| async move {
         let sum = client.incr(b"shop/{a}count", 1).await.unwrap();
-        let read = client.get(b"shop/{a}count", Consistency::Linearizable).await.unwrap().unwrap();
+        let read = client.get(b"shop/{a}count").await.unwrap().unwrap();
         assert!(read.version >= sum.version, "P7");
         sum.value
     };
@@ -340,7 +344,7 @@ async fn a_burst_of_large_reads_gets_no_more_than_the_rate_allows() {
     let (_cluster, client) = start(Tenant { read_rate: Some(200), ..shop() }).await;
     client.put(b"shop/large", &[0; 400 << 10]).await.unwrap();
     let load = Load::start(&client, 50, |client, _| async move {
-        client.get(b"shop/large", Consistency::Lease).await.map(drop)
+        client.with_consistency(Consistency::Lease).get(b"shop/large").await.map(drop)
     });
     sleep(3 * SECOND).await;
     assert!((2..=10).contains(&load.done()), "{}", load.done());
@@ -351,7 +355,7 @@ async fn unary_calls_get_the_same_refusals_at_every_node() {
     let (cluster, client) = start(shop()).await;
     client.put(b"shop/a", &[0; 60 << 10]).await.unwrap();
     set(&client, &[Tenant { max_bytes: Some(1), read_rate: Some(1), ..shop() }]).await;
-    client.get(b"shop/a", Consistency::Lease).await.unwrap();
+    client.with_consistency(Consistency::Lease).get(b"shop/a").await.unwrap();
     for endpoint in cluster.endpoints() {
         let mut node = KvClient::new(cluster.access().channel(&endpoint, TIMEOUT).await.unwrap());
         let full = node.put(PutRequest { key: "shop/b".into(), ..PutRequest::default() }).await.unwrap_err();

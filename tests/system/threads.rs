@@ -1,6 +1,5 @@
 //! Tests nodes with client threads, whatever the number of cores.
 
-use client::Consistency;
 use testcluster::{Mode, TestCluster};
 use tests::nodes::TIMEOUT;
 use tokio::task::JoinSet;
@@ -44,7 +43,7 @@ async fn concurrent_copies_of_batches_run_once_and_a_watch_sees_each_change() {
         });
     }
     timeout(TIMEOUT, copies.join_all()).await.unwrap();
-    let sum = cluster.client().await.unwrap().get(b"n", Consistency::Linearizable).await.unwrap();
+    let sum = cluster.client().await.unwrap().get(b"n").await.unwrap();
     assert_eq!(sum.unwrap().value, b"200");
     let began = std::time::Instant::now();
     let mut values = Vec::new();

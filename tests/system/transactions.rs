@@ -53,7 +53,7 @@ impl Bank {
     }
 
     fn read_all(&self) -> Txn {
-        self.accounts.iter().fold(Transaction::new(), Transaction::get).into()
+        self.accounts.iter().fold(Transaction::new(), Transaction::get).into_txn()
     }
 
     /// Starts clients that run the transactions that `draw` returns.
@@ -107,7 +107,7 @@ impl Bank {
 }
 
 fn transfer(from: &[u8], to: &[u8], amount: i64) -> Txn {
-    Transaction::new().when_present(from).when_present(to).incr(from, -amount).incr(to, amount).into()
+    Transaction::new().when_present(from).when_present(to).incr(from, -amount).incr(to, amount).into_txn()
 }
 
 /// Returns the total of each read of all accounts.
@@ -193,7 +193,7 @@ async fn a_bank_comes_to_rest_soon_after_kills_and_moves() {
 fn a_wrong_sum_is_noticed() {
     let found = |n: i64| TxnResult::Value(Some((n.to_string().into_bytes(), 1)));
     let outcome = Outcome::Replied(TxnReply { held: true, results: vec![found(7), found(-3)] });
-    let txn = Transaction::new().get("a").get("b").into();
+    let txn = Transaction::new().get("a").get("b").into_txn();
     let reading = Operation { client: 0, invoked: 0, returned: 1, txn, outcome };
     assert_eq!(sums(&History { operations: vec![reading], ..History::default() }, 2), [4]);
 }
@@ -212,7 +212,7 @@ async fn opposing_swaps(builder: Builder, rounds: u64) {
     let initial = [(both[0].clone(), b"left".to_vec()), (both[1].clone(), b"right".to_vec())];
     let work = |worker: Worker| {
         let (a, b) = if worker.index.is_multiple_of(2) { (&a, &b) } else { (&b, &a) };
-        let swap: Txn = Transaction::new().get(a).get(b).copy(a, b).copy(b, a).into();
+        let swap: Txn = Transaction::new().get(a).get(b).copy(a, b).copy(b, a).into_txn();
         async move {
             while !worker.is_stopped() {
                 let _recorded = worker.client.transact(swap.clone()).await;

@@ -2,7 +2,7 @@
 //!
 //! `TURN_ROUNDS` sets the number of operations that each client must finish.
 
-use client::{Consistency, ScanOptions, Transaction, Versioned};
+use client::{Consistency, Transaction, Versioned};
 use testcluster::Builder;
 use tests::cluster::{on_processes, simulated};
 use tests::key_of_group;
@@ -22,7 +22,7 @@ async fn step(worker: &Worker, a: &str, b: &str) -> Result<(), client::Error> {
         2 => {
             // No other key has this prefix, so the scan returns the same as a read.
             let scan = async {
-                let page = client.client().scan(key, ScanOptions::default()).next_page().await?;
+                let page = client.client().scan(key).next_page().await?;
                 let pair = page.and_then(|pairs| pairs.into_iter().next());
                 Ok(pair.map(|pair| Versioned { value: pair.value, version: pair.version }))
             };

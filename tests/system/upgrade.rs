@@ -10,8 +10,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use client::{
-    ClaimOptions, Client, Condition, Consistency, ErrorKind, KeyExpiry, Relation, ScanOptions,
-    SnapshotOptions, Transaction, Watch, WatchKind, WatchOptions, WatchedKeys,
+    ClaimOptions, Client, Condition, ErrorKind, KeyExpiry, KeyParts, Relation, SnapshotOptions, Transaction,
+    Watch, WatchKind, WatchOptions, WatchedKeys,
 };
 use kvstore::genesis::Genesis;
 use lzma_rust2::XzReader;
@@ -116,15 +116,19 @@ async fn write_everything(client: &Client, round: u32) {
             .get(&n);
         assert!(client.transact(transfer).await.unwrap().held);
     }
-    assert!(client.scan(b"", ScanOptions::default()).paged().next_page().await.unwrap().is_some());
+    assert!(client.scan(b"").paged().next_page().await.unwrap().is_some());
     client.put_for(&key("short"), b"1", Duration::from_millis(100)).await.unwrap();
     assert!(client.expire(&a, Duration::from_secs(3600)).await.unwrap());
     assert!(
-        client.transact_with([], [KeyExpiry::keep(&a)], Transaction::new().put(&a, "4")).await.unwrap().held
+        client
+            .transact(Transaction::new().put(&a, "4").with_expiries([KeyExpiry::keep(&a)]))
+            .await
+            .unwrap()
+            .held
     );
     let pairs: Vec<_> = (0..300).map(|number| (key(&format!("many{number}")), "1")).collect();
     client.multi_put(&pairs).await.unwrap();
-    let read = client.read_keys(&[&a, &pairs[299].0], Consistency::Linearizable).await.unwrap();
+    let read = client.read_keys(&[&a, &pairs[299].0], KeyParts::Values).await.unwrap();
     assert!(read.states[0].as_ref().unwrap().deadline.is_some());
     assert!(read.states[1].is_some());
     let options = ClaimOptions { ttl: Duration::from_secs(60), ..ClaimOptions::default() };

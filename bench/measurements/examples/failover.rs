@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use client::{Client, ClientOptions, Consistency};
+use client::{Client, ClientOptions};
 use tests::nodes::{Nodes, Plan};
 
 /// Time from a kill to the restart of the node, and from there to the next kill.
@@ -79,8 +79,7 @@ fn write(endpoints: Vec<String>, stop: &AtomicBool) -> (Vec<Instant>, usize) {
         let mut lost = 0;
         let written = done.len() as u64;
         for number in written.saturating_sub(KEYS)..written {
-            let found =
-                client.get(&key(number), Consistency::Linearizable).await.expect("a read within 30 s");
+            let found = client.get(&key(number)).await.expect("a read within 30 s");
             lost += usize::from(found.is_none_or(|found| found.value != number.to_string().into_bytes()));
         }
         (done, lost)

@@ -236,9 +236,10 @@ impl Partial {
             transaction = transaction.put(record, date);
             self.records += 1;
         }
-        let reply =
-            patiently(async || Ok(client.transact_with([], expiries.clone(), transaction.clone()).await?))
-                .await?;
+        let reply = patiently(async || {
+            Ok(client.transact(transaction.clone().with_expiries(expiries.clone())).await?)
+        })
+        .await?;
         check_open(reply.held).map(|()| self.records)
     }
 }

@@ -15,8 +15,9 @@ use crate::error::{Error, ErrorKind};
 /// call. [`Access::refusal`] recognizes statuses that report failed authentication.
 ///
 /// ```no_run
+/// # use client as synod;
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-/// let mut node = client::admin("127.0.0.1:7101", std::time::Duration::from_secs(2), &client::Access::default()).await?;
+/// let mut node = synod::admin("127.0.0.1:7101", std::time::Duration::from_secs(2), &synod::Access::default()).await?;
 /// let status = node.status(wire::v1::StatusRequest {}).await?.into_inner();
 /// println!("node {} is {}", status.node, status.condition);
 /// # Ok(())

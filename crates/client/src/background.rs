@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use wire::hedge;
@@ -25,13 +26,18 @@ const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval at which the client checks that enough nodes are connected.
 const STAY_CONNECTED: Duration = Duration::from_secs(1);
+/// Maximum time for which the release of dropped locks delays the closing of a client.
+const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The state of a client with its tasks. They end with it.
 pub(crate) struct Connection {
     pub(crate) shared: Arc<Shared>,
     /// Connections for watches.
     pub(crate) watch_channels: WatchChannels,
+    runtime: Handle,
     tasks: Mutex<JoinSet<()>>,
+    /// The releases of dropped locks.
+    releases: Mutex<JoinSet<()>>,
 }
 
 impl Connection {
@@ -42,14 +48,36 @@ impl Connection {
         tasks.spawn(tick(shared.clone()));
         tasks.spawn(stay_connected(shared.clone()));
         tasks.spawn(run_links(shared.clone()));
-        Connection { shared, watch_channels: WatchChannels::default(), tasks: Mutex::new(tasks) }
+        Connection {
+            shared,
+            watch_channels: WatchChannels::default(),
+            runtime: Handle::current(),
+            tasks: Mutex::new(tasks),
+            releases: Mutex::default(),
+        }
     }
 
-    /// Runs a task that goes on if its caller no longer waits.
+    /// Runs a task that goes on if its caller no longer waits. Any thread may call this.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut tasks = self.tasks.lock();
+        self.spawn_in(&self.tasks, task);
+    }
+
+    /// Like [`Connection::spawn`], for a task that [`Connection::finish_releases`] waits for.
+    pub(crate) fn spawn_release(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_in(&self.releases, task);
+    }
+
+    fn spawn_in(&self, tasks: &Mutex<JoinSet<()>>, task: impl Future<Output = ()> + Send + 'static) {
+        let mut tasks = tasks.lock();
         while tasks.try_join_next().is_some() {}
-        tasks.spawn(task);
+        tasks.spawn_on(task, &self.runtime);
+    }
+
+    /// Waits briefly until the dropped locks are released. The others end by themselves.
+    pub(crate) async fn finish_releases(&self) {
+        let mut releases = std::mem::take(&mut *self.releases.lock());
+        let all = async { while releases.join_next().await.is_some() {} };
+        let _best_effort = tokio::time::timeout(RELEASE_TIMEOUT, all).await;
     }
 
     /// Ends all calls, streams and tasks.

@@ -45,6 +45,8 @@ pub(crate) const HELD: Backoff =
 /// For polling a lock that can't be watched, about once a second. Doesn't grow.
 pub(crate) const CLAIM: Backoff =
     Backoff { first: Duration::from_millis(1500), most: Duration::from_millis(1500) };
+/// For loading a cache again after an outage. Doesn't grow.
+pub(crate) const CACHE: Backoff = Backoff { first: Duration::from_secs(1), most: Duration::from_secs(1) };
 
 impl Backoff {
     /// The next delay after `round` others, which this counts: random, between a quarter of the bound and the

@@ -18,13 +18,14 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(300);
 /// A session borrowed from a node.
 ///
 /// ```no_run
-/// # async fn example() -> Result<(), client::Error> {
-/// use client::{BorrowedSession, Client, ClientOptions};
+/// # use client as synod;
+/// # async fn example() -> synod::Result<()> {
+/// use synod::{BorrowedSession, Client, ClientOptions};
 /// let options = ClientOptions { endpoints: vec!["127.0.0.1:7101".to_string()], ..ClientOptions::default() };
 /// let borrowed = BorrowedSession::borrow_from(&options).await;
 /// let session = borrowed.as_ref().map(BorrowedSession::session);
-/// let client = Client::connect(ClientOptions { session, ..options }).await?;
-/// client.put(b"last-run", b"today").await?;
+/// let db = Client::connect(ClientOptions { session, ..options }).await?;
+/// db.put("last-run", "today").await?;
 /// if let Some(borrowed) = borrowed {
 ///     borrowed.give_back().await;
 /// }

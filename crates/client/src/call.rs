@@ -130,13 +130,14 @@ impl<'a, E: FnMut(Option<RequestStamp>) -> Bytes> Calling<'a, E> {
         self
     }
 
-    /// Starts a call. `encode` produces the request once there is room for it.
+    /// Starts a call. `prepare` runs before it can be sent. `encode` produces the request once there is room for it.
     fn begin(
         shared: &'a Shared,
         target: Target,
         kind: Kind,
         cost: usize,
         lock: Option<Box<LockCall>>,
+        prepare: impl FnOnce(&mut Engine, Key),
         encode: E,
     ) -> Result<Calling<'a, E>, Error> {
         let now = Instant::now();
@@ -145,11 +146,7 @@ impl<'a, E: FnMut(Option<RequestStamp>) -> Bytes> Calling<'a, E> {
             if let Some(parent) = trace::current() {
                 engine.trace(key, parent);
             }
-            if kind == Kind::Write
-                && let Some(extra) = extra_time::allowed()
-            {
-                engine.allow_extra_time(key, extra);
-            }
+            prepare(engine, key);
             Ok((key, engine.take_event(key)))
         })?;
         let mut calling = Calling { shared, key: Some(key), encode };
@@ -232,10 +229,21 @@ pub(crate) async fn write_until(
     };
     // The observer must know the write before another thread can send it.
     let number = shared.observer().and_then(|observer| observer.on_write(op));
-    let response = match Calling::begin(shared, Target::Shard(shard), Kind::Write, cost, lock, encode) {
-        Ok(calling) => calling.until(deadline()).await,
-        Err(error) => Err(error),
+    let loses_reply =
+        shared.observer().is_some_and(|it| lock.is_none() && op.is_recorded() && it.loses_reply());
+    let prepare = move |engine: &mut Engine, key| {
+        if let Some(extra) = extra_time::allowed() {
+            engine.allow_extra_time(key, extra);
+        }
+        if loses_reply {
+            engine.lose_reply(key);
+        }
     };
+    let response =
+        match Calling::begin(shared, Target::Shard(shard), Kind::Write, cost, lock, prepare, encode) {
+            Ok(calling) => calling.until(deadline()).await,
+            Err(error) => Err(error),
+        };
     let result = response.and_then(reply_in);
     if let Some((observer, number)) = shared.observer().zip(number) {
         observer.on_write_end(number, &result);
@@ -270,7 +278,15 @@ fn ask<'a>(
 ) -> Result<Calling<'a, impl FnMut(Option<RequestStamp>) -> Bytes + Unpin + use<>>, Error> {
     let mut body = Bytes::from(codec::encode(query));
     let cost = body.len();
-    Calling::begin(shared, target, Kind::Read(consistency), cost, lock, move |_| std::mem::take(&mut body))
+    Calling::begin(
+        shared,
+        target,
+        Kind::Read(consistency),
+        cost,
+        lock,
+        |_, _| (),
+        move |_| std::mem::take(&mut body),
+    )
 }
 
 /// Sends a query to a group, and retries it until `deadline`.
@@ -411,7 +427,7 @@ mod tests {
             Op::Cas { key, expected: Some(value), value },
             Op::Incr { key, by: i64::MIN },
             Op::Ack,
-            Op::Txn(Box::new(crate::transaction::Txn::from(txn).into())),
+            Op::Txn(Box::new(txn.build().unwrap().0)),
         ];
         for op in ops {
             let client = ClientId(u128::MAX - 5);

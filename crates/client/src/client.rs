@@ -1,6 +1,7 @@
 //! The public operations. Each one is a call in the engine; [`crate::call`] contains the code that they
 //! share.
 
+mod cache;
 mod claim;
 mod groups;
 mod guard;
@@ -17,16 +18,18 @@ use std::time::Duration;
 use base::ids::{ClientId, Sequence};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use serde_core::Serialize;
+use serde_core::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use types::backup::Header;
 use types::command::{Op, Reply, ShardId};
 use types::key::shard_of;
 use types::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use types::query::{Query, Values, WatchedKeys};
+use types::query::WatchedKeys;
 use types::range::KeyRange;
 use types::reader;
-use types::txn::{Compare, TxnReply, TxnResult};
+use types::txn::{Txn, TxnReply, TxnResult};
 
 use self::groups::CallGroups;
 use crate::access::probe::{self, Probe};
@@ -37,19 +40,34 @@ use crate::call::{self, Shared};
 use crate::contention::Contention;
 use crate::engine::Engine;
 use crate::error::{Error, ErrorKind, Outcome};
-use crate::expiry::{KeyExpiry, Ttl, millis};
-use crate::options::{ClientOptions, Consistency, ScanOptions};
-use crate::read_keys::{KeysRead, KeysReader};
+use crate::expiry::{Ttl, millis};
+use crate::json;
+use crate::options::{ClientOptions, Consistency};
+use crate::read_keys::{KeyParts, KeysRead, KeysReader};
 use crate::results::{Number, Versioned, Written};
 use crate::routing::Routing;
 use crate::shardmaster::Shardmaster;
 use crate::snapshot::{MirrorCalls, Restore, Snapshot, SnapshotOptions};
-use crate::transaction::{self, NumberCompare, Transaction, Txn};
+use crate::transaction::{self, Transaction};
 use crate::watch::{Watch, WatchOptions};
+pub use cache::Cache;
 pub use claim::{Claim, ClaimOptions};
-use guard::Limits;
 pub use run::{Tx, TxScan};
-pub use scan::{Pair, Scan};
+pub use scan::Scan;
+
+/// Connects to a cluster with the default options. `endpoints` has the `host:port` of one or more nodes, with commas between
+/// them. One reachable node is enough, because it names the others. For TLS or another timeout, use [`Client::connect`].
+///
+/// # Errors
+/// Those of [`Client::connect`].
+pub async fn connect(endpoints: impl AsRef<str>) -> Result<Client, Error> {
+    let endpoints = endpoints.as_ref().split(',').map(str::trim).filter(|endpoint| !endpoint.is_empty());
+    Client::connect(ClientOptions {
+        endpoints: endpoints.map(String::from).collect(),
+        ..ClientOptions::default()
+    })
+    .await
+}
 
 /// A connection to a cluster. Cheap to clone; all clones share the streams, the session and the routing
 /// table.
@@ -58,20 +76,25 @@ pub use scan::{Pair, Scan};
 /// [`ClientOptions::timeout`]. A write takes effect at most once, however often it is retried. Dropping the
 /// future of a write abandons the write: it may still take effect until the session's next write to the same
 /// shard.
+///
+/// Keys and values are text or bytes.
 #[derive(Clone)]
 pub struct Client {
     connection: Arc<Connection>,
+    consistency: Consistency,
 }
 
+/// # Connecting
 impl Client {
     /// Connects to a cluster, and stays with it. The client asks all endpoints, and waits briefly for the others after the
     /// first has answered. Of the two clusters of a mirror, it takes the one with the newest timeline.
     ///
     /// ```no_run
-    /// # async fn example() -> Result<(), client::Error> {
-    /// use client::{Client, ClientOptions};
+    /// # use client as synod;
+    /// # async fn example() -> synod::Result<()> {
+    /// use synod::{Client, ClientOptions};
     /// let endpoints = vec!["127.0.0.1:7101".to_string(), "127.0.0.1:7102".to_string()];
-    /// let client = Client::connect(ClientOptions { endpoints, ..ClientOptions::default() }).await?;
+    /// let db = Client::connect(ClientOptions { endpoints, ..ClientOptions::default() }).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -106,18 +129,45 @@ impl Client {
         let session = options.session.unwrap_or_else(|| (ClientId(rng.random()), Sequence(1)));
         let timeout = options.timeout;
         let engine = Engine::new(options, session, rng.random(), Instant::now());
-        let client = Client { connection: Arc::new(Connection::open(Shared::new(engine, observer))) };
+        let connection = Arc::new(Connection::open(Shared::new(engine, observer)));
+        let client = Client { connection, consistency: Consistency::Linearizable };
         start::choose_cluster(client.shared(), timeout).await?;
         Ok(client)
     }
 
+    /// Returns a clone whose [`get`](Client::get), [`ttl`](Client::ttl), [`scan`](Client::scan) and
+    /// [`read_keys`](Client::read_keys) have another consistency. Transactions and locks are always linearizable.
+    ///
+    /// ```no_run
+    /// # use client as synod;
+    /// # async fn example(db: synod::Client) -> synod::Result<()> {
+    /// let maybe_old = db.with_consistency(synod::Consistency::Stale).get("greeting").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn with_consistency(&self, consistency: Consistency) -> Client {
+        Client { connection: self.connection.clone(), consistency }
+    }
+
+    /// Finishes the release of dropped locks, acknowledges all received replies so that the shards can delete them, and closes the streams.
+    /// Operations of other clones that are still in flight fail with [`ErrorKind::Cancelled`]. Takes at most
+    /// half a second.
+    pub async fn close(self) {
+        tokio::join!(self.connection.finish_releases(), call::acknowledge(self.shared()));
+        self.connection.close();
+    }
+}
+
+/// # Single keys
+impl Client {
     /// Reads a key. Returns `None` if it is absent.
     ///
     /// ```no_run
-    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
-    /// use client::Consistency;
-    /// if let Some(found) = client.get(b"greeting", Consistency::Linearizable).await? {
-    ///     println!("{} (version {})", String::from_utf8_lossy(&found.value), found.version);
+    /// # use client as synod;
+    /// # async fn example(db: synod::Client) -> synod::Result<()> {
+    /// if let Some(found) = db.get("greeting").await? {
+    ///     println!("{} (version {})", found.text()?, found.version);
     /// }
     /// # Ok(())
     /// # }
@@ -125,17 +175,45 @@ impl Client {
     ///
     /// # Errors
     /// See [`Error`]. The outcome is always [`Outcome::NotExecuted`], since a read has no effect.
-    pub async fn get(&self, key: &[u8], consistency: Consistency) -> Result<Option<Versioned>, Error> {
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Versioned>, Error> {
+        self.read(key.as_ref(), self.consistency).await
+    }
+
+    /// Reads a key with this consistency, whichever the client has.
+    async fn read(&self, key: &[u8], consistency: Consistency) -> Result<Option<Versioned>, Error> {
         let shard = self.shard(key, &[])?;
         let found = call::get(self.shared(), shard, key, consistency, None).await?;
         Ok(found.map(|(value, version)| Versioned { value, version }))
     }
 
+    /// Reads a key, and decodes its value as JSON. Returns `None` if the key is absent.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Decode`] if the value isn't the JSON of a `T`. Otherwise those of [`Client::get`].
+    pub async fn get_json<T: DeserializeOwned>(&self, key: impl AsRef<[u8]>) -> Result<Option<T>, Error> {
+        let key = key.as_ref();
+        self.get(key).await?.map(|found| json::decode(Some(key), &found.value)).transpose()
+    }
+
+    /// Sets a key to the JSON of a value. JSON has no NaN or infinity, so `serde_json` writes them as `null`.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`] if the value has no JSON form. Otherwise those of [`Client::put`].
+    pub async fn put_json<T: Serialize + ?Sized>(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: &T,
+    ) -> Result<Written, Error> {
+        let key = key.as_ref();
+        self.put(key, json::encode(key, value)?).await
+    }
+
     /// Sets a key.
     ///
     /// ```no_run
-    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
-    /// let written = client.put(b"greeting", b"hello").await?;
+    /// # use client as synod;
+    /// # async fn example(db: synod::Client) -> synod::Result<()> {
+    /// let written = db.put("greeting", "hello").await?;
     /// assert_eq!(written.length, 5);
     /// # Ok(())
     /// # }
@@ -143,7 +221,9 @@ impl Client {
     ///
     /// # Errors
     /// See [`Error`]. [`ErrorKind::TooLarge`] if the key exceeds 16 KiB or the value exceeds 8 MiB.
-    pub async fn put(&self, key: &[u8], value: &[u8]) -> Result<Written, Error> {
+    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Written, Error> {
+        let key = key.as_ref();
+        let value = value.as_ref();
         let shard = self.shard(key, value)?;
         let op = Op::Put { key, value };
         written(call::write(self.shared(), shard, &op).await?)
@@ -152,15 +232,18 @@ impl Client {
     /// Appends to a value. An absent value counts as empty.
     ///
     /// ```no_run
-    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
-    /// println!("{} bytes now", client.append(b"log", b"one more line\n").await?.length);
+    /// # use client as synod;
+    /// # async fn example(db: synod::Client) -> synod::Result<()> {
+    /// println!("{} bytes now", db.append("log", "one more line\n").await?.length);
     /// # Ok(())
     /// # }
     /// ```
     ///
     /// # Errors
     /// See [`Error`]. [`ErrorKind::TooLarge`] if the value would exceed 8 MiB.
-    pub async fn append(&self, key: &[u8], value: &[u8]) -> Result<Written, Error> {
+    pub async fn append(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Written, Error> {
+        let key = key.as_ref();
+        let value = value.as_ref();
         let shard = self.shard(key, value)?;
         let op = Op::Append { key, value };
         written(call::write(self.shared(), shard, &op).await?)
@@ -170,7 +253,8 @@ impl Client {
     ///
     /// # Errors
     /// See [`Error`].
-    pub async fn delete(&self, key: &[u8]) -> Result<bool, Error> {
+    pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        let key = key.as_ref();
         let shard = self.shard(key, &[])?;
         match call::write(self.shared(), shard, &Op::Delete { key }).await? {
             Reply::Deleted { existed } => Ok(existed),
@@ -181,9 +265,10 @@ impl Client {
     /// Compare-and-set: sets a key if its current value is `expected` (`None`: if the key is absent).
     ///
     /// ```no_run
-    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
-    /// use client::ErrorKind;
-    /// match client.cas(b"owner", None, b"me").await {
+    /// # use client as synod;
+    /// # async fn example(db: synod::Client) -> synod::Result<()> {
+    /// use synod::ErrorKind;
+    /// match db.cas("owner", None, "me").await {
     ///     Ok(_) => println!("mine"),
     ///     Err(e) if matches!(e.kind, ErrorKind::Mismatch { .. }) => println!("taken"),
     ///     Err(e) => return Err(e),
@@ -194,7 +279,14 @@ impl Client {
     ///
     /// # Errors
     /// [`ErrorKind::Mismatch`] with the current version if the value differs. For others see [`Error`].
-    pub async fn cas(&self, key: &[u8], expected: Option<&[u8]>, value: &[u8]) -> Result<Written, Error> {
+    pub async fn cas(
+        &self,
+        key: impl AsRef<[u8]>,
+        expected: Option<&[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<Written, Error> {
+        let key = key.as_ref();
+        let value = value.as_ref();
         let shard = self.shard(key, value)?;
         Error::check_size(expected.unwrap_or_default(), VALUE_BYTES_MAX, "the expected value")?;
         let op = Op::Cas { key, expected, value };
@@ -206,7 +298,8 @@ impl Client {
     /// # Errors
     /// [`ErrorKind::NotANumber`] if the value isn't a decimal i64 or the result would overflow. For others
     /// see [`Error`].
-    pub async fn incr(&self, key: &[u8], by: i64) -> Result<Number, Error> {
+    pub async fn incr(&self, key: impl AsRef<[u8]>, by: i64) -> Result<Number, Error> {
+        let key = key.as_ref();
         let shard = self.shard(key, &[])?;
         match call::write(self.shared(), shard, &Op::Incr { key, by }).await? {
             Reply::Number { value, version } => Ok(Number { value, version }),
@@ -220,16 +313,24 @@ impl Client {
     /// A key never expires early, but it may expire late: while its group has no leader, no time passes.
     ///
     /// ```no_run
-    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
+    /// # use client as synod;
+    /// # async fn example(db: synod::Client) -> synod::Result<()> {
     /// use std::time::Duration;
-    /// client.put_for(b"session/42", b"ann", Duration::from_secs(600)).await?;
+    /// db.put_for("session/42", "ann", Duration::from_secs(600)).await?;
     /// # Ok(())
     /// # }
     /// ```
     ///
     /// # Errors
     /// The same as [`Client::put`]. [`ErrorKind::Invalid`] if `ttl` is zero or more than 10 years.
-    pub async fn put_for(&self, key: &[u8], value: &[u8], ttl: Duration) -> Result<Written, Error> {
+    pub async fn put_for(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<Written, Error> {
+        let key = key.as_ref();
+        let value = value.as_ref();
         let shard = self.shard(key, value)?;
         let op = Op::PutFor { key, value, ttl_ms: millis(ttl)? };
         written(call::write(self.shared(), shard, &op).await?)
@@ -240,16 +341,16 @@ impl Client {
     ///
     /// # Errors
     /// The same as [`Client::put_for`].
-    pub async fn expire(&self, key: &[u8], ttl: Duration) -> Result<bool, Error> {
-        self.set_expiry(key, Some(millis(ttl)?)).await
+    pub async fn expire(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Result<bool, Error> {
+        self.set_expiry(key.as_ref(), Some(millis(ttl)?)).await
     }
 
     /// Makes a key permanent. Returns whether the key exists.
     ///
     /// # Errors
     /// The same as [`Client::put_for`].
-    pub async fn persist(&self, key: &[u8]) -> Result<bool, Error> {
-        self.set_expiry(key, None).await
+    pub async fn persist(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        self.set_expiry(key.as_ref(), None).await
     }
 
     async fn set_expiry(&self, key: &[u8], ttl_ms: Option<u64>) -> Result<bool, Error> {
@@ -264,22 +365,27 @@ impl Client {
     ///
     /// # Errors
     /// See [`Error`].
-    pub async fn ttl(&self, key: &[u8], consistency: Consistency) -> Result<Ttl, Error> {
+    pub async fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Ttl, Error> {
+        let key = key.as_ref();
         let shard = self.shard(key, &[])?;
-        Ok(call::ttl(self.shared(), shard, key, consistency).await?.into())
+        Ok(call::ttl(self.shared(), shard, key, self.consistency).await?.into())
     }
+}
 
+/// # Locks and elections
+impl Client {
     /// Takes a lock, and waits while another client has it. `name` is a key. No other client can have the lock until
-    /// it is [released](Claim::release), or until its holder has vanished for as long as the time to live.
+    /// it is [released](Claim::release) or dropped, or until its holder has vanished for as long as the time to live.
     /// Waiters get the lock in their order of arrival. A key without a time to live blocks the lock until somebody
     /// deletes it. A waiter then logs a warning, and its error has the cause [`PermanentKey`](crate::Cause::PermanentKey).
     ///
     /// ```no_run
-    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
+    /// # use client as synod;
+    /// # async fn example(db: synod::Client) -> synod::Result<()> {
     /// # async fn work() {}
-    /// use client::ClaimOptions;
+    /// use synod::ClaimOptions;
     /// use tokio::select;
-    /// let claim = client.lock(b"nightly", ClaimOptions::default()).await?;
+    /// let claim = db.lock("nightly", ClaimOptions::default()).await?;
     /// select! {
     ///     () = work() => println!("done"),
     ///     () = claim.at_risk() => println!("stopped, because the cluster doesn't answer"),
@@ -290,34 +396,63 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Mismatch`] if another client had the lock for as long as [`ClaimOptions::wait`]. For others see
+    /// One for which [`Error::is_lock_held`] if another client had the lock for as long as [`ClaimOptions::wait`]. For others see
     /// [`Client::put_for`]. If the outcome is [`Outcome::Unknown`], the lock may be taken for one time to live.
-    pub async fn lock(&self, name: &[u8], options: ClaimOptions) -> Result<Claim, Error> {
-        self.campaign(name, &[], options).await
+    pub async fn lock(&self, name: impl AsRef<[u8]>, options: ClaimOptions) -> Result<Claim, Error> {
+        self.campaign(name, [], options).await
     }
 
-    /// Stands for election, and waits until this client has won. `value` tells others who leads: [`Client::get`] reads
-    /// it. An election is a lock with a value.
+    /// Stands for election, and waits until this client has won. An election is a lock with a value, which
+    /// [`Client::leader`] reads. [`Client::lead`] also stops the winner's work in time.
+    ///
+    /// # Errors
+    /// The same as [`Client::lock`].
+    pub async fn campaign(
+        &self,
+        name: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        options: ClaimOptions,
+    ) -> Result<Claim, Error> {
+        claim::obtain(self, name.as_ref(), value.as_ref(), options, &|_| ()).await
+    }
+
+    /// Waits until this client has won an election, runs `work`, and resigns. If the election is
+    /// [at risk](Claim::at_risk), it drops the future of `work`, before another client can win. So `work` shouldn't
+    /// block its thread, or leave its job to spawned tasks. It should write through [`Claim::run`], which protects
+    /// the keys even if the whole program was paused.
     ///
     /// ```no_run
-    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
-    /// # async fn lead(token: u64) {}
-    /// use client::ClaimOptions;
-    /// use tokio::select;
+    /// # use client as synod;
+    /// # async fn example(db: synod::Client) -> synod::Result<()> {
+    /// # async fn schedule_jobs(claim: &synod::Claim) -> synod::Result<()> { Ok(()) }
     /// loop {
-    ///     let claim = client.campaign(b"scheduler", b"10.0.0.7:8080", ClaimOptions::default()).await?;
-    ///     select! {
-    ///         () = lead(claim.token()) => return claim.release().await.map(drop),
-    ///         () = claim.at_risk() => println!("not the leader any more"),
+    ///     match db.lead("scheduler", "10.0.0.7:8080", async |claim| schedule_jobs(claim).await).await {
+    ///         Err(error) if error.kind == synod::ErrorKind::LockLost || error.is_temporary() => continue,
+    ///         result => return result,
     ///     }
     /// }
     /// # }
     /// ```
     ///
     /// # Errors
-    /// The same as [`Client::lock`].
-    pub async fn campaign(&self, name: &[u8], value: &[u8], options: ClaimOptions) -> Result<Claim, Error> {
-        claim::obtain(self, name, value, options, &|_| ()).await
+    /// [`ErrorKind::LockLost`] if `work` was stopped; its last write may still take effect. Otherwise those of `work` and of
+    /// [`Client::campaign`].
+    pub async fn lead<T, E: From<Error>>(
+        &self,
+        name: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        work: impl AsyncFnOnce(&Claim) -> Result<T, E>,
+    ) -> Result<T, E> {
+        self.campaign(name, value, ClaimOptions::default()).await?.lead(work).await
+    }
+
+    /// Returns the value of an election's winner, or `None` if nobody leads. Its version is the winner's
+    /// [token](Claim::token).
+    ///
+    /// # Errors
+    /// Those of [`Client::get`].
+    pub async fn leader(&self, name: impl AsRef<[u8]>) -> Result<Option<Versioned>, Error> {
+        self.read(name.as_ref(), Consistency::Linearizable).await
     }
 
     /// Like [`Client::campaign`]. It passes each reason for waiting to `on_wait`.
@@ -334,31 +469,41 @@ impl Client {
     ) -> Result<Claim, Error> {
         claim::obtain(self, name, value, options, on_wait).await
     }
+}
 
-    /// Runs a task that goes on if its caller no longer waits.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.connection.spawn(task);
-    }
-
-    /// A random delay within these bounds.
-    fn pause(&self, backoff: Backoff) -> Duration {
-        self.shared().with(|engine| engine.pause(backoff))
-    }
-
+/// # Many keys
+impl Client {
     /// Scans the keys that begin with `prefix` over all shards, in key order, as they are at one moment. A [`Scan`] can
     /// also have bounds, run backwards, or count.
     ///
     /// ```no_run
-    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
-    /// let mut scan = client.scan(b"user/", client::ScanOptions::default());
-    /// while let Some(pairs) = scan.next_page().await? {
-    ///     pairs.iter().for_each(|pair| println!("{}", String::from_utf8_lossy(&pair.key)));
+    /// # use client as synod;
+    /// # async fn example(db: synod::Client) -> synod::Result<()> {
+    /// for entry in db.scan("order/").reverse().limit(20).all().await? {
+    ///     println!("{} = {}", entry.key_text()?, entry.text()?);
     /// }
     /// # Ok(())
     /// # }
     /// ```
-    pub fn scan(&self, prefix: &[u8], options: ScanOptions) -> Scan {
-        Scan::new(self.clone(), KeyRange::of_prefix(prefix), options)
+    pub fn scan(&self, prefix: impl AsRef<[u8]>) -> Scan {
+        Scan::new(self.clone(), KeyRange::of_prefix(prefix.as_ref()))
+    }
+
+    /// Loads the keys that begin with `prefix` into memory, and keeps them fresh. See [`Cache`].
+    ///
+    /// ```no_run
+    /// # use client as synod;
+    /// # async fn example(db: synod::Client) -> synod::Result<()> {
+    /// let prices = db.cache("price/").await?;
+    /// let tea: Option<u32> = prices.get_json("price/tea")?; // no network
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`Client::watch`] and [`Watch::next`].
+    pub async fn cache(&self, prefix: impl AsRef<[u8]>) -> Result<Cache, Error> {
+        Cache::load(self, prefix.as_ref()).await
     }
 
     /// Deletes all keys that begin with `prefix`, and returns their number. This isn't atomic: it deletes them in
@@ -370,19 +515,43 @@ impl Client {
         prefix::delete(self, prefix.as_ref()).await
     }
 
+    /// Watches all keys with a prefix, or one [`WatchedKeys::Key`]. When this returns, the watch has begun: it reports every later
+    /// change. See [`Watch`].
+    ///
+    /// ```no_run
+    /// # use client as synod;
+    /// # async fn example(db: synod::Client) -> synod::Result<()> {
+    /// let mut watch = db.watch("user/", Default::default()).await?;
+    /// loop {
+    ///     let event = watch.next().await?;
+    ///     println!("{:?} of {}", event.kind, event.key.escape_ascii());
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unavailable`] if no node accepts the watch in time.
+    pub async fn watch(&self, keys: impl Into<WatchedKeys>, options: WatchOptions) -> Result<Watch, Error> {
+        Watch::begin(self.connection.clone(), keys.into(), options).await
+    }
+}
+
+/// # Transactions
+impl Client {
     /// Runs a function as one transaction, with strict serializability. The function reads and writes through its [`Tx`].
     /// If another client changes what it has read, a clone of it runs again, so it should have no other effects. Its writes take effect
     /// exactly once, when it returns `Ok`. If it returns an error, nothing is written.
     ///
     /// ```no_run
-    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
-    /// let is_booked = client
+    /// # use client as synod;
+    /// # async fn example(db: synod::Client) -> synod::Result<()> {
+    /// let is_booked = db
     ///     .run(async |tx| {
     ///         let has_room = tx.scan("seats/").all().await?.len() < 100;
     ///         if has_room {
     ///             tx.put("seats/ann", "window");
     ///         }
-    ///         Ok::<_, client::Error>(has_room)
+    ///         Ok::<_, synod::Error>(has_room)
     ///     })
     ///     .await?;
     /// # Ok(())
@@ -399,70 +568,7 @@ impl Client {
         run::run(self, None, function).await
     }
 
-    /// Watches a key, or all keys with a prefix. When this returns, the watch has begun: it reports every later
-    /// change. See [`Watch`].
-    ///
-    /// ```no_run
-    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
-    /// use client::{WatchKind, WatchOptions, WatchedKeys};
-    /// let mut watch = client.watch(WatchedKeys::Prefix(b"user/".to_vec()), WatchOptions::default()).await?;
-    /// loop {
-    ///     let event = watch.next().await?;
-    ///     if event.kind == WatchKind::Put {
-    ///         println!("{} has version {}", String::from_utf8_lossy(&event.key), event.version);
-    ///     }
-    /// }
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// [`ErrorKind::Unavailable`] if no node accepts the watch in time.
-    pub async fn watch(&self, keys: WatchedKeys, options: WatchOptions) -> Result<Watch, Error> {
-        Watch::begin(self.connection.clone(), keys, options).await
-    }
-
-    /// Takes a snapshot: all keys as they are at one moment during this call. It contains every write that was
-    /// acknowledged before the call, and each transaction whole or not at all. Writes go on while it is read.
-    ///
-    /// ```no_run
-    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
-    /// let snapshot = client.snapshot(client::SnapshotOptions::default()).await?;
-    /// let mut scan = snapshot.scan(b"accounts/", false);
-    /// while let Some(entries) = scan.next_page().await? {
-    ///     entries.iter().for_each(|entry| println!("{}", String::from_utf8_lossy(&entry.value)));
-    /// }
-    /// snapshot.release().await;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// [`ErrorKind::NoLeader`] if any group is down, [`ErrorKind::Busy`] if the cluster keeps two snapshots until the
-    /// timeout.
-    pub async fn snapshot(&self, options: SnapshotOptions) -> Result<Snapshot, Error> {
-        Snapshot::take(self.connection.clone(), options).await
-    }
-
-    /// Returns the snapshot of an interrupted backup. Dropping it doesn't release it, so the backup can be
-    /// interrupted again.
-    ///
-    /// # Errors
-    /// One for which [`Error::is_snapshot_gone`] if the cluster doesn't keep it. Otherwise the same as for a read.
-    pub async fn reopen_snapshot(&self, header: &Header) -> Result<Snapshot, Error> {
-        Snapshot::reopen(self.connection.clone(), header).await
-    }
-
-    /// Begins or continues to restore a backup. The cluster must have been started with `awaits_backup`. `now_s` is
-    /// the present time in seconds since 1970, from which the first new versions are derived.
-    ///
-    /// # Errors
-    /// [`ErrorKind::Precondition`] if the cluster doesn't wait for this backup, or has another number of shards.
-    pub async fn restore(&self, header: &Header, now_s: u64) -> Result<Restore, Error> {
-        Restore::begin(self.connection.shared.clone(), header, now_s).await
-    }
-
-    /// Runs a transaction atomically on any keys, with strict serializability. `txn` is a [`Transaction`] or
-    /// a [`Txn`]. The reply says whether the conditions held, and has the result of each operation in the
+    /// Runs a prepared [`Transaction`] atomically on any keys, with strict serializability. The reply says whether the conditions held, and has the result of each operation in the
     /// branch that ran.
     ///
     /// A transaction that only reads writes nothing to the log, unless its keys keep changing.
@@ -472,10 +578,11 @@ impl Client {
     /// becomes the oldest one and wins.
     ///
     /// ```no_run
-    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
-    /// use client::{Transaction, TxnResult};
+    /// # use client as synod;
+    /// # async fn example(db: synod::Client) -> synod::Result<()> {
+    /// use synod::{Transaction, TxnResult};
     /// let transfer = Transaction::new().incr(b"alice", -5).incr(b"bob", 5).get(b"bob");
-    /// let reply = client.transact(transfer).await?;
+    /// let reply = db.transact(transfer).await?;
     /// if let TxnResult::Number { value } = reply.results[0] {
     ///     println!("{value} are left");
     /// }
@@ -488,87 +595,9 @@ impl Client {
     /// [`ErrorKind::Conflict`] if other transactions blocked it until the deadline. [`ErrorKind::TooLarge`]
     /// if it has more than 4,096 keys or 8 MiB. [`ErrorKind::LockLost`] if it has a [guard](Claim::guard), and the lock is
     /// lost. For others see [`Error`].
-    pub async fn transact(&self, txn: impl Into<Txn>) -> Result<TxnReply, Error> {
-        guard::run(self, txn.into().into(), Limits::Usual).await
-    }
-
-    /// Like [`Client::transact`], with additional conditions on numbers. The `then` branch runs if these and
-    /// the transaction's own conditions all hold. An absent key counts as 0, as in [`Client::incr`]. If a
-    /// value isn't a decimal i64, its condition doesn't hold.
-    ///
-    /// ```no_run
-    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
-    /// use client::{NumberCompare, Relation, Transaction};
-    /// let covered = NumberCompare::new("alice", Relation::Greater, 29);
-    /// let reply = client.transact_if([covered], Transaction::new().incr("alice", -30).incr("bob", 30)).await?;
-    /// println!("{}", if reply.held { "paid" } else { "not enough" });
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// The same as [`Client::transact`], and [`ErrorKind::Unavailable`] while a node of the cluster runs a
-    /// release that can't compare numbers.
-    pub async fn transact_if(
-        &self,
-        numbers: impl IntoIterator<Item = NumberCompare>,
-        txn: impl Into<Txn>,
-    ) -> Result<TxnReply, Error> {
-        self.transact_with(numbers, [], txn).await
-    }
-
-    /// Like [`Client::transact_if`], and also compares deadlines, and changes when keys expire after the operations
-    /// of the branch that ran. For example, this takes a lock that ends by itself:
-    ///
-    /// ```no_run
-    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
-    /// use std::time::Duration;
-    /// use client::{KeyExpiry, Transaction};
-    /// let take = Transaction::new().when_absent("lock").put("lock", "me");
-    /// let ends = KeyExpiry::new("lock", Some(Duration::from_secs(30)));
-    /// println!("{}", if client.transact_with([], [ends], take).await?.held { "mine" } else { "taken" });
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// The same as [`Client::transact_if`] and [`Client::put_for`].
-    pub async fn transact_with(
-        &self,
-        numbers: impl IntoIterator<Item = NumberCompare>,
-        expiries: impl IntoIterator<Item = KeyExpiry>,
-        txn: impl Into<Txn>,
-    ) -> Result<TxnReply, Error> {
-        let mut txn = types::txn::Txn::from(txn.into());
-        let compare = |NumberCompare { key, relation, number }| Compare {
-            key,
-            condition: types::txn::Condition::Number(relation, number),
-        };
-        txn.compares.extend(numbers.into_iter().map(compare));
-        for expiry in expiries {
-            expiry.add_to(&mut txn)?;
-        }
-        guard::run(self, txn, Limits::Usual).await
-    }
-
-    /// Like [`Client::transact_with`], with higher limits: 131,072 keys, and 16 MiB to carry and to write, where each
-    /// condition and operation counts for 16 more bytes. The limit of 8 MiB for reading doesn't cover the values that it
-    /// only deletes, or whose presence, version or deadline it compares.
-    ///
-    /// A node serves no other request while it applies a transaction. With 100,000 keys that takes some tenths of a second.
-    ///
-    /// # Errors
-    /// The same as [`Client::transact_with`].
-    pub async fn transact_large(
-        &self,
-        expiries: impl IntoIterator<Item = KeyExpiry>,
-        txn: impl Into<Txn>,
-    ) -> Result<TxnReply, Error> {
-        let mut txn = types::txn::Txn::from(txn.into());
-        for expiry in expiries {
-            expiry.add_to(&mut txn)?;
-        }
-        guard::run(self, txn, Limits::Large).await
+    pub async fn transact(&self, txn: impl Into<Transaction>) -> Result<TxnReply, Error> {
+        let (txn, limits) = txn.into().build()?;
+        guard::run(self, txn, limits).await
     }
 
     /// Runs a transaction. One that only reads needs no log entry, unless the program numbers its requests itself: whether a
@@ -582,7 +611,7 @@ impl Client {
         Box::pin(self.read_only(op, txn)).await
     }
 
-    async fn read_only(&self, op: &Op<&[u8]>, txn: &types::txn::Txn) -> Result<TxnReply, Error> {
+    async fn read_only(&self, op: &Op<&[u8]>, txn: &Txn) -> Result<TxnReply, Error> {
         transaction::check(txn, self.shards())?;
         let observed = self.shared().observer().and_then(|observer| Some((observer, observer.on_write(op)?)));
         let reply = reader::transact(&CallGroups::new(self, Consistency::Linearizable), txn).await;
@@ -617,7 +646,7 @@ impl Client {
         }
     }
 
-    /// Reads the values, versions and deadlines of several keys, with one query for each of their groups. It writes
+    /// Reads the versions, the deadlines and further `parts` of several keys, with one query for each of their groups. It writes
     /// nothing to the log, and waits for the locks of transactions like [`Client::get`].
     ///
     /// Keys of one group are read at one moment, unless transactions keep locking some of them. [`KeysRead::is_atomic`]
@@ -625,41 +654,8 @@ impl Client {
     ///
     /// # Errors
     /// See [`Error`]. [`ErrorKind::TooLarge`] above 4,096 keys, or 8 MiB of keys or of values.
-    pub async fn read_keys<K: AsRef<[u8]>>(
-        &self,
-        keys: &[K],
-        consistency: Consistency,
-    ) -> Result<KeysRead, Error> {
-        KeysReader::new(self.shared(), keys, consistency)?.read_all().await
-    }
-
-    /// Like [`Client::read_keys`], and also reads [`KeysRead::revisions`].
-    ///
-    /// # Errors
-    /// Those of [`Client::read_keys`].
-    pub async fn read_keys_with_revisions<K: AsRef<[u8]>>(
-        &self,
-        keys: &[K],
-        consistency: Consistency,
-    ) -> Result<KeysRead, Error> {
-        let mut reader = KeysReader::new(self.shared(), keys, consistency)?;
-        reader.query = |keys| Query::KeysAndRevisions(keys, Values::Included);
-        reader.read_all().await
-    }
-
-    /// Like [`Client::read_keys_with_revisions`], but all values in the result are empty, so their size doesn't matter.
-    ///
-    /// # Errors
-    /// See [`Error`]. [`ErrorKind::TooLarge`] above 4,096 keys, or 8 MiB of keys.
-    pub async fn read_keys_without_values<K: AsRef<[u8]>>(
-        &self,
-        keys: &[K],
-        consistency: Consistency,
-    ) -> Result<KeysRead, Error> {
-        let mut reader = KeysReader::new(self.shared(), keys, consistency)?;
-        reader.query = |keys| Query::KeysAndRevisions(keys, Values::Omitted);
-        reader.observed = None;
-        reader.read_all().await
+    pub async fn read_keys<K: AsRef<[u8]>>(&self, keys: &[K], parts: KeyParts) -> Result<KeysRead, Error> {
+        KeysReader::new(self.shared(), keys, parts, self.consistency)?.read_all().await
     }
 
     /// Reads several keys atomically. Returns the values in the order of `keys`, with `None` for absent keys. It writes nothing
@@ -683,8 +679,9 @@ impl Client {
     /// Sets several keys atomically. If a key occurs more than once, its last value wins.
     ///
     /// ```no_run
-    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
-    /// client.multi_put(&[("user/1/name", "Ann"), ("user/1/city", "Bern")]).await?;
+    /// # use client as synod;
+    /// # async fn example(db: synod::Client) -> synod::Result<()> {
+    /// db.multi_put(&[("user/1/name", "Ann"), ("user/1/city", "Bern")]).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -697,7 +694,7 @@ impl Client {
             return Ok(());
         }
         let puts = pairs.iter().fold(Transaction::new(), |txn, (key, value)| txn.put(key, value));
-        self.transact(puts).await.map(|_| ())
+        self.transact(puts).await.map(drop)
     }
 
     /// Exchanges the values of two keys atomically. If only one of them exists, its value moves to the other
@@ -705,11 +702,57 @@ impl Client {
     ///
     /// # Errors
     /// See [`Error`].
-    pub async fn swap(&self, a: &[u8], b: &[u8]) -> Result<(bool, bool), Error> {
+    pub async fn swap(&self, a: impl AsRef<[u8]>, b: impl AsRef<[u8]>) -> Result<(bool, bool), Error> {
+        let a = a.as_ref();
+        let b = b.as_ref();
         match self.transact(Transaction::new().copy(b, a).copy(a, b)).await?.results[..] {
             [TxnResult::Copied { existed: a }, TxnResult::Copied { existed: b }] => Ok((a, b)),
             _ => Err(Error { outcome: Outcome::Unknown, ..call::unexpected() }),
         }
+    }
+}
+
+/// # Backups, administration and sessions
+impl Client {
+    /// Takes a snapshot: all keys as they are at one moment during this call. It contains every write that was
+    /// acknowledged before the call, and each transaction whole or not at all. Writes go on while it is read.
+    ///
+    /// ```no_run
+    /// # use client as synod;
+    /// # async fn example(db: synod::Client) -> synod::Result<()> {
+    /// let snapshot = db.snapshot(synod::SnapshotOptions::default()).await?;
+    /// let mut scan = snapshot.scan(b"accounts/", false);
+    /// while let Some(entries) = scan.next_page().await? {
+    ///     entries.iter().for_each(|entry| println!("{}", String::from_utf8_lossy(&entry.value)));
+    /// }
+    /// snapshot.release().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`ErrorKind::NoLeader`] if any group is down, [`ErrorKind::Busy`] if the cluster keeps two snapshots until the
+    /// timeout.
+    pub async fn snapshot(&self, options: SnapshotOptions) -> Result<Snapshot, Error> {
+        Snapshot::take(self.connection.clone(), options).await
+    }
+
+    /// Returns the snapshot of an interrupted backup. Dropping it doesn't release it, so the backup can be
+    /// interrupted again.
+    ///
+    /// # Errors
+    /// One for which [`Error::is_snapshot_gone`] if the cluster doesn't keep it. Otherwise the same as for a read.
+    pub async fn reopen_snapshot(&self, header: &Header) -> Result<Snapshot, Error> {
+        Snapshot::reopen(self.connection.clone(), header).await
+    }
+
+    /// Begins or continues to restore a backup. The cluster must have been started with `awaits_backup`. `now_s` is
+    /// the present time in seconds since 1970, from which the first new versions are derived.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Precondition`] if the cluster doesn't wait for this backup, or has another number of shards.
+    pub async fn restore(&self, header: &Header, now_s: u64) -> Result<Restore, Error> {
+        Restore::begin(self.connection.shared.clone(), header, now_s).await
     }
 
     /// This client's routing table, including later redirects and leader changes.
@@ -767,9 +810,10 @@ impl Client {
     /// A receiver that falls behind by more than 4,096 attempts loses some.
     ///
     /// ```no_run
-    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
-    /// let mut attempts = client.attempts();
-    /// client.put(b"greeting", b"hello").await?;
+    /// # use client as synod;
+    /// # async fn example(db: synod::Client) -> synod::Result<()> {
+    /// let mut attempts = db.attempts();
+    /// db.put("greeting", "hello").await?;
     /// while let Ok(attempt) = attempts.try_recv() {
     ///     println!("attempt {} went to node {:?}", attempt.number, attempt.node);
     /// }
@@ -812,12 +856,14 @@ impl Client {
         self.shared().with(|engine| engine.contention)
     }
 
-    /// Acknowledges all received replies, so that the shards can delete them, and closes the streams.
-    /// Operations of other clones that are still in flight fail with [`ErrorKind::Cancelled`]. Takes at most
-    /// half a second.
-    pub async fn close(self) {
-        call::acknowledge(self.shared()).await;
-        self.connection.close();
+    /// Runs a task that goes on if its caller no longer waits.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.connection.spawn(task);
+    }
+
+    /// A random delay within these bounds.
+    fn pause(&self, backoff: Backoff) -> Duration {
+        self.shared().with(|engine| engine.pause(backoff))
     }
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {

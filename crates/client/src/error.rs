@@ -10,7 +10,10 @@ use types::txn::TxnError;
 
 pub use cause::{Cause, StorageLimit};
 
-/// The error of a failed operation.
+/// The result of an operation.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// The error of a failed operation. It has changed nothing, unless its outcome is [`Outcome::Unknown`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 #[non_exhaustive]
@@ -68,9 +71,14 @@ impl Error {
             Some(Cause::SnapshotGone) => "SNAPSHOT_GONE",
             Some(Cause::QuotaExceeded { .. }) => "QUOTA_EXCEEDED",
             Some(Cause::Throttled) => "THROTTLED",
-            Some(Cause::OldRelease | Cause::StateFull | Cause::ClusterFull | Cause::PermanentKey) | None => {
-                self.kind.code()
-            }
+            Some(
+                Cause::OldRelease
+                | Cause::StateFull
+                | Cause::ClusterFull
+                | Cause::LockHeld
+                | Cause::PermanentKey,
+            )
+            | None => self.kind.code(),
         }
     }
 
@@ -122,6 +130,11 @@ impl Error {
         self.cause == Some(Cause::ClusterFull)
     }
 
+    /// Whether a wait for a lock has ended because another client has it.
+    pub fn is_lock_held(&self) -> bool {
+        matches!(self.cause, Some(Cause::LockHeld | Cause::PermanentKey))
+    }
+
     /// Whether the error can go away by itself, so that a caller that waits should try again. Before a write is
     /// repeated, check its [`outcome`](Error::outcome).
     pub fn is_temporary(&self) -> bool {
@@ -138,6 +151,7 @@ impl Error {
             | ErrorKind::NotAllowed
             | ErrorKind::TooLarge
             | ErrorKind::Invalid
+            | ErrorKind::Decode
             | ErrorKind::Mismatch { .. }
             | ErrorKind::NotANumber
             | ErrorKind::TxnFailed { .. }
@@ -170,7 +184,7 @@ pub enum Outcome {
     NotExecuted,
     /// Unknown. A write may still take effect until the session's next write to the same shard.
     Unknown,
-    /// It did.
+    /// The cluster ran it, but it changed nothing, like a `cas` that found another value.
     Executed,
 }
 
@@ -203,9 +217,11 @@ pub enum ErrorKind {
     DiskFull,
     /// A key, a value or a transaction exceeds its size limit.
     TooLarge,
-    /// The node rejected the request as malformed.
+    /// The request is malformed.
     Invalid,
-    /// A compare-and-set found another value than expected. It was executed, without a change.
+    /// A value isn't the text or the JSON that the program expects.
+    Decode,
+    /// A compare-and-set found another value than expected, or a lock [is held](Error::is_lock_held).
     Mismatch {
         /// Version of the present value, 0 if the key is absent.
         version: u64,
@@ -228,7 +244,8 @@ pub enum ErrorKind {
     SequenceReused,
     /// The session has already acknowledged the reply to this request, so the shard no longer has it.
     AlreadyAcknowledged,
-    /// The lock of a [guarded](crate::Claim::guard) transaction is lost, so neither branch ran.
+    /// The lock of a [guarded](crate::Claim::guard) transaction is lost, so neither branch ran. Or
+    /// [`Client::lead`](crate::Client::lead) has stopped its work.
     LockLost,
     /// The shardmaster refused the request because it doesn't fit the current configuration.
     Precondition,
@@ -252,6 +269,7 @@ impl ErrorKind {
             ErrorKind::DiskFull => "DISK_FULL",
             ErrorKind::TooLarge => "TOO_LARGE",
             ErrorKind::Invalid => "INVALID",
+            ErrorKind::Decode => "DECODE",
             ErrorKind::Mismatch { .. } => "MISMATCH",
             ErrorKind::NotANumber => "NOT_A_NUMBER",
             ErrorKind::TxnFailed { error: TxnError::Mismatch, .. } => "MISMATCH",

@@ -37,7 +37,7 @@ impl From<Deadline> for u64 {
 }
 
 /// A change of the time at which a key expires, or a condition on it, as part of a transaction. Of several changes of
-/// one key, the last one counts. See [`Client::transact_with`](crate::Client::transact_with).
+/// one key, the last one counts. See [`Transaction::with_expiries`](crate::Transaction::with_expiries).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyExpiry {
     key: Vec<u8>,

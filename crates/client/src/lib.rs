@@ -1,30 +1,4 @@
-//! The client library of Synod, a sharded, replicated key-value store.
-//!
-//! A [`Client`] reads and writes keys, scans them by prefix, and runs transactions. All operations are
-//! linearizable by default, and each write is executed at most once, even when the client retries it.
-//!
-//! ```no_run
-//! use client::{Client, ClientOptions, Consistency, ScanOptions};
-//!
-//! #[tokio::main]
-//! async fn main() -> Result<(), client::Error> {
-//!     let endpoints = vec!["127.0.0.1:7101".to_string()];
-//!     let client = Client::connect(ClientOptions { endpoints, ..ClientOptions::default() }).await?;
-//!
-//!     client.put(b"fruit/apple", b"red").await?;
-//!     client.append(b"fruit/apple", b" or green").await?;
-//!     println!("{} sold", client.incr(b"sold", 3).await?.value);
-//!     let apple = client.get(b"fruit/apple", Consistency::Lease).await?;
-//!     assert_eq!(apple.map(|found| found.value), Some(b"red or green".to_vec()));
-//!
-//!     let mut scan = client.scan(b"fruit/", ScanOptions::default());
-//!     while let Some(pairs) = scan.next_page().await? {
-//!         pairs.iter().for_each(|pair| println!("{}", String::from_utf8_lossy(&pair.key)));
-//!     }
-//!     client.close().await;
-//!     Ok(())
-//! }
-//! ```
+//! The client library of Synod. Programs use it through the crate `synod`, whose front page introduces it.
 //!
 //! # What happens to a call
 //!
@@ -59,58 +33,6 @@
 //! owner, and the client sends the call there at once. When a group is still receiving a shard, the client
 //! retries a few milliseconds later. Outdated owners, with a lower epoch, are ignored.
 //! [`Client::shardmaster`] requests moves and reports their progress.
-//!
-//! # Transactions
-//!
-//! A [`Transaction`] reads and changes up to 4,096 keys atomically, on any shards:
-//!
-//! ```no_run
-//! # async fn example(client: client::Client) -> Result<(), client::Error> {
-//! use client::Transaction;
-//! let buy = Transaction::new()
-//!     .when_value(b"seat/12a", b"free")
-//!     .put(b"seat/12a", b"ann")
-//!     .incr(b"sold", 1)
-//!     .otherwise()
-//!     .get(b"seat/12a");
-//! let reply = client.transact(buy).await?;
-//! println!("{}", if reply.held { "yours" } else { "taken" });
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! A transaction is a write like any other: it is retried with the same bytes and executed at most once. An
-//! attempt that conflicts with another transaction has no effect and is retried after a short random delay.
-//! The transaction keeps its age over all attempts, and older transactions win, so it can't starve.
-//!
-//! Conditions compare values byte by byte; [`Client::transact_if`] compares numbers. [`Client::multi_get`],
-//! [`Client::multi_put`] and [`Client::swap`] are atomic too.
-//!
-//! # Watching keys
-//!
-//! [`Client::watch`] reports each change of a key, or of all keys with a prefix, also over broken connections, leader
-//! changes and moves of shards.
-//!
-//! # Locks and elections
-//!
-//! [`Client::lock`] takes a lock that ends by itself if its holder vanishes, and [`Client::campaign`] elects one of
-//! several programs. Both return a [`Claim`], which is renewed in the background. Its [token](Claim::token) grows with
-//! each holder, so that others can refuse a holder that was paused.
-//!
-//! # Snapshots and backups
-//!
-//! Each page of a [`Scan`] is atomic per shard, but the scan as a whole isn't. [`Client::snapshot`] reads all keys as
-//! they were at one moment. A [`Backup`] is a snapshot in a file, and [`Client::restore`] loads it into a new cluster.
-//!
-//! # Types of other packages
-//!
-//! The types in the signatures of this crate are re-exported, such as [`ClientId`] and [`NodeId`]. The [`Shardmaster`] and
-//! [`admin()`] use the gRPC messages of the package `wire`, which may get new fields in any release.
-//!
-//! # Limitations
-//!
-//! - A transaction can't choose its keys from values that it reads. Call [`Client::read_keys`] first, then run a
-//!   transaction that checks with [`Transaction::when_version`] and [`KeyExpiry::when_deadline`] that nothing has changed.
 
 mod access;
 mod admin;
@@ -126,6 +48,7 @@ mod engine;
 mod error;
 mod expiry;
 mod extra_time;
+mod json;
 mod link_channels;
 mod metadata;
 mod monitor;
@@ -152,16 +75,16 @@ pub use base::ids::{ClientId, Generation, GroupId, LogTime, NodeId, Sequence};
 #[doc(hidden)]
 pub use boot_time::BootTime;
 pub use borrowed::BorrowedSession;
-pub use client::{Claim, ClaimOptions, Client, Pair, Scan, Tx, TxScan};
+pub use client::{Cache, Claim, ClaimOptions, Client, Scan, Tx, TxScan, connect};
 pub use contention::Contention;
-pub use error::{Cause, Error, ErrorKind, Outcome, StorageLimit};
+pub use error::{Cause, Error, ErrorKind, Outcome, Result, StorageLimit};
 pub use expiry::{Deadline, KeyExpiry, Ttl};
 pub use extra_time::resolve_throttled_writes;
 #[doc(hidden)]
 pub use extra_time::resolve_writes;
-pub use options::{ClientOptions, Consistency, Cursors, ScanOptions};
-pub use read_keys::{KeyState, KeysRead};
-pub use results::{Number, Versioned, Written};
+pub use options::{ClientOptions, Consistency};
+pub use read_keys::{KeyParts, KeyState, KeysRead};
+pub use results::{Entry, Number, Versioned, Written};
 #[doc(hidden)]
 pub use retry_budget::RetryBudget;
 pub use routing::{Group, Location, Member, Routing};

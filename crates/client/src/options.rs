@@ -1,4 +1,4 @@
-//! Options of a client, a read and a scan.
+//! Options of a client and of its reads.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use crate::access::Access;
 /// Options of a [`crate::Client`]. Start from the default:
 ///
 /// ```
-/// use client::ClientOptions;
+/// # use client as synod;
+/// use synod::ClientOptions;
 /// let options = ClientOptions { endpoints: vec!["127.0.0.1:7101".into()], ..ClientOptions::default() };
 /// ```
 #[derive(Clone, Debug)]
@@ -72,7 +73,7 @@ impl Default for ClientOptions {
     }
 }
 
-/// Consistency of a read.
+/// Consistency of a read, see [`crate::Client::with_consistency`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Consistency {
     /// Linearizable: the leader confirms with a quorum that it still leads.
@@ -84,40 +85,4 @@ pub enum Consistency {
     /// The state that some member of the group has applied. It may be old, and a later read may return an
     /// older state.
     Stale,
-}
-
-/// Options of a [`crate::Scan`].
-#[derive(Clone, Debug)]
-pub struct ScanOptions {
-    /// Maximum number of pairs that the scan returns.
-    pub limit: Option<u64>,
-    /// Return keys without values.
-    pub keys_only: bool,
-    /// Consistency of the reads. A stale scan is [paged](crate::Scan::paged).
-    pub consistency: Consistency,
-    /// Maximum number of pairs in a page, from 1 to 1,000.
-    pub page: u32,
-    /// Position at which an earlier scan of the same prefix stopped, from [`crate::Scan::cursors`].
-    pub cursors: Option<Cursors>,
-}
-
-impl Default for ScanOptions {
-    fn default() -> Self {
-        ScanOptions {
-            limit: None,
-            keys_only: false,
-            consistency: Consistency::Linearizable,
-            page: 1000,
-            cursors: None,
-        }
-    }
-}
-
-/// The position of a scan. It can be serialized to resume the scan in another process.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Cursors {
-    /// The last key that was returned. All keys up to it were returned, in every shard.
-    pub after: Option<Vec<u8>>,
-    /// Whether the scan is finished.
-    pub end: bool,
 }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use types::command::ShardId;
 use types::key::shard_of;
 use types::limits::{KEY_BYTES_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX};
-use types::query::{self, Answer, KeysAnswer, Query};
+use types::query::{self, Answer, KeysAnswer, Query, Values};
 
 use crate::access::probe::Observer;
 use crate::call::{self, Shared};
@@ -21,6 +21,18 @@ use crate::options::Consistency;
 /// Pause before the next queries while the owner of a shard is unknown.
 const MOVED_PAUSE: Duration = Duration::from_millis(10);
 
+/// The parts that [`Client::read_keys`](crate::Client::read_keys) reads besides versions and deadlines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeyParts {
+    /// The values.
+    Values,
+    /// The values, and [`KeysRead::revisions`].
+    ValuesAndRevisions,
+    /// Only [`KeysRead::revisions`]. All values in the result are empty, so their size doesn't matter.
+    Revisions,
+}
+
 /// The result of [`Client::read_keys`](crate::Client::read_keys).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -30,7 +42,7 @@ pub struct KeysRead {
     /// Whether one query read all keys at one moment. Otherwise each state is like the result of a separate get.
     pub is_atomic: bool,
     /// The revision of each key's shard, which grows whenever a key of the shard is written or removed. So a key that two
-    /// reads find absent at the same revision was absent all the time. Empty after [`Client::read_keys`](crate::Client::read_keys).
+    /// reads find absent at the same revision was absent all the time. Empty for [`KeyParts::Values`].
     pub revisions: Vec<u64>,
 }
 
@@ -53,10 +65,10 @@ pub(crate) struct KeysReader<'a> {
     shared: &'a Shared,
     keys: Vec<(ShardId, &'a [u8])>,
     consistency: Consistency,
-    pub(crate) query: fn(QueriedKeys) -> Query,
+    parts: KeyParts,
     deadline: Instant,
     /// The observer that gets the values, and the start of the read.
-    pub(crate) observed: Option<(&'a dyn Observer, u64)>,
+    observed: Option<(&'a dyn Observer, u64)>,
     /// Indexes of the keys that still need a query.
     unread: Vec<usize>,
     /// Maximum number of keys in the next queries.
@@ -64,8 +76,6 @@ pub(crate) struct KeysReader<'a> {
     value_bytes: usize,
     read: KeysRead,
 }
-
-type QueriedKeys = Vec<(ShardId, Vec<u8>)>;
 
 /// A group, and the indexes of the keys in a query to it.
 type Part = (GroupId, Vec<usize>);
@@ -75,6 +85,7 @@ impl<'a> KeysReader<'a> {
     pub(crate) fn new<K: AsRef<[u8]>>(
         shared: &'a Shared,
         keys: &'a [K],
+        parts: KeyParts,
         consistency: Consistency,
     ) -> Result<KeysReader<'a>, Error> {
         let count = keys.len();
@@ -93,9 +104,9 @@ impl<'a> KeysReader<'a> {
             shared,
             keys: keys.map(|key| (shard_of(key, shards), key)).collect(),
             consistency,
-            query: Query::Keys,
+            parts,
             deadline: Instant::now() + timeout,
-            observed: shared.observe_read(consistency),
+            observed: if parts == KeyParts::Revisions { None } else { shared.observe_read(consistency) },
             unread: (0..count).collect(),
             query_keys_max: count,
             value_bytes: 0,
@@ -158,7 +169,11 @@ impl<'a> KeysReader<'a> {
         let mut calls = Vec::with_capacity(parts.len());
         for (group, indexes) in &parts {
             let keys = indexes.iter().map(|at| (self.keys[*at].0, self.keys[*at].1.to_vec())).collect();
-            let query = (self.query)(keys);
+            let query = match self.parts {
+                KeyParts::Values => Query::Keys(keys),
+                KeyParts::ValuesAndRevisions => Query::KeysAndRevisions(keys, Values::Included),
+                KeyParts::Revisions => Query::KeysAndRevisions(keys, Values::Omitted),
+            };
             calls.push(async move { call::ask_until(shared, *group, &query, consistency, deadline).await });
         }
         let responses = call::all(calls).await;

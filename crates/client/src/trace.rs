@@ -10,9 +10,10 @@ tokio::task_local! {
 /// spawns, and watches, aren't included. `kvmon traces` exports the spans.
 ///
 /// ```no_run
-/// # async fn example(client: client::Client, header: &str) -> Result<(), Box<dyn std::error::Error>> {
-/// let parent = client::TraceParent::parse(header).ok_or("invalid traceparent")?;
-/// client::traced(parent, client.put(b"greeting", b"hello")).await?;
+/// # use client as synod;
+/// # async fn example(db: synod::Client, header: &str) -> Result<(), Box<dyn std::error::Error>> {
+/// let parent = synod::TraceParent::parse(header).ok_or("invalid traceparent")?;
+/// synod::traced(parent, db.put("greeting", "hello")).await?;
 /// # Ok(())
 /// # }
 /// ```

@@ -1,5 +1,9 @@
 //! Transactions: the builder, the check of limits, and errors that name the failed operation.
 
+use std::ops::{Bound, RangeBounds};
+use std::time::Duration;
+
+use serde_core::Serialize;
 use types::command::Op;
 use types::limits::{KEY_BYTES_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX, VALUE_BYTES_MAX};
 use types::txn::{
@@ -7,8 +11,10 @@ use types::txn::{
 };
 
 use crate::error::{Error, ErrorKind, Outcome};
+use crate::expiry::{Deadline, KeyExpiry};
+use crate::json;
 
-/// A transaction: conditions, and operations on any keys that run atomically.
+/// A simple transaction as plain data, in the form that the checker of histories knows. It converts into a [`Transaction`].
 pub type Txn = types::txn::Txn<Condition>;
 
 /// A version that no key reaches.
@@ -18,7 +24,7 @@ const NO_VERSION: u64 = u64::MAX;
 pub(crate) const GUARD_MARK: Clause<'static> =
     Clause::Compare(Predicate::Version(Relation::NotEqual, NO_VERSION));
 
-/// A condition on a value that is a decimal number, see [`crate::Client::transact_if`].
+/// A condition on a value that is a decimal number, see [`Transaction::with_numbers`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct NumberCompare {
     /// The key.
@@ -36,23 +42,41 @@ impl NumberCompare {
     }
 }
 
-/// Builds a [`Txn`]: conditions, operations that run if all conditions hold, and after
+/// The limits that apply to a transaction.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Limits {
+    #[default]
+    Usual,
+    /// Those of [`Transaction::large`].
+    Large,
+}
+
+/// A transaction whose keys are known beforehand, for [`Client::transact`](crate::Client::transact). To compute writes from
+/// reads, use [`Client::run`](crate::Client::run) instead.
+///
+/// It has conditions, operations that run if all conditions hold, and after
 /// [`Transaction::otherwise`] operations that run if one of them doesn't. Operations run in order, and each
 /// sees the changes of those before it. [`Transaction::copy`] is the exception.
 ///
 /// ```
-/// use client::Transaction;
-/// let take = Transaction::new()
-///     .when_absent(b"lock")
-///     .put(b"lock", b"me")
-///     .incr(b"taken", 1)
+/// # use client as synod;
+/// let pay = synod::Transaction::new()
+///     .when_number("ann", 30..)
+///     .incr("ann", -30)
+///     .incr("bob", 30)
 ///     .otherwise()
-///     .get(b"lock");
+///     .get("ann");
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[must_use = "a transaction does nothing until it is passed to `transact`"]
 pub struct Transaction {
     txn: Txn,
+    numbers: Vec<NumberCompare>,
+    expiries: Vec<KeyExpiry>,
+    limits: Limits,
     is_otherwise: bool,
+    /// The first part that can't be sent.
+    invalid: Option<Box<Error>>,
 }
 
 impl Transaction {
@@ -62,40 +86,60 @@ impl Transaction {
     }
 
     /// Adds a condition on a key.
-    #[must_use]
     pub fn when(mut self, key: impl AsRef<[u8]>, condition: Condition) -> Transaction {
         self.txn.compares.push(Compare { key: key.as_ref().to_vec(), condition });
         self
     }
 
     /// Requires that a key exists.
-    #[must_use]
     pub fn when_present(self, key: impl AsRef<[u8]>) -> Transaction {
         self.when(key, Condition::Present(true))
     }
 
     /// Requires that a key is absent.
-    #[must_use]
     pub fn when_absent(self, key: impl AsRef<[u8]>) -> Transaction {
         self.when(key, Condition::Present(false))
     }
 
     /// Requires that a key has this value.
-    #[must_use]
     pub fn when_value(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Transaction {
         self.when(key, Condition::Value(Relation::Equal, value.as_ref().to_vec()))
     }
 
     /// Requires that a key has this version, so that it wasn't written since it was read. An absent key has
     /// version 0.
-    #[must_use]
     pub fn when_version(self, key: impl AsRef<[u8]>, version: u64) -> Transaction {
         self.when(key, Condition::Version(Relation::Equal, version))
     }
 
+    /// Requires that a key is a decimal number in this range, such as `30..`. An absent key counts as 0, as in
+    /// [`Transaction::incr`]. If the value isn't a decimal i64, the condition doesn't hold.
+    pub fn when_number(self, key: impl AsRef<[u8]>, range: impl RangeBounds<i64>) -> Transaction {
+        let exclusive = |bound: Bound<&i64>, step| match bound {
+            Bound::Included(number) => number.checked_add(step),
+            Bound::Excluded(number) => Some(*number),
+            Bound::Unbounded => None,
+        };
+        let above =
+            exclusive(range.start_bound(), -1).map(|it| NumberCompare::new(&key, Relation::Greater, it));
+        let below = exclusive(range.end_bound(), 1).map(|it| NumberCompare::new(&key, Relation::Less, it));
+        if above.is_none() && below.is_none() {
+            return self.invalid(Error::not_executed(
+                ErrorKind::Invalid,
+                "the range of a condition has every number",
+            ));
+        }
+        self.with_numbers(above.into_iter().chain(below))
+    }
+
+    /// Requires that a key has this deadline. `None` holds for absent and for permanent keys. A version can't show
+    /// this, because it stays the same when only the time to live changes.
+    pub fn when_deadline(self, key: impl AsRef<[u8]>, deadline: Option<Deadline>) -> Transaction {
+        self.with_expiries([KeyExpiry::when_deadline(key, deadline)])
+    }
+
     /// Requires that the lock `name` is still held with this token. Otherwise neither branch runs, and the transaction
     /// fails with [`ErrorKind::LockLost`]. [`Claim::guard`](crate::Claim::guard) does the same for the holder itself.
-    #[must_use]
     pub fn guarded_by(self, name: impl AsRef<[u8]>, token: u64) -> Transaction {
         // An absent key has version 0, but nobody holds it.
         let token = if token == 0 { NO_VERSION } else { token };
@@ -104,14 +148,12 @@ impl Transaction {
 
     /// Starts the branch that runs if a condition doesn't hold. Operations added after this call belong to
     /// it.
-    #[must_use]
     pub fn otherwise(mut self) -> Transaction {
         self.is_otherwise = true;
         self
     }
 
     /// Adds an operation.
-    #[must_use]
     pub fn run(mut self, op: TxnOp) -> Transaction {
         let Txn { then, otherwise, .. } = &mut self.txn;
         if self.is_otherwise { otherwise } else { then }.push(op);
@@ -119,39 +161,41 @@ impl Transaction {
     }
 
     /// Reads a key.
-    #[must_use]
     pub fn get(self, key: impl AsRef<[u8]>) -> Transaction {
         self.run(TxnOp::Get { key: key.as_ref().to_vec() })
     }
 
     /// Sets a key.
-    #[must_use]
     pub fn put(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Transaction {
         self.run(TxnOp::Put { key: key.as_ref().to_vec(), value: value.as_ref().to_vec() })
     }
 
+    /// Sets a key to the JSON of a value, like [`Client::put_json`](crate::Client::put_json).
+    pub fn put_json<T: Serialize + ?Sized>(self, key: impl AsRef<[u8]>, value: &T) -> Transaction {
+        match json::encode(key.as_ref(), value) {
+            Ok(value) => self.put(key, value),
+            Err(error) => self.invalid(error),
+        }
+    }
+
     /// Appends to a value. An absent value counts as empty.
-    #[must_use]
     pub fn append(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Transaction {
         self.run(TxnOp::Append { key: key.as_ref().to_vec(), value: value.as_ref().to_vec() })
     }
 
     /// Deletes a key.
-    #[must_use]
     pub fn delete(self, key: impl AsRef<[u8]>) -> Transaction {
         self.run(TxnOp::Delete { key: key.as_ref().to_vec() })
     }
 
     /// Adds `by` to a decimal number. An absent value counts as 0. If the value isn't a number, the whole
     /// transaction fails.
-    #[must_use]
     pub fn incr(self, key: impl AsRef<[u8]>, by: i64) -> Transaction {
         self.run(TxnOp::Incr { key: key.as_ref().to_vec(), by })
     }
 
     /// Sets a key if its current value is `expected` (`None`: if the key is absent). Otherwise the whole
     /// transaction fails.
-    #[must_use]
     pub fn cas(self, key: impl AsRef<[u8]>, expected: Option<&[u8]>, value: impl AsRef<[u8]>) -> Transaction {
         let key = key.as_ref().to_vec();
         let value = value.as_ref().to_vec();
@@ -160,15 +204,91 @@ impl Transaction {
 
     /// Sets a key to the value that `from` had before the transaction. If `from` was absent, the key is
     /// deleted.
-    #[must_use]
     pub fn copy(self, key: impl AsRef<[u8]>, from: impl AsRef<[u8]>) -> Transaction {
         self.run(TxnOp::Copy { key: key.as_ref().to_vec(), from: from.as_ref().to_vec() })
     }
+
+    /// Lets a key expire after `ttl`, if it exists at the end of this branch. That also holds if a `put` follows.
+    pub fn expire(self, key: impl AsRef<[u8]>, ttl: Duration) -> Transaction {
+        self.in_branch(KeyExpiry::new(key, Some(ttl)))
+    }
+
+    /// Makes a key permanent at the end of this branch.
+    pub fn persist(self, key: impl AsRef<[u8]>) -> Transaction {
+        self.in_branch(KeyExpiry::new(key, None))
+    }
+
+    /// Gives a key the deadline that it had before the transaction, even if this branch overwrites it.
+    pub fn keep_ttl(self, key: impl AsRef<[u8]>) -> Transaction {
+        self.in_branch(KeyExpiry::keep(key))
+    }
+
+    fn in_branch(self, expiry: KeyExpiry) -> Transaction {
+        let expiry = if self.is_otherwise { expiry.otherwise() } else { expiry };
+        self.with_expiries([expiry])
+    }
+
+    /// Adds a list of conditions on numbers, for a program that collects them apart.
+    pub fn with_numbers(mut self, numbers: impl IntoIterator<Item = NumberCompare>) -> Transaction {
+        self.numbers.extend(numbers);
+        self
+    }
+
+    /// Adds a list of changes and conditions of deadlines. Each names its own branch.
+    pub fn with_expiries(mut self, expiries: impl IntoIterator<Item = KeyExpiry>) -> Transaction {
+        self.expiries.extend(expiries);
+        self
+    }
+
+    /// Allows higher limits: 131,072 keys, and 16 MiB to carry and to write, where each condition and operation counts
+    /// for 16 more bytes. The limit of 8 MiB for reading doesn't cover the values that it only deletes, or whose presence,
+    /// version or deadline it compares.
+    ///
+    /// A node serves no other request while it applies a transaction. With 100,000 keys that takes some tenths of a second.
+    pub fn large(self) -> Transaction {
+        Transaction { limits: Limits::Large, ..self }
+    }
+
+    fn invalid(mut self, error: Error) -> Transaction {
+        self.invalid.get_or_insert(Box::new(error));
+        self
+    }
+
+    /// Whether it has only operations and basic conditions.
+    #[doc(hidden)]
+    pub fn is_simple(&self) -> bool {
+        self.numbers.is_empty()
+            && self.expiries.is_empty()
+            && self.limits == Limits::Usual
+            && self.invalid.is_none()
+    }
+
+    /// Converts a transaction that [is simple](Transaction::is_simple) to plain data.
+    #[doc(hidden)]
+    pub fn into_txn(self) -> Txn {
+        assert!(self.is_simple(), "a `Txn` would lose parts of this transaction");
+        self.txn
+    }
+
+    /// Returns the form in which the cluster gets it.
+    pub(crate) fn build(self) -> Result<(types::txn::Txn, Limits), Error> {
+        if let Some(error) = self.invalid {
+            return Err(*error);
+        }
+        let mut txn = types::txn::Txn::from(self.txn);
+        for NumberCompare { key, relation, number } in self.numbers {
+            txn.compares.push(Compare { key, condition: types::txn::Condition::Number(relation, number) });
+        }
+        for expiry in self.expiries {
+            expiry.add_to(&mut txn)?;
+        }
+        Ok((txn, self.limits))
+    }
 }
 
-impl From<Transaction> for Txn {
-    fn from(transaction: Transaction) -> Txn {
-        transaction.txn
+impl From<Txn> for Transaction {
+    fn from(txn: Txn) -> Transaction {
+        Transaction { txn, ..Transaction::default() }
     }
 }
 
@@ -228,14 +348,12 @@ mod tests {
 
     #[test]
     fn a_transaction_is_put_together_in_order() {
-        let txn = Txn::from(
-            Transaction::new()
-                .when_version(b"a", 3)
-                .when_absent(b"b")
-                .copy(b"a", b"b")
-                .otherwise()
-                .cas(b"c", None, b"x"),
-        );
+        let txn = Transaction::new()
+            .when_version(b"a", 3)
+            .when_absent(b"b")
+            .copy(b"a", b"b")
+            .otherwise()
+            .cas(b"c", None, b"x");
         let key = |name: &str| name.as_bytes().to_vec();
         let expected = Txn {
             compares: vec![
@@ -245,12 +363,12 @@ mod tests {
             then: vec![TxnOp::Copy { key: key("a"), from: key("b") }],
             otherwise: vec![TxnOp::Cas { key: key("c"), expected: None, value: key("x") }],
         };
-        assert_eq!(txn, expected);
+        assert_eq!(txn.into_txn(), expected);
     }
 
     #[test]
     fn the_operation_that_failed_is_named_where_it_is_known() {
-        let message = |txn: Transaction, op| failed(&Txn::from(txn).into(), op, TxnError::Mismatch).message;
+        let message = |txn: Transaction, op| failed(&txn.build().unwrap().0, op, TxnError::Mismatch).message;
         let plain = Transaction::new().get(b"a").incr(b"n\n", 1).otherwise().get(b"x").get(b"y");
         assert_eq!(
             message(plain.clone(), 1),
@@ -261,7 +379,7 @@ mod tests {
 
     #[test]
     fn invalid_transactions_are_rejected_locally() {
-        let kind = |txn: Transaction| check(&Txn::from(txn).into(), 1).unwrap_err().kind;
+        let kind = |txn: Transaction| check(&txn.build().unwrap().0, 1).unwrap_err().kind;
         assert_eq!(kind(Transaction::new()), ErrorKind::Invalid);
         let many = (0..4097).fold(Transaction::new(), |txn, n: u32| txn.get(n.to_string()));
         assert_eq!(kind(many), ErrorKind::TooLarge);

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::stream::{self, Stream};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tonic::{Code, Status, Streaming};
@@ -52,7 +53,7 @@ pub enum WatchFrom {
     /// With the next change.
     #[default]
     Now,
-    /// With everything that exists.
+    /// With a resync, which lists the keys that exist now. Earlier changes aren't replayed.
     Start,
     /// At the position of an earlier watch of the same keys, see [`Watch::cursor`]. The cursor of other keys is refused with
     /// [`ErrorKind::Invalid`].
@@ -121,6 +122,7 @@ pub enum WatchKind {
 /// It reports each change once. Changes of one key come in order, and so do those of all keys with the same
 /// `{tag}`. Changes of other keys may come in another order than they were made, and the parts of a transaction may
 /// come apart.
+#[must_use = "a watch ends when it is dropped"]
 pub struct Watch {
     connection: Arc<Connection>,
     keys: WatchedKeys,
@@ -247,6 +249,16 @@ impl Watch {
                 }
             }
         }
+    }
+
+    /// Turns the watch into a stream. It goes on after a [temporary](Error::is_temporary) error, and ends after any other.
+    pub fn into_stream(self) -> impl Stream<Item = Result<WatchEvent, Error>> + Send + Unpin {
+        Box::pin(stream::unfold(Some(self), async |watch: Option<Watch>| {
+            let mut watch = watch?;
+            let event = watch.next().await;
+            let goes_on = event.as_ref().err().is_none_or(Error::is_temporary);
+            Some((event, goes_on.then_some(watch)))
+        }))
     }
 
     /// Fails if nodes have been ending the watch for lack of a leader for too long. Each of them accepts it for a

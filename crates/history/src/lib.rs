@@ -174,6 +174,13 @@ impl Verdict {
     }
 }
 
+/// The request and the result, in one line.
+impl fmt::Display for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&window::describe(self))
+    }
+}
+
 impl fmt::Display for Window {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         window::print(self, f)

@@ -122,7 +122,7 @@ pub(super) fn print(window: &Window, f: &mut fmt::Formatter<'_>) -> fmt::Result 
 }
 
 /// Formats the request and the result of an operation in one line.
-fn describe(operation: &Operation) -> String {
+pub(super) fn describe(operation: &Operation) -> String {
     let txn = &operation.txn;
     let (held, results) = match &operation.outcome {
         Outcome::Replied(reply) => (Some(reply.held), &reply.results[..]),

@@ -78,7 +78,6 @@ pub async fn abandon(client: &Client, marker: &[u8], version: u64) -> Result<boo
 
 /// Adds a marker to a transaction that frees more pages than it can delete. `garbage` has the numbers of the others.
 /// `first_page` comes from [`segment_after`], and only names the marker.
-#[must_use]
 pub fn put_trash(
     transaction: Transaction,
     head: &[u8],
@@ -141,7 +140,6 @@ impl Stage {
 
     /// Adds the end of the stage to the transaction that writes the head. `garbage` has the numbers of the pages with the
     /// same id that this head doesn't need.
-    #[must_use]
     pub fn commit(&self, transaction: Transaction, garbage: &[u64]) -> Transaction {
         let transaction = transaction.when_value(&self.marker, &self.open);
         if garbage.is_empty() {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::driver::DesiredState;
 use crate::error::{Error, Replay};
 use crate::link::Links;
+use crate::recorder::Recorder;
 
 /// A fault in force. It heals shortly after this is dropped. [`Fault::heal`] waits until it is healed.
 ///
@@ -22,6 +23,7 @@ pub struct Fault {
     number: u64,
     what: String,
     owner: Owner,
+    recorder: Recorder,
     is_kept: bool,
 }
 
@@ -32,8 +34,9 @@ pub(crate) enum Owner {
 }
 
 impl Fault {
-    pub(crate) fn new(number: u64, what: String, owner: Owner) -> Fault {
-        Fault { number, what, owner, is_kept: false }
+    pub(crate) fn new(number: u64, what: String, owner: Owner, recorder: Recorder) -> Fault {
+        recorder.note_event(format!("FAULT {what}"));
+        Fault { number, what, owner, recorder, is_kept: false }
     }
 
     /// Heals the fault. Returns when crashed nodes serve again, paused nodes run, and links work.
@@ -49,6 +52,7 @@ impl Fault {
 
     /// Ends the fault. Returns the version that the nodes must reach.
     fn end(&self) -> u64 {
+        self.recorder.note_event(format!("HEALED {}", self.what));
         match &self.owner {
             Owner::Nodes(desired, _) => desired.end(|number, _| number == self.number),
             Owner::Links(links) => {

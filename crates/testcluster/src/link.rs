@@ -6,8 +6,8 @@ use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -35,6 +35,12 @@ pub trait ClientHandle {
     /// The probe of their link.
     #[doc(hidden)]
     fn link(&self) -> Option<Arc<dyn Probe>>;
+
+    /// The number under which it records its operations itself.
+    #[doc(hidden)]
+    fn own_number(&self) -> Option<u64> {
+        None
+    }
 }
 
 impl ClientHandle for Client {
@@ -46,6 +52,10 @@ impl ClientHandle for Client {
 impl ClientHandle for Recorded {
     fn link(&self) -> Option<Arc<dyn Probe>> {
         self.client().probe()
+    }
+
+    fn own_number(&self) -> Option<u64> {
+        Some(self.number())
     }
 }
 
@@ -61,6 +71,8 @@ pub(crate) enum LinkFault {
     Cut,
     Delay(Duration),
     LostReplies,
+    /// It ends when it has hit a write.
+    LostNextReply,
 }
 
 impl fmt::Display for LinkFault {
@@ -69,6 +81,7 @@ impl fmt::Display for LinkFault {
             LinkFault::Cut => f.write_str("a client is cut off"),
             LinkFault::Delay(delay) => write!(f, "the requests of a client take {delay:?} longer"),
             LinkFault::LostReplies => f.write_str("a client loses the replies to its writes"),
+            LinkFault::LostNextReply => f.write_str("a client loses the reply to its next write"),
         }
     }
 }
@@ -109,7 +122,7 @@ impl Links {
     pub(crate) fn add(self: &Arc<Self>) -> Arc<dyn Probe> {
         let number = self.next_number();
         self.unused.lock().insert(number);
-        Arc::new(Link { links: self.clone(), number, options: number })
+        Arc::new(Link { links: self.clone(), number, options: number, who: Arc::default() })
     }
 
     fn next_number(&self) -> u64 {
@@ -131,6 +144,17 @@ impl Links {
         let probe: Arc<dyn Any + Send + Sync> = client.link()?;
         let link = probe.downcast_ref::<Link>()?;
         std::ptr::eq(&*link.links, self).then_some(link.number)
+    }
+
+    /// Describes a fault with the number of its client, as the timeline shows that.
+    pub(crate) fn describe(&self, client: &impl ClientHandle, fault: LinkFault) -> String {
+        let probe = client.link().map(|probe| probe as Arc<dyn Any + Send + Sync>);
+        let link = probe.as_ref().and_then(|probe| probe.downcast_ref::<Link>());
+        let single = link.filter(|link| link.number != link.options);
+        match client.own_number().or_else(|| Some(self.recorder.number_of(&single?.who))) {
+            Some(number) => format!("{fault} (client {number})"),
+            None => format!("{fault} (all clients of one `client_options()`)"),
+        }
     }
 
     /// Starts a fault of a link, and returns the fault's number.
@@ -159,6 +183,8 @@ struct Link {
     number: u64,
     /// The number of the options' link, whose faults hit this one too.
     options: u64,
+    /// The client's number in the history.
+    who: Arc<OnceLock<u64>>,
 }
 
 impl Link {
@@ -199,7 +225,7 @@ impl Link {
 impl Probe for Link {
     fn for_client(&self) -> Arc<dyn Probe> {
         self.links.unused.lock().remove(&self.options);
-        Arc::new(Link { number: self.links.next_number(), ..self.clone() })
+        Arc::new(Link { number: self.links.next_number(), who: Arc::default(), ..self.clone() })
     }
 
     fn seed(&self) -> Option<u64> {
@@ -209,7 +235,10 @@ impl Probe for Link {
     }
 
     fn observer(&self) -> Box<dyn Observer> {
-        Box::new(LinkedClient { link: self.clone(), calls: CallRecorder::new(self.links.recorder.clone()) })
+        Box::new(LinkedClient {
+            link: self.clone(),
+            calls: CallRecorder::new(self.links.recorder.clone(), self.who.clone()),
+        })
     }
 
     fn wrap(&self, channel: Channel, timeout: Option<Duration>) -> Channel {
@@ -262,6 +291,14 @@ impl Observer for LinkedClient {
 
     fn drops_replies(&self) -> bool {
         self.link.has(LinkFault::LostReplies)
+    }
+
+    fn loses_reply(&self) -> bool {
+        let mut faults = self.link.links.faults.lock();
+        let hits = |_: &u64, (link, fault): &mut (u64, LinkFault)| {
+            *fault == LinkFault::LostNextReply && self.link.is_hit_through(*link)
+        };
+        faults.extract_if(.., hits).next().is_some()
     }
 }
 

@@ -203,6 +203,13 @@ pub enum WatchedKeys {
     Prefix(Vec<u8>),
 }
 
+/// Text or bytes stand for a prefix.
+impl<P: AsRef<[u8]>> From<P> for WatchedKeys {
+    fn from(prefix: P) -> WatchedKeys {
+        WatchedKeys::Prefix(prefix.as_ref().to_vec())
+    }
+}
+
 impl WatchedKeys {
     /// Whether this key is watched.
     pub fn contains(&self, key: &[u8]) -> bool {

@@ -67,7 +67,18 @@ pub struct Receiver<T> {
     changed: Arc<Notify>,
 }
 
+impl<T> Clone for Receiver<T> {
+    fn clone(&self) -> Receiver<T> {
+        Receiver { value: self.value.clone(), changed: self.changed.clone() }
+    }
+}
+
 impl<T> Receiver<T> {
+    /// Returns the value, without marking it as seen.
+    pub fn borrow(&self) -> Ref<'_, T> {
+        self.value.borrow()
+    }
+
     /// The current value, which then counts as seen.
     pub fn borrow_and_update(&mut self) -> Ref<'_, T> {
         self.value.borrow_and_update()

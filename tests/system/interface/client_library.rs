@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use client::{
-    Access, ClaimOptions, Client, ClientOptions, Consistency, Error, ErrorKind, KeyExpiry, NumberCompare,
-    Outcome, Relation, ScanOptions, SnapshotOptions, TraceParent, Transaction, Ttl, WatchFrom, WatchKind,
+    Access, ClaimOptions, Client, ClientOptions, Consistency, Error, ErrorKind, KeyExpiry, KeyParts,
+    NumberCompare, Outcome, Relation, SnapshotOptions, TraceParent, Transaction, Ttl, WatchFrom, WatchKind,
     WatchOptions, WatchedKeys,
 };
 use testcluster::{Mode, TestCluster, TestResult};
@@ -27,7 +27,7 @@ async fn the_first_client() -> TestResult {
     client.put(b"fruit/apple", b"red").await?;
     client.put(b"fruit/banana", b"yellow").await?;
     for consistency in [Consistency::Linearizable, Consistency::Lease, Consistency::Stale] {
-        let apple = client.get(b"fruit/apple", consistency).await?.unwrap();
+        let apple = client.with_consistency(consistency).get(b"fruit/apple").await?.unwrap();
         assert_eq!(apple.value, b"red");
         assert!(apple.version > 0);
     }
@@ -40,7 +40,7 @@ async fn the_first_client() -> TestResult {
     assert!(!error.is_temporary());
 
     let mut keys = Vec::new();
-    let mut scan = client.scan(b"fruit/", ScanOptions::default());
+    let mut scan = client.scan(b"fruit/");
     while let Some(page) = scan.next_page().await? {
         for pair in page {
             keys.push(format!("{} = {}", pair.key.escape_ascii(), pair.value.escape_ascii()));
@@ -57,20 +57,20 @@ async fn transactions_and_expiry() -> TestResult {
     client.multi_put(&[("ann", "100"), ("max", "50")]).await?;
     let has_enough = NumberCompare::new("ann", Relation::Greater, 69);
     let transfer = Transaction::new().incr("ann", -70).incr("max", 70);
-    assert!(client.transact_if([has_enough], transfer).await?.held);
+    assert!(client.transact(transfer.with_numbers([has_enough])).await?.held);
     assert_eq!(client.multi_get(&["ann", "max"]).await?[1].as_ref().unwrap().value, b"120");
 
     client.put_for(b"a", b"1", HOUR).await?;
     assert!(client.expire(b"a", 2 * HOUR).await?);
-    let read = client.read_keys(&["a"], Consistency::Linearizable).await?;
+    let read = client.read_keys(&["a"], KeyParts::Values).await?;
     let deadline = read.states[0].as_ref().unwrap().deadline;
     let expiries = [KeyExpiry::when_deadline("a", deadline), KeyExpiry::keep("a")];
-    assert!(client.transact_with([], expiries, Transaction::new().put("a", "2")).await?.held);
-    assert!(matches!(client.ttl(b"a", Consistency::Linearizable).await?, Ttl::In(left) if left > HOUR));
+    assert!(client.transact(Transaction::new().put("a", "2").with_expiries(expiries)).await?.held);
+    assert!(matches!(client.ttl(b"a").await?, Ttl::In(left) if left > HOUR));
     assert!(client.persist(b"a").await?);
 
     let expiries = [KeyExpiry::new("b", Some(HOUR))];
-    assert!(client.transact_large(expiries, Transaction::new().put("b", "1")).await?.held);
+    assert!(client.transact(Transaction::new().put("b", "1").with_expiries(expiries).large()).await?.held);
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use testcluster::client::{Client, ClientOptions, Consistency, Transaction, TxnOp, TxnReply, TxnResult};
+use testcluster::client::{Client, ClientOptions, Transaction, TxnOp, TxnReply, TxnResult};
 use testcluster::history::{Outcome, alone};
 use testcluster::{Builder, Mode, SeedError, TestCluster, TestResult};
 use tokio::time::sleep;
@@ -21,10 +21,10 @@ async fn an_order_survives_the_leader() -> TestResult {
     let leader = cluster.wait().leader(1).await?;
     let down = cluster.crash(leader).await?;
     cluster.wait().down(leader).await?;
-    shop.transact(Transaction::new().incr("stock", -1).put("order/1", "ann")).await?;
+    assert!(shop.transact(Transaction::new().incr("stock", -1).put("order/1", "ann")).await?.held);
     down.heal().await?;
 
-    let stock = shop.get(b"stock", Consistency::Linearizable).await?;
+    let stock = shop.get(b"stock").await?;
     assert_eq!(stock.map(|found| found.value), Some(b"2".to_vec()));
     cluster.wait().quiescent().await?;
     cluster.check().all().await?;

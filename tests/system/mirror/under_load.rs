@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use client::{ClaimOptions, Client, Consistency, ScanOptions, Transaction, Watch, WatchOptions, WatchedKeys};
+use client::{ClaimOptions, Client, Consistency, Transaction, Watch, WatchOptions, WatchedKeys};
 use history::prng::Prng;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -63,7 +63,7 @@ async fn start_work(endpoints: &[String]) -> Running {
 
 /// Reads all keys, and checks that the accounts add up to 0.
 async fn read_balanced(client: &Client) -> Pairs {
-    let mut scan = client.scan(b"k/", ScanOptions::default());
+    let mut scan = client.scan(b"k/");
     let mut pairs = Pairs::new();
     while let Some(page) = scan.next_page().await.unwrap() {
         pairs.extend(page.into_iter().map(|pair| (pair.key, (pair.value, pair.version))));
@@ -176,7 +176,7 @@ fn a_failover_keeps_the_sum_and_a_rejoin_saves_exactly_the_lost_writes() {
     runtime.block_on(old_client.delete(b"k/deleted")).unwrap();
     source.kill(&source.ids());
     assert_eq!(mirror.ok("failover --to target --accept-loss")["other_answers"], false);
-    let error = runtime.block_on(old_client.get(b"k/deleted", Consistency::Linearizable)).unwrap_err();
+    let error = runtime.block_on(old_client.get(b"k/deleted")).unwrap_err();
     assert!(error.is_another_cluster(), "{error}");
 
     // The old primary returns, and answers the calls that were in flight.

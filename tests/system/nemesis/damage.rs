@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use client::{Client, ClientOptions, Consistency};
+use client::{Client, ClientOptions};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
@@ -149,7 +149,7 @@ fn the_last_frame_cut_at_any_byte_is_dropped_and_no_more() {
     assert_eq!(remembered.len(), 1, "what is left depends on where it was cut: {remembered:#?}");
     nodes.links().heal();
     nodes.start_all();
-    let found = runtime.block_on(client.get(b"cut", Consistency::Linearizable)).unwrap();
+    let found = runtime.block_on(client.get(b"cut")).unwrap();
     assert_eq!(found.unwrap().value, b"2", "P6: what was acknowledged is lost");
     nodes.await_agreement(&nodes.ids());
 }
@@ -185,7 +185,7 @@ fn assert_kept(endpoints: Vec<String>) {
     runtime.block_on(async {
         let client = connect(endpoints).await;
         for n in 0..48 {
-            let found = client.get(format!("kept-{n}").as_bytes(), Consistency::Linearizable).await.unwrap();
+            let found = client.get(format!("kept-{n}").as_bytes()).await.unwrap();
             assert!(found.is_some_and(|found| found.value == vec![n; 40_000]), "P6: kept-{n} is lost");
         }
     });

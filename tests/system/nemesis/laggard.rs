@@ -5,7 +5,6 @@
 
 use std::time::Instant;
 
-use client::Consistency;
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::work::env_or;
 
@@ -66,7 +65,7 @@ fn a_laggard_that_dies_between_the_steps_of_a_snapshot_catches_up() {
     println!("{kills} kills on the way back, which takes {took:?}; {snapshots} snapshots begun");
     assert!(snapshots > 1, "a snapshot that never was proves nothing");
     for n in 0..90 {
-        let found = runtime.block_on(client.get(format!("lag-{n}").as_bytes(), Consistency::Linearizable));
+        let found = runtime.block_on(client.get(format!("lag-{n}").as_bytes()));
         let last = (0..written).rev().find(|m| m % 90 == n);
         let found = found.unwrap().map(|found| found.value);
         assert!(found == last.map(|last| value(last, 50_000)), "P6: lag-{n} is lost");
@@ -106,7 +105,7 @@ fn large_values_beside_a_replica_that_is_cut_off_leave_short_logs() {
     );
     assert!(before.iter().max() > Some(&MOST), "nobody lagged: {before:?}");
     for n in 0..20 {
-        let found = runtime.block_on(client.get(key(n).as_bytes(), Consistency::Linearizable)).unwrap();
+        let found = runtime.block_on(client.get(key(n).as_bytes())).unwrap();
         assert!(found.is_some_and(|found| found.value == value(n, 1_000_000)), "P6: large-{n} is lost");
     }
 }

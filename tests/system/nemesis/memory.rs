@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use client::{Client, Consistency, Error, ErrorKind, Outcome};
+use client::{Client, Error, ErrorKind, Outcome};
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 
 const VALUE_BYTES: usize = 1_000_000;
@@ -23,7 +23,7 @@ pub(crate) async fn fill(client: &Client) -> (u32, Error) {
 
 /// Checks that reads still work, and that deletes free memory for new data.
 pub(crate) async fn make_room(client: &Client, written: u32) {
-    let last = client.get(&key(written - 1), Consistency::Linearizable).await.unwrap();
+    let last = client.get(&key(written - 1)).await.unwrap();
     assert_eq!(last.unwrap().value.len(), VALUE_BYTES);
     for n in 0..written / 2 {
         assert!(client.delete(&key(n)).await.unwrap());

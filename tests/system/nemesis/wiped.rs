@@ -4,7 +4,6 @@
 //!
 //! `WIPES` sets the number of clusters.
 
-use client::Consistency;
 use tests::nodes::{Nodes, Plan, TIMEOUT};
 use tests::work::env_or;
 
@@ -55,7 +54,7 @@ fn one_round(round: u64) {
     let last = put(5);
     for number in 1..=last {
         let key = format!("wiped-{number}");
-        let found = runtime.block_on(client.get(key.as_bytes(), Consistency::Linearizable)).unwrap();
+        let found = runtime.block_on(client.get(key.as_bytes())).unwrap();
         let found = found.map(|found| String::from_utf8_lossy(&found.value).into_owned());
         assert_eq!(found, Some(number.to_string()), "P6: {key} is lost");
     }

@@ -74,7 +74,7 @@ async fn a_watch_begins_after_all_acknowledged_writes_on_any_node() {
         let keys = ["a", "b", "c"].map(|key| format!("{prefix}{key}").into_bytes());
         if round % 2 == 0 {
             let txn = keys.iter().fold(Transaction::new(), |txn, key| txn.put(key, b"before"));
-            writer.transact(txn).await.unwrap();
+            assert!(writer.transact(txn).await.unwrap().held);
         } else {
             for key in &keys {
                 writer.put(key, b"before").await.unwrap();

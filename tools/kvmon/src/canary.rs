@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use client::{
-    Access, Client, Consistency, ErrorKind, GroupId, Member, NodeId, Routing, WatchFrom, WatchKind,
-    WatchOptions, WatchedKeys,
+    Access, Client, ErrorKind, GroupId, Member, NodeId, Routing, WatchFrom, WatchKind, WatchOptions,
+    WatchedKeys,
 };
 use cmdline::failure::Failure;
 use tokio::sync::watch;
@@ -84,7 +84,7 @@ impl Canary {
         let acknowledged = Instant::now();
         let write = acknowledged - began;
         let read = within(limit.saturating_sub(write), async {
-            let found = self.client.get(self.key.as_bytes(), Consistency::Linearizable).await?;
+            let found = self.client.get(self.key.as_bytes()).await?;
             Ok((found.map(|found| found.version), acknowledged.elapsed()))
         });
         let watch = async {

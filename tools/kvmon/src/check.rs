@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, Consistency};
+use client::Client;
 use cmdline::failure::{Exit, Failure};
 use cmdline::output::{self, Format};
 use cmdline::settings::{Flags, Settings};
@@ -103,7 +103,7 @@ async fn check(settings: &Settings) -> Result<Report, Failure> {
 
 /// On a secondary, this takes the client's whole timeout, because the client waits for a switchover.
 async fn is_not_primary(client: &Client) -> bool {
-    let read = client.get(b"_canary/", Consistency::Linearizable).await;
+    let read = client.get(b"_canary/").await;
     read.is_err_and(|error| error.is_not_primary())
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use client::{Error, ScanOptions};
+use client::Error;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 use wire::v1;
@@ -64,10 +64,8 @@ pub(crate) async fn watch(logins: Arc<Logins>) {
 
 /// A scan asks every group. This one finds no key.
 async fn read_all_groups(user: &User) -> Result<(), Error> {
-    let options =
-        ScanOptions { keys_only: true, consistency: user.consistency, page: 1, ..ScanOptions::default() };
-    let result =
-        user.client.scan(format!("{}/health", user.root).as_bytes(), options).paged().next_page().await;
+    let scan = user.scan_after(format!("{}/health", user.root).as_bytes(), None);
+    let result = scan.keys_only().page_size(1).paged().next_page().await;
     result.map(drop).inspect_err(|error| _ = user.on_error(error.clone()))
 }
 

@@ -2,7 +2,7 @@
 //!
 //! For a user whose keys expire, a query *pairs* each key with its date record. Other users pay nothing for dates.
 
-use client::{Consistency, Error, ErrorKind, KeyState, KeysRead};
+use client::{Consistency, Error, ErrorKind, KeyParts, KeyState, KeysRead};
 use futures_util::future::try_join_all;
 use redis_layout::keys::find_marker;
 
@@ -130,23 +130,19 @@ impl<'a, K: AsRef<[u8]> + Sync> Reader<'a, K> {
         } else {
             gateway.stats.lock().quorum_reads += 1;
         }
-        let query = async {
-            Ok(if self.wants_values {
-                client.read_keys_with_revisions(keys, self.consistency).await
-            } else {
-                client.read_keys_without_values(keys, self.consistency).await
-            })
-        };
-        self.user.read(query).await
+        let parts = if self.wants_values { KeyParts::ValuesAndRevisions } else { KeyParts::Revisions };
+        let client = client.with_consistency(self.consistency);
+        self.user.read(async { Ok(client.read_keys(keys, parts).await) }).await
     }
 
     /// Reads the records after their keys, for a query that had no room for them, or omitted values.
     async fn read_dates(&self, part: &mut Part<'a, K>) -> Result<(), Abort> {
         let records = self.records_of(part.keys, |at| part.expires(at));
         let keys = Vec::from_iter(records.iter().map(|(_, record)| &record[..]));
+        let client = self.user.client.with_consistency(self.consistency);
         let mut queries = Vec::new();
         for chunk in keys.chunks(RECORDS_MAX) {
-            queries.push(self.user.read(self.user.client.read_keys(chunk, self.consistency)));
+            queries.push(self.user.read(client.read_keys(chunk, KeyParts::Values)));
         }
         let found = Vec::from_iter(try_join_all(queries).await?.into_iter().flat_map(|read| read.states));
         part.add_dates(&records, &found);

@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use client::{
-    Access, Client, ClientOptions, Consistency, ErrorKind, KeyExpiry, NumberCompare, Txn, TxnReply,
+    Access, Client, ClientOptions, Consistency, ErrorKind, KeyExpiry, NumberCompare, Scan, Transaction,
+    TxnReply,
 };
 use parking_lot::Mutex;
 
@@ -94,27 +95,37 @@ impl User {
         result.map_err(|_| Abort::timeout())?.map_err(|error| self.on_error(error))
     }
 
+    /// Scans the keys with a prefix that follow `after`, with the user's consistency.
+    pub(crate) fn scan_after(&self, prefix: &[u8], after: Option<&[u8]>) -> Scan {
+        let scan = self.client.with_consistency(self.consistency).scan(prefix);
+        match after {
+            Some(key) => scan.after(key),
+            None => scan,
+        }
+    }
+
     /// A large transaction pauses the nodes. So it is only for a single command. It
     /// can have no guards.
     pub(crate) async fn transact(
         &self,
         guards: Vec<NumberCompare>,
         expiries: Vec<KeyExpiry>,
-        txn: Txn,
+        txn: Transaction,
         may_be_large: bool,
     ) -> Result<TxnReply, client::Error> {
         self.gateway.stats.lock().transactions += 1;
         if may_be_large && guards.is_empty() {
-            self.client.transact_large(expiries, txn).await
+            self.client.transact(txn.with_expiries(expiries).large()).await
         } else {
-            self.client.transact_with(guards, expiries, txn).await
+            self.client.transact(txn.with_numbers(guards).with_expiries(expiries)).await
         }
     }
 
     /// Retires the user if the token was revoked. Any call shows that.
     pub(crate) async fn check_token(&self) {
-        let _result =
-            self.read(self.client.get(&layout::cursor_key(&self.root, 0), Consistency::Stale)).await;
+        let _result = self
+            .read(self.client.with_consistency(Consistency::Stale).get(&layout::cursor_key(&self.root, 0)))
+            .await;
     }
 
     /// Finds out in the background why calls fail. The client names some causes, such as a restored cluster, only at its
@@ -125,7 +136,8 @@ impl User {
         }
         let user = self.clone();
         tokio::spawn(async move {
-            if let Err(error) = user.client.get(&layout::cursor_key(&user.root, 0), user.consistency).await
+            if let Err(error) =
+                user.client.with_consistency(user.consistency).get(&layout::cursor_key(&user.root, 0)).await
                 && let Abort::TryAgain(reason) = user.on_error(error)
             {
                 tracing::warn!(root = user.root, "commands fail: {reason}");

@@ -134,7 +134,7 @@ impl Block {
             if first.key == owner {
                 puts = puts.put(owner, &first.value);
             }
-            return client.transact_with([], expiries, puts).await.map(drop);
+            return client.transact(puts.with_expiries(expiries)).await.map(drop);
         }
         match first.ttl_ms {
             Some(ttl_ms) => {

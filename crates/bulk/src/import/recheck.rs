@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use client::{Client, Consistency};
+use client::Client;
 use cmdline::failure::{Exit, Failure};
 use cmdline::output::plural;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -105,7 +105,7 @@ impl Recheck {
 }
 
 async fn look_up(entry: &Entry, client: &Client) -> Result<Found, Failure> {
-    let read = patiently(async || Ok(client.get(&entry.record.key, Consistency::Linearizable).await?)).await;
+    let read = patiently(async || Ok(client.get(&entry.record.key).await?)).await;
     Ok(match read.map_err(|failure| failure.at(format!("cannot check line {}", entry.line)))? {
         None => Found::Nothing,
         Some(found) if found.value == entry.record.value => Found::Same,

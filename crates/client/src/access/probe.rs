@@ -62,6 +62,10 @@ pub trait Observer: Send + Sync {
 
     /// Whether the client must ignore the replies to its writes.
     fn drops_replies(&self) -> bool;
+
+    /// Whether the client must ignore all replies to the write that begins now. It is asked only for those of the program
+    /// that may change data.
+    fn loses_reply(&self) -> bool;
 }
 
 /// The dialer that carries a probe.

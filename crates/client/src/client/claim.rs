@@ -22,7 +22,7 @@ use super::run::Tx;
 use super::waiter::{NotJoined, OnWait, Waiter};
 use crate::backoff;
 use crate::boot_time::BootTime;
-use crate::error::{Error, ErrorKind, Outcome};
+use crate::error::{Cause, Error, ErrorKind, Outcome};
 use crate::expiry::{Ttl, millis};
 use crate::options::Consistency;
 use crate::transaction::Transaction;
@@ -61,10 +61,13 @@ impl Default for ClaimOptions {
 /// If another client deletes or overwrites the key, both return as soon as the holder sees the change. It reads the key
 /// at least every 400 ms. No rate of a tenant delays that, nor a renewal or the release.
 ///
-/// A dropped claim is no longer renewed, and ends when its time to live is over. [`Claim::release`] ends it at once.
+/// A dropped claim is released in the background, and [`Client::close`] waits for that. If the program ends before, the
+/// lock stays taken for the rest of its time to live. [`Claim::release`] waits for the release, and reports errors.
+#[must_use = "the lock is released when this is dropped: give it a name, such as _claim"]
 pub struct Claim {
     held: Arc<Held>,
     renewing: JoinSet<()>,
+    releases_on_drop: bool,
 }
 
 /// The state that a claim shares with its tasks.
@@ -91,7 +94,7 @@ impl Claim {
         let mut renewing = JoinSet::new();
         renewing.spawn(renew(held.clone()));
         renewing.spawn(notice_removal(held.clone()));
-        Claim { held, renewing }
+        Claim { held, renewing, releases_on_drop: true }
     }
 
     /// The key of the lock or election.
@@ -156,10 +159,11 @@ impl Claim {
     /// numbers. It is still atomic.
     ///
     /// ```no_run
-    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
-    /// use client::{ClaimOptions, ErrorKind, Transaction};
-    /// let claim = client.lock(b"nightly", ClaimOptions::default()).await?;
-    /// match client.transact(claim.guard(Transaction::new().put("report", "done"))).await {
+    /// # use client as synod;
+    /// # async fn example(db: synod::Client) -> synod::Result<()> {
+    /// use synod::{ClaimOptions, ErrorKind, Transaction};
+    /// let claim = db.lock("nightly", ClaimOptions::default()).await?;
+    /// match db.transact(claim.guard(Transaction::new().put("report", "done"))).await {
     ///     Ok(_) => println!("written"),
     ///     Err(error) if error.kind == ErrorKind::LockLost => println!("the lock is lost"),
     ///     Err(error) => return Err(error),
@@ -167,7 +171,6 @@ impl Claim {
     /// # Ok(())
     /// # }
     /// ```
-    #[must_use]
     pub fn guard(&self, transaction: Transaction) -> Transaction {
         transaction.guarded_by(self.name(), self.token())
     }
@@ -189,7 +192,35 @@ impl Claim {
     /// See [`Error`]. The claim isn't renewed any more, so it ends by itself if it still exists.
     pub async fn release(mut self) -> Result<bool, Error> {
         self.renewing.abort_all();
-        self.held.key.release(self.token()).await
+        let released = self.held.key.release(self.token()).await;
+        // If the caller stops waiting before this line, the drop sends the release again.
+        self.releases_on_drop = false;
+        released
+    }
+
+    /// Stops the renewals without a release, as a crash would. The lock stays taken for the rest of its time to live.
+    pub fn abandon(mut self) {
+        self.releases_on_drop = false;
+    }
+
+    /// Runs `work` until it ends or the claim is at risk, and then releases the claim.
+    pub(super) async fn lead<T, E: From<Error>>(
+        self,
+        work: impl AsyncFnOnce(&Claim) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let result = tokio::select! {
+            // After a pause of the program, the work must not get another turn.
+            biased;
+            () = self.at_risk() => {
+                let name = self.name().escape_ascii();
+                let message = format!("the lock \"{name}\" is lost or at risk, so its work was stopped");
+                return Err(Error::new(ErrorKind::LockLost, Outcome::Unknown, message).into());
+            }
+            result = work(&self) => result,
+        };
+        // The work is done. If the release fails, the claim ends by itself.
+        let _ended = self.release().await;
+        result
     }
 
     /// Waits until the last renewal is older than `age`, or until the claim is lost.
@@ -202,6 +233,19 @@ impl Claim {
                 _ = renewed.changed() => {}
                 () = since.reaches_age(age) => return,
             }
+        }
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.renewing.abort_all();
+        if self.releases_on_drop {
+            let held = self.held.clone();
+            self.held.key.client.connection.spawn_release(async move {
+                // If this fails, the claim ends by itself.
+                let _ended = held.key.release(held.token).await;
+            });
         }
     }
 }
@@ -228,7 +272,13 @@ pub(super) async fn obtain(
     // An invalid request must not wait for its turn.
     millis(ttl)?;
     let waiter = Waiter::new(client, name, value, wait, on_wait)?;
-    wait_and_claim(client, &waiter, name, value, ttl).await.map_err(|error| waiter.explain(error))
+    wait_and_claim(client, &waiter, name, value, ttl).await.map_err(|error| {
+        let mut error = waiter.explain(error);
+        if matches!(error.kind, ErrorKind::Mismatch { .. }) {
+            error.cause.get_or_insert(Cause::LockHeld);
+        }
+        error
+    })
 }
 
 async fn wait_and_claim(
@@ -280,7 +330,7 @@ async fn wait_and_claim(
 
 /// A full node refuses a claim without looking at the key. Returns the error that it would have given otherwise.
 async fn mismatch_if_taken(client: &Client, waiter: &Waiter<'_>, name: &[u8]) -> Option<Error> {
-    let version = waiter.within_wait(client.get(name, Consistency::Linearizable)).await.ok()??.version;
+    let version = waiter.within_wait(client.read(name, Consistency::Linearizable)).await.ok()??.version;
     Some(Error::not_executed(ErrorKind::Mismatch { version }, "another client has the lock"))
 }
 
@@ -291,8 +341,7 @@ async fn attempt(client: &Client, name: &[u8], value: &[u8], ttl: Duration) -> R
     let value = value.to_vec();
     let (sender, answer) = oneshot::channel();
     client.spawn(async move {
-        let taken = take(own, name, &value, ttl).await;
-        if let Err(Ok(unwanted)) = sender.send(taken) {
+        if let Err(Ok(unwanted)) = sender.send(take(own, name, &value, ttl).await) {
             // If this fails, the claim ends by itself.
             let _ended = unwanted.release().await;
         }

@@ -22,19 +22,11 @@ use super::Client;
 use crate::backoff;
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::options::Consistency;
-use crate::read_keys::KeyState;
-use crate::transaction::{self, GUARD_MARK};
+use crate::read_keys::{KeyParts, KeyState, KeysReader};
+use crate::transaction::{self, GUARD_MARK, Limits};
 
 /// Maximum number of keys in one read, so that even the longest keys fit into it.
 const READ_KEYS_MAX: usize = TXN_BYTES_MAX as usize / KEY_BYTES_MAX / 2;
-
-/// The limits that apply to a transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Limits {
-    Usual,
-    /// Those of [`Client::transact_large`].
-    Large,
-}
 
 /// Runs any transaction, with or without guards.
 pub(super) async fn run(client: &Client, txn: Txn, limits: Limits) -> Result<TxnReply, Error> {
@@ -139,7 +131,7 @@ impl<'a> Guarded<'a> {
             return Err(lock_lost(name));
         }
         for (name, token) in &self.guards {
-            let found = self.client.get(name, Consistency::Linearizable).await?;
+            let found = self.client.read(name, Consistency::Linearizable).await?;
             if found.map_or(0, |found| found.version) != *token {
                 return Err(lock_lost(name));
             }
@@ -159,11 +151,10 @@ impl<'a> Guarded<'a> {
             let mut keys: Vec<&[u8]> = chunk.iter().map(|(key, _)| *key).collect();
             keys.sort_unstable();
             keys.dedup();
-            let read = if needs_value(chunk[0].1) {
-                self.client.read_keys(&keys, Consistency::Linearizable).await?
-            } else {
-                self.client.read_keys_without_values(&keys, Consistency::Linearizable).await?
-            };
+            let parts = if needs_value(chunk[0].1) { KeyParts::Values } else { KeyParts::Revisions };
+            let read = KeysReader::new(self.client.shared(), &keys, parts, Consistency::Linearizable)?
+                .read_all()
+                .await?;
             for (key, predicate) in chunk {
                 let state = &read.states[keys.partition_point(|other| other < key)];
                 if let Some(condition) = failure_of(*predicate, state.as_ref()) {

@@ -9,15 +9,14 @@ use base::ids::{ClientId, Sequence};
 use tokio::sync::Mutex;
 use types::command::{Op, Reply, ShardId};
 use types::limits::VALUE_BYTES_MAX;
-use types::txn::Txn;
 
 use super::{Client, failed, written};
 use crate::call;
 use crate::engine::LockCall;
 use crate::error::{Error, ErrorKind, Outcome};
-use crate::expiry::{KeyExpiry, millis};
+use crate::expiry::millis;
 use crate::options::Consistency;
-use crate::transaction::{self, Transaction};
+use crate::transaction::Transaction;
 
 /// The key of a lock or an election.
 pub(super) struct LockKey {
@@ -59,21 +58,17 @@ impl LockKey {
 
     /// Lets the key live for its time to live from now on. Returns `false` if the claim is over.
     pub(super) async fn renew(&self, token: u64) -> Result<bool, Error> {
-        let mut renewal = self.guarded(token, Transaction::new());
-        KeyExpiry::new(&self.name, Some(self.ttl)).add_to(&mut renewal)?;
-        self.transact(token, renewal).await
+        self.transact(token, Transaction::new().expire(&self.name, self.ttl)).await
     }
 
     /// Deletes the key. Returns `false` if the claim was over before.
     pub(super) async fn release(&self, token: u64) -> Result<bool, Error> {
-        self.transact(token, self.guarded(token, Transaction::new().delete(&self.name))).await
+        self.transact(token, Transaction::new().delete(&self.name)).await
     }
 
-    fn guarded(&self, token: u64, operations: Transaction) -> Txn {
-        transaction::Txn::from(operations.when_version(&self.name, token)).into()
-    }
-
-    async fn transact(&self, token: u64, txn: Txn) -> Result<bool, Error> {
+    /// Runs the operations if the key has the version `token`.
+    async fn transact(&self, token: u64, operations: Transaction) -> Result<bool, Error> {
+        let (txn, _) = operations.when_version(&self.name, token).build()?;
         match self.write(token, Op::Txn(Box::new(txn))).await? {
             Reply::Txn(reply) => Ok(reply.held),
             other => Err(failed(&other)),

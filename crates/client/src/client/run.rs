@@ -12,6 +12,8 @@ mod writes;
 
 use std::time::Duration;
 
+use serde_core::Serialize;
+use serde_core::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 use types::txn::{Expiry, Txn, TxnOp, TxnReply, TxnResult};
 
@@ -19,13 +21,15 @@ use self::reads::Reads;
 pub use self::scan::TxScan;
 use self::writes::Writes;
 use super::Client;
-use super::guard::{Limits, lock_lost, send};
+use super::guard::{lock_lost, send};
 use crate::backoff::{self, Backoff};
 use crate::call;
 use crate::error::{Error, ErrorKind};
 use crate::expiry::millis;
+use crate::json;
 use crate::options::Consistency;
 use crate::results::Versioned;
+use crate::transaction::Limits;
 
 /// The transaction of one run of a function, see [`Client::run`].
 ///
@@ -54,7 +58,7 @@ pub(super) async fn run<T, E: From<Error>>(
     loop {
         let reads = Reads::guarded_by(guard);
         let mut tx = Tx {
-            client: client.clone(),
+            client: client.with_consistency(Consistency::Linearizable),
             reads,
             writes: Writes::default(),
             is_outdated: false,
@@ -70,7 +74,7 @@ pub(super) async fn run<T, E: From<Error>>(
             Err(error) => return Err(error),
         }
         if let Some((name, token)) = guard
-            && client.get(name, Consistency::Linearizable).await?.is_none_or(|lock| lock.version != token)
+            && client.read(name, Consistency::Linearizable).await?.is_none_or(|lock| lock.version != token)
         {
             return Err(lock_lost(name).into());
         }
@@ -96,6 +100,15 @@ impl Tx {
     /// Those of [`Tx::get_many`].
     pub async fn get(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Versioned>, Error> {
         Ok(self.get_many(&[key.as_ref()]).await?.pop().flatten())
+    }
+
+    /// Reads a key, and decodes its value as JSON. Returns `None` if the key is absent.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Decode`] if the value isn't the JSON of a `T`. Otherwise those of [`Tx::get_many`].
+    pub async fn get_json<T: DeserializeOwned>(&mut self, key: impl AsRef<[u8]>) -> Result<Option<T>, Error> {
+        let key = key.as_ref();
+        self.get(key).await?.map(|found| json::decode(Some(key), &found.value)).transpose()
     }
 
     /// Reads several keys in one call, which is much faster than one after the other.
@@ -127,6 +140,14 @@ impl Tx {
     /// Sets a key, and makes it permanent.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
         self.writes.add(TxnOp::Put { key: key.as_ref().to_vec(), value: value.as_ref().to_vec() });
+    }
+
+    /// Sets a key to the JSON of a value, and makes it permanent. If the value has no JSON form, the commit fails.
+    pub fn put_json<T: Serialize + ?Sized>(&mut self, key: impl AsRef<[u8]>, value: &T) {
+        match json::encode(key.as_ref(), value) {
+            Ok(value) => self.put(key, value),
+            Err(error) => self.invalid = self.invalid.take().or(Some(error)),
+        }
     }
 
     /// Sets a key that expires `ttl` after the commit.
@@ -174,7 +195,7 @@ impl Tx {
             return Err(self.outdated());
         }
         if let ([key], true) = (keys, self.reads.is_empty()) {
-            return Ok(vec![self.client.get(key, Consistency::Linearizable).await?]);
+            return Ok(vec![self.client.read(key, Consistency::Linearizable).await?]);
         }
         let then = keys.iter().map(|key| TxnOp::Get { key: key.to_vec() }).collect();
         let reply = self.send(Txn { then, ..self.reads.comparisons() }).await?;

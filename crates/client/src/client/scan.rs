@@ -8,8 +8,9 @@ mod snapshot;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use futures_util::stream::{self, Stream};
 use types::limits::KEY_BYTES_MAX;
-use types::query::{Entry, PageOptions, SCAN_PAIRS_MAX};
+use types::query::{self, PageOptions, SCAN_PAIRS_MAX};
 use types::range::{KeyRange, Order};
 use types::reader::{Groups as _, Isolation, Page, RangeRead};
 
@@ -18,18 +19,8 @@ use super::Client;
 use super::groups::CallGroups;
 use crate::call;
 use crate::error::{Error, ErrorKind};
-use crate::options::{Consistency, Cursors, ScanOptions};
-
-/// A key with its value.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pair {
-    /// The key.
-    pub key: Vec<u8>,
-    /// The value. Empty if the scan returns only keys.
-    pub value: Vec<u8>,
-    /// Version of the value.
-    pub version: u64,
-}
+use crate::options::Consistency;
+use crate::results::Entry;
 
 /// A scan, see [`crate::Client::scan`]. It begins with its first page, so set its options before that.
 ///
@@ -39,7 +30,9 @@ pub struct Pair {
 #[must_use = "a scan reads nothing until its first page is requested"]
 pub struct Scan {
     client: Client,
-    options: ScanOptions,
+    keys_only: bool,
+    /// Maximum number of pairs in a page.
+    page_size: u32,
     /// The keys of the whole scan.
     range: KeyRange,
     order: Order,
@@ -50,16 +43,14 @@ pub struct Scan {
     has_later_ttls: bool,
     progress: Progress,
     /// The pairs that were fetched but not returned yet.
-    fetched: VecDeque<Pair>,
+    fetched: VecDeque<Entry>,
     /// Number of pairs that may still be fetched.
     left: u64,
-    /// The last key that was returned.
-    last: Option<Vec<u8>>,
     /// The read without locks that an error has interrupted.
     interrupted: Option<RangeRead>,
     snapshot: Option<ScanSnapshot>,
     /// For the observer of a test cluster: the start of the scan, and all pairs so far.
-    observed: Option<(u64, Vec<Pair>)>,
+    observed: Option<(u64, Vec<Entry>)>,
 }
 
 /// The part of the range that hasn't been fetched.
@@ -71,23 +62,22 @@ enum Progress {
 }
 
 impl Scan {
-    pub(crate) fn new(client: Client, range: KeyRange, mut options: ScanOptions) -> Scan {
-        let Cursors { after, end } = options.cursors.take().unwrap_or_default();
+    pub(crate) fn new(client: Client, range: KeyRange) -> Scan {
         Scan {
-            client,
+            keys_only: false,
+            page_size: SCAN_PAIRS_MAX,
             range,
             order: Order::Ascending,
-            is_paged: options.consistency == Consistency::Stale,
+            is_paged: client.consistency == Consistency::Stale,
             ttls: None,
             has_later_ttls: false,
-            progress: if end { Progress::Nothing } else { Progress::All },
+            progress: Progress::All,
             fetched: VecDeque::new(),
-            left: options.limit.unwrap_or(u64::MAX),
-            last: after,
+            left: u64::MAX,
             interrupted: None,
             snapshot: None,
             observed: None,
-            options,
+            client,
         }
     }
 
@@ -117,9 +107,21 @@ impl Scan {
         self
     }
 
-    /// Returns at most this many pairs, like [`ScanOptions::limit`].
-    pub fn limit(mut self, pairs: u64) -> Scan {
-        self.left = pairs;
+    /// Returns at most this many entries.
+    pub fn limit(mut self, entries: u64) -> Scan {
+        self.left = entries;
+        self
+    }
+
+    /// Returns empty values, which saves the time to send them.
+    pub fn keys_only(mut self) -> Scan {
+        self.keys_only = self.ttls.is_none();
+        self
+    }
+
+    /// Makes [`Scan::next_page`] return at most this many entries, from 1 to 1,000.
+    pub fn page_size(mut self, entries: u32) -> Scan {
+        self.page_size = entries.clamp(1, SCAN_PAIRS_MAX);
         self
     }
 
@@ -134,7 +136,7 @@ impl Scan {
     /// Makes the scan also read when keys expire, see [`Scan::take_ttl`]. It then always returns values.
     pub fn with_ttls(mut self) -> Scan {
         self.ttls = Some(BTreeMap::new());
-        self.options.keys_only = false;
+        self.keys_only = false;
         self
     }
 
@@ -150,31 +152,51 @@ impl Scan {
         !self.is_paged && !self.has_later_ttls
     }
 
-    /// Returns the next pairs in order, at least one. Returns `None` at the end of the scan or when the
+    /// Returns the next entries in order, at least one. Returns `None` at the end of the scan or when the
     /// limit is reached.
     ///
     /// # Errors
     /// The same as for a read, and one for which [`Error::is_snapshot_gone`]. The position doesn't change, so the call can
     /// be repeated.
-    pub async fn next_page(&mut self) -> Result<Option<Vec<Pair>>, Error> {
-        while self.fetched.is_empty() {
-            let Some(range) = self.rest()?.filter(|_| self.left > 0) else {
-                self.release().await;
-                return Ok(None);
-            };
-            self.fetch(&range).await?;
+    pub async fn next_page(&mut self) -> Result<Option<Vec<Entry>>, Error> {
+        if !self.fill().await? {
+            return Ok(None);
         }
-        let pairs: Vec<Pair> =
-            self.fetched.drain(..self.fetched.len().min(self.page_size() as usize)).collect();
-        self.last = pairs.last().map(|pair| pair.key.clone());
-        Ok(Some(pairs))
+        Ok(Some(self.fetched.drain(..self.fetched.len().min(self.page_size as usize)).collect()))
     }
 
-    /// Returns all remaining pairs.
+    /// Returns the next entry, or `None` at the end.
     ///
     /// # Errors
     /// The same as [`Scan::next_page`].
-    pub async fn all(mut self) -> Result<Vec<Pair>, Error> {
+    pub async fn next(&mut self) -> Result<Option<Entry>, Error> {
+        self.fill().await?;
+        Ok(self.fetched.pop_front())
+    }
+
+    /// Turns the scan into a stream, which ends after its last entry or its first error.
+    pub fn into_stream(self) -> impl Stream<Item = Result<Entry, Error>> + Send + Unpin {
+        let next = async |mut scan: Scan| Ok(scan.next().await?.map(|entry| (entry, scan)));
+        Box::pin(stream::try_unfold(self, next))
+    }
+
+    /// Fetches pairs if none are left. Returns `false` at the end.
+    async fn fill(&mut self) -> Result<bool, Error> {
+        while self.fetched.is_empty() {
+            let Some(range) = self.rest()?.filter(|_| self.left > 0) else {
+                self.release().await;
+                return Ok(false);
+            };
+            self.fetch(&range).await?;
+        }
+        Ok(true)
+    }
+
+    /// Returns all remaining entries.
+    ///
+    /// # Errors
+    /// The same as [`Scan::next_page`].
+    pub async fn all(mut self) -> Result<Vec<Entry>, Error> {
         let mut pairs = Vec::new();
         while let Some(page) = self.next_page().await? {
             pairs.extend(page);
@@ -198,10 +220,11 @@ impl Scan {
     pub fn skip_through(&mut self, key: &[u8]) {
         let order = self.order;
         self.fetched.retain(|pair| order.compare(&pair.key, key).is_gt());
-        if let Progress::Rest(rest) = &mut self.progress {
-            *rest = rest.split_at(key, order).1;
+        match &mut self.progress {
+            Progress::All => self.range = self.range.split_at(key, order).1,
+            Progress::Rest(rest) => *rest = rest.split_at(key, order).1,
+            Progress::Nothing => {}
         }
-        self.last = Some(key.to_vec());
         self.observed = None;
     }
 
@@ -210,26 +233,16 @@ impl Scan {
         self.release().await;
     }
 
-    /// The position after the last returned page, to resume the scan through [`ScanOptions::cursors`] with
-    /// the same range and order. The resumed scan has a moment of its own.
-    pub fn cursors(&self) -> Cursors {
-        Cursors {
-            after: self.last.clone(),
-            end: self.fetched.is_empty() && self.progress == Progress::Nothing,
-        }
-    }
-
-    fn page_size(&self) -> u32 {
-        self.options.page.clamp(1, SCAN_PAIRS_MAX)
+    /// Whether all keys of the range have been returned. Otherwise there may be more, which a new scan gets with
+    /// [`Scan::after`] the last key, or with [`Scan::before`] if it runs in reverse.
+    pub fn is_finished(&self) -> bool {
+        self.fetched.is_empty() && self.progress == Progress::Nothing
     }
 
     /// The keys that are still to be fetched.
     fn rest(&mut self) -> Result<Option<KeyRange>, Error> {
         match &self.progress {
             Progress::All => {
-                if let Some(last) = &self.last {
-                    self.range = self.range.split_at(last, self.order).1;
-                }
                 if self.range.has_valid_bounds() {
                     return Ok(Some(self.range.clone()));
                 }
@@ -247,19 +260,19 @@ impl Scan {
             self.observed = self.client.shared().observer().map(|observer| (observer.on_read(), Vec::new()));
         }
         let options = PageOptions {
-            limit: if self.is_paged { self.left.min(self.page_size().into()) } else { self.left },
+            limit: if self.is_paged { self.left.min(self.page_size.into()) } else { self.left },
             order: self.order,
-            keys_only: self.options.keys_only,
+            keys_only: self.keys_only,
             with_ttls: self.ttls.is_some(),
         };
         let Page { entries, rest, .. } = self.read(range, Some(options)).await?;
         self.left = self.left.saturating_sub(entries.len() as u64);
         self.progress = rest.map_or(Progress::Nothing, Progress::Rest);
-        for Entry { key, value, version, ttl_ms } in entries {
+        for query::Entry { key, value, version, ttl_ms } in entries {
             if let Some((ttls, ttl_ms)) = self.ttls.as_mut().zip(ttl_ms) {
                 ttls.insert(key.clone(), Duration::from_millis(ttl_ms));
             }
-            self.fetched.push_back(Pair { key, value, version });
+            self.fetched.push_back(Entry { key, value, version });
         }
         if let Some((_, pairs)) = &mut self.observed {
             pairs.extend(self.fetched.iter().cloned());
@@ -272,7 +285,7 @@ impl Scan {
 
     /// Reads the first page of a range, or its count.
     async fn read(&mut self, range: &KeyRange, options: Option<PageOptions>) -> Result<Page, Error> {
-        let consistency = self.options.consistency;
+        let consistency = self.client.consistency;
         let mut unlocked = None;
         if self.snapshot.is_none() {
             debug_assert!(
@@ -320,10 +333,8 @@ impl Scan {
             (Progress::Rest(_), Some(last)) => self.range.split_at(&last.key, self.order).0,
             (Progress::Rest(_), None) | (Progress::All, _) => return,
         };
-        let found: Vec<_> = pairs
-            .iter()
-            .map(|pair| (&pair.key[..], (!self.options.keys_only).then_some(&pair.value[..])))
-            .collect();
+        let found: Vec<_> =
+            pairs.iter().map(|pair| (&pair.key[..], (!self.keys_only).then_some(&pair.value[..]))).collect();
         observer.on_scan_end(began, &covered, &found);
     }
 
@@ -338,9 +349,7 @@ impl Scan {
 impl Drop for Scan {
     fn drop(&mut self) {
         self.report();
-        if let Some(ScanSnapshot { token, .. }) = self.snapshot.take()
-            && tokio::runtime::Handle::try_current().is_ok()
-        {
+        if let Some(ScanSnapshot { token, .. }) = self.snapshot.take() {
             let shared = self.client.shared().clone();
             self.client.spawn(async move { snapshot::release(&shared, token).await });
         }

@@ -156,7 +156,7 @@ impl<'a> Waiter<'a> {
 
     /// Reads the key's time to live.
     pub(super) async fn read_ttl(&self) -> Result<Ttl, Error> {
-        let ttl = self.within_wait(self.client.ttl(self.name, Consistency::Lease)).await?;
+        let ttl = self.within_wait(self.client.with_consistency(Consistency::Lease).ttl(self.name)).await?;
         self.note_permanence(ttl == Ttl::Never);
         Ok(ttl)
     }

@@ -227,6 +227,13 @@ impl Engine {
         }
     }
 
+    /// Makes a write ignore its reply, as if the network had lost that in each attempt.
+    pub(crate) fn lose_reply(&mut self, key: Key) {
+        if let Some(call) = self.calls.get_mut(key) {
+            call.retries_mut().loses_reply = true;
+        }
+    }
+
     /// Sets the deadline of a call that is part of a longer operation.
     pub(crate) fn set_deadline(&mut self, key: Key, deadline: Instant) {
         if let Some(call) = self.calls.get_mut(key) {
@@ -492,6 +499,11 @@ impl Engine {
         // The id names the call and the attempt. The call may have ended meanwhile.
         let (key, number) = Key::from_wire(id);
         let Some(call) = self.calls.get_mut(key) else { return };
+        if call.retries.as_ref().is_some_and(|retries| retries.loses_reply)
+            && matches!(&response, Response::Reply(reply) if !matches!(reply, Reply::Refused(_)))
+        {
+            return;
+        }
         let Some((open, is_newest)) = call.attempts.close(number, ATTEMPT_MASK) else { return };
         self.cluster.close_attempt(open.link);
         let is_current = is_newest && matches!(call.phase, Phase::Sent(..));

@@ -79,6 +79,8 @@ pub(super) struct Retries {
     pub(super) lasted: Duration,
     /// The reason why the last attempt failed.
     pub(super) last: Option<Setback>,
+    /// Whether a test cluster makes the call lose its reply.
+    pub(super) loses_reply: bool,
     /// Whether a retry has used the retry budget.
     pub(super) took_token: bool,
     /// The group of an unanswered attempt, and the start of its timeout, while the client checks who leads. If the

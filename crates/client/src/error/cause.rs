@@ -27,6 +27,8 @@ pub enum Cause {
     },
     /// A tenant is above its rate.
     Throttled,
+    /// Another client has the lock.
+    LockHeld,
     /// The key of a lock has no time to live, so the lock is taken until somebody deletes the key.
     PermanentKey,
 }
@@ -55,7 +57,7 @@ impl Cause {
             }
             Cause::StateFull | Cause::ClusterFull | Cause::QuotaExceeded { .. } => ErrorKind::TooLarge,
             Cause::Throttled => ErrorKind::Busy,
-            Cause::PermanentKey => ErrorKind::Mismatch { version: 0 },
+            Cause::LockHeld | Cause::PermanentKey => ErrorKind::Mismatch { version: 0 },
         }
     }
 }

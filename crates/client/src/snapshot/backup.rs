@@ -11,9 +11,10 @@ use crate::snapshot::Snapshot;
 /// The parts of a backup, see [`Snapshot::backup`].
 ///
 /// ```no_run
-/// # async fn example(client: client::Client, now_s: u64) -> Result<(), Box<dyn std::error::Error>> {
-/// let snapshot = client.snapshot(client::SnapshotOptions::default()).await?;
-/// let mut file = client::BackupWriter::new(Vec::new(), &snapshot.header(now_s))?;
+/// # use client as synod;
+/// # async fn example(db: synod::Client, now_s: u64) -> Result<(), Box<dyn std::error::Error>> {
+/// let snapshot = db.snapshot(synod::SnapshotOptions::default()).await?;
+/// let mut file = synod::BackupWriter::new(Vec::new(), &snapshot.header(now_s))?;
 /// let mut backup = snapshot.backup(file.position().clone());
 /// while let Some(part) = backup.next_part().await? {
 ///     file.write(&part)?;

@@ -14,7 +14,7 @@ async fn each_attempt_is_reported_with_its_node_and_number() {
     fake.kill(1);
     fake.elect(2);
     client.put(b"k", b"3").await.unwrap();
-    client.get(b"k", client::Consistency::Linearizable).await.unwrap();
+    client.get(b"k").await.unwrap();
 
     let mut reported = Vec::new();
     while let Ok(attempt) = attempts.try_recv() {

@@ -23,7 +23,7 @@ async fn lock(client: &Client) -> Claim {
 }
 
 async fn is_free(client: &Client) -> bool {
-    client.ttl(NAME, Consistency::Linearizable).await.unwrap() == Ttl::Absent
+    client.ttl(NAME).await.unwrap() == Ttl::Absent
 }
 
 #[tokio::test(start_paused = true)]
@@ -55,12 +55,12 @@ async fn a_holder_that_vanishes_is_waited_out() {
     let fake = Fake::in_memory(1);
     let one = fake.client().await;
     let other = fake.client().await;
-    drop(lock(&one).await);
+    lock(&one).await.abandon();
     let began = Instant::now();
     let short = ClaimOptions { wait: seconds(5), ..ONCE };
     assert!(matches!(other.lock(NAME, short).await.unwrap_err().kind, ErrorKind::Mismatch { .. }));
     assert_eq!(began.elapsed().as_secs(), 5);
-    lock(&other).await;
+    drop(lock(&other).await);
     assert!((12..15).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
 }
 
@@ -178,7 +178,7 @@ async fn the_election_key_names_the_leader() {
     let other = fake.client().await;
     let leads = one.campaign(b"scheduler", b"one", ClaimOptions::default()).await.unwrap();
     assert!(other.campaign(b"scheduler", b"other", ONCE).await.is_err());
-    let found = other.get(b"scheduler", Consistency::Lease).await.unwrap().unwrap();
+    let found = other.with_consistency(Consistency::Lease).get(b"scheduler").await.unwrap().unwrap();
     assert_eq!((found.value, found.version), (b"one".to_vec(), leads.token()));
 }
 
@@ -193,8 +193,8 @@ async fn a_waiter_survives_an_outage_but_rejects_an_invalid_ttl() {
     fake.elect(0);
     sleep(seconds(30)).await;
     fake.elect(1);
-    drop(held);
-    timeout(seconds(20), waiting).await.unwrap().unwrap();
+    held.abandon();
+    drop(timeout(seconds(20), waiting).await.unwrap().unwrap());
     let short = ClaimOptions { ttl: seconds(8), ..ClaimOptions::default() };
     assert_eq!(one.lock(b"other", short).await.unwrap_err().kind, ErrorKind::Invalid);
     let long = ClaimOptions { ttl: Duration::MAX, ..ClaimOptions::default() };

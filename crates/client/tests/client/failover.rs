@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use client::{Client, ClientOptions, Consistency, ErrorKind, Outcome};
+use client::{Client, ClientOptions, ErrorKind, Outcome};
 use fakecluster::{Act, Fake};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -34,7 +34,7 @@ async fn assert_counted(client: &Client, adders: Vec<JoinHandle<(u64, Duration)>
         total += done;
         longest = longest.max(waited);
     }
-    let found = client.get(b"count", Consistency::Linearizable).await.unwrap().unwrap();
+    let found = client.get(b"count").await.unwrap().unwrap();
     assert_eq!(String::from_utf8(found.value).unwrap(), total.to_string(), "each addition took effect once");
     longest
 }
@@ -116,7 +116,7 @@ async fn a_read_never_has_an_effect() {
     let fake = Fake::in_memory(1);
     let client = Client::connect(short(&fake)).await.unwrap();
     (1..=3).for_each(|node| fake.pause(node));
-    let error = client.get(b"k", Consistency::Linearizable).await.unwrap_err();
+    let error = client.get(b"k").await.unwrap_err();
     assert_eq!(error.outcome, Outcome::NotExecuted);
 }
 
@@ -132,7 +132,7 @@ async fn no_leader_until_the_deadline_is_not_executed() {
     let error = client.put(b"k", b"v").await.unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::NoLeader, Outcome::NotExecuted));
     assert_eq!(error.message, "group 1 has no leader (3 of 3 replicas reachable)");
-    let error = client.get(b"k", Consistency::Linearizable).await.unwrap_err();
+    let error = client.get(b"k").await.unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::NoLeader, Outcome::NotExecuted));
 }
 
@@ -251,7 +251,7 @@ async fn a_stale_read_goes_to_another_member_if_its_node_is_loading_a_snapshot()
         let client = fake.client().await;
         client.put(b"a", b"1").await.unwrap();
         fake.elect(0);
-        assert!(client.get(b"a", client::Consistency::Stale).await.unwrap().is_some());
+        assert!(client.with_consistency(client::Consistency::Stale).get(b"a").await.unwrap().is_some());
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use client::{Client, ClientOptions, Consistency};
+use client::{Client, ClientOptions};
 use fakecluster::{Fake, key_of};
 
 #[tokio::test(start_paused = true)]
@@ -27,7 +27,7 @@ async fn many_callers_share_one_stream_per_node_and_its_frames() {
     let frames = fake.world.frames.load(Ordering::Relaxed);
     assert!(frames < 256 * 20 / 8, "{frames} frames");
     for caller in 0..256_u32 {
-        let found = client.get(format!("{caller}").as_bytes(), Consistency::Linearizable).await.unwrap();
+        let found = client.get(format!("{caller}").as_bytes()).await.unwrap();
         assert_eq!(found.unwrap().value, b"19");
     }
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use client::{
-    Claim, ClaimOptions, Client, Consistency, Error, ErrorKind, KeyExpiry, NumberCompare, Outcome, Relation,
-    Transaction, Ttl, Txn, TxnError, TxnReply, TxnResult,
+    Claim, ClaimOptions, Client, Error, ErrorKind, KeyExpiry, NumberCompare, Outcome, Relation, Transaction,
+    Ttl, TxnError, TxnReply, TxnResult,
 };
 use fakecluster::{Act, Fake};
 use tokio::task::JoinSet;
@@ -20,7 +20,7 @@ async fn holder(fake: &Fake) -> (Client, Claim) {
 }
 
 async fn value(client: &Client, key: &str) -> Option<String> {
-    let found = client.get(key.as_bytes(), Consistency::Linearizable).await.unwrap();
+    let found = client.get(key.as_bytes()).await.unwrap();
     found.map(|found| String::from_utf8(found.value).unwrap())
 }
 
@@ -43,10 +43,10 @@ async fn no_way_to_run_a_transaction_writes_after_the_loss() {
     let guarded = || claim.guard(create_or_update());
     let expiry = || [KeyExpiry::new("k", Some(HOUR)).otherwise()];
     assert_lost(client.transact(guarded()).await);
-    assert_lost(client.transact(Txn::from(guarded())).await);
-    assert_lost(client.transact_if([NumberCompare::new("n", Relation::Equal, 0)], guarded()).await);
-    assert_lost(client.transact_with([], expiry(), claim.guard(Transaction::new())).await);
-    assert_lost(client.transact_large(expiry(), guarded()).await);
+    assert_lost(client.transact(guarded().into_txn()).await);
+    assert_lost(client.transact(guarded().with_numbers([NumberCompare::new("n", Relation::Equal, 0)])).await);
+    assert_lost(client.transact(claim.guard(Transaction::new()).with_expiries(expiry())).await);
+    assert_lost(client.transact(guarded().with_expiries(expiry()).large()).await);
     assert_lost(
         client.transact(claim.guard(Transaction::new()).when_absent("k").otherwise().delete("k")).await,
     );
@@ -55,7 +55,7 @@ async fn no_way_to_run_a_transaction_writes_after_the_loss() {
     assert_lost(client.transact(claim.guard(kept.guard(Transaction::new().otherwise().delete("k")))).await);
     assert_lost(client.transact(create_or_update().guarded_by("lock", 0)).await);
     assert_eq!(value(&client, "k").await.unwrap(), "old");
-    assert_eq!(client.ttl(b"k", Consistency::Linearizable).await, Ok(Ttl::Never));
+    assert_eq!(client.ttl(b"k").await, Ok(Ttl::Never));
 }
 
 #[tokio::test(start_paused = true)]
@@ -71,10 +71,13 @@ async fn a_failed_comparison_of_a_holder_runs_the_other_branch() {
     let counted = |value| Ok(TxnReply { held: false, results: vec![TxnResult::Number { value }] });
     assert_eq!(client.transact(count().when_value("k", "other")).await, counted(1));
     assert_eq!(client.transact(count().when_version("k", 0)).await, counted(2));
-    assert_eq!(client.transact_if([NumberCompare::new("k", Relation::Less, 5)], count()).await, counted(3));
+    assert_eq!(
+        client.transact(count().with_numbers([NumberCompare::new("k", Relation::Less, 5)])).await,
+        counted(3)
+    );
     let expiries = [KeyExpiry::when_deadline("lock", None), KeyExpiry::new("n", Some(HOUR)).otherwise()];
-    assert_eq!(client.transact_with([], expiries, count()).await, counted(4));
-    assert!(matches!(client.ttl(b"n", Consistency::Linearizable).await, Ok(Ttl::In(_))));
+    assert_eq!(client.transact(count().with_expiries(expiries)).await, counted(4));
+    assert!(matches!(client.ttl(b"n").await, Ok(Ttl::In(_))));
 
     let failed = client.transact(count().when_absent("k").incr("k", 1)).await.unwrap_err();
     assert_eq!(failed.failed_step(), Some((1, TxnError::NotANumber)));
@@ -88,7 +91,7 @@ async fn a_large_transaction_runs_its_other_branch() {
     let (client, claim) = holder(&fake).await;
     let many = (0..5_000).fold(Transaction::new(), |txn, n| txn.when_absent(n.to_string()));
     let txn = claim.guard(many.when_absent("k").otherwise().put("k", "updated"));
-    assert!(!client.transact_large([], txn).await.unwrap().held);
+    assert!(!client.transact(txn.large()).await.unwrap().held);
     assert_eq!(value(&client, "k").await.unwrap(), "updated");
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base::ids::GroupId;
-use client::{Client, ClientOptions, Consistency, ErrorKind, Outcome, ScanOptions};
+use client::{Client, ClientOptions, ErrorKind, KeyParts, Outcome};
 use fakecluster::{Fake, SHARDS, key_of};
 use tokio::time::Instant;
 
@@ -126,7 +126,7 @@ async fn a_scan_sees_every_key_once_while_shards_are_awaited_and_move() {
     for key in &keys {
         client.put(key, b"v").await.unwrap();
     }
-    let mut scan = client.scan(b"", ScanOptions { page: 5, ..ScanOptions::default() });
+    let mut scan = client.scan(b"").page_size(5);
     let mut got = Vec::new();
     let mut round = 0_u32;
     while let Some(pairs) = scan.next_page().await.unwrap() {
@@ -146,7 +146,7 @@ async fn a_scan_stops_waiting_for_the_leader_of_a_group_that_has_lost_its_last_s
         client.put(&key_of(shard), b"v").await.unwrap();
     }
     fake.elect(0);
-    let mut scan = client.scan(b"", ScanOptions::default());
+    let mut scan = client.scan(b"");
     let recover = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
         for shard in 0..SHARDS {
@@ -184,10 +184,10 @@ async fn scans_and_reads_of_several_keys_return_to_the_source_of_a_cancelled_mov
             }
         };
         cancel().await;
-        let read = client.read_keys(&[key_of(0)], Consistency::Linearizable).await.unwrap();
+        let read = client.read_keys(&[key_of(0)], KeyParts::Values).await.unwrap();
         assert_eq!(read.states[0].as_ref().unwrap().value, b"v");
         cancel().await;
-        let page = client.scan(b"", ScanOptions::default()).next_page().await.unwrap();
+        let page = client.scan(b"").next_page().await.unwrap();
         assert_eq!(page.unwrap()[0].key, key_of(0));
     }
 }

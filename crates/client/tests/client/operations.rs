@@ -4,21 +4,21 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use base::ids::{GroupId, NodeId};
-use client::{Client, ClientOptions, Consistency, ErrorKind, Outcome, ScanOptions, Versioned};
+use client::{Client, ClientOptions, Consistency, ErrorKind, Outcome, Versioned};
 use fakecluster::{Fake, SHARDS};
 
 #[tokio::test(start_paused = true)]
 async fn basic_operations_return_their_results() {
     let fake = Fake::in_memory(2);
     let client = fake.client().await;
-    assert_eq!(client.get(b"k", Consistency::Linearizable).await.unwrap(), None);
+    assert_eq!(client.get(b"k").await.unwrap(), None);
     let put = client.put(b"k", b"one").await.unwrap();
     assert_eq!(put.length, 3);
     let appended = client.append(b"k", b"+two").await.unwrap();
     assert_eq!(appended.length, 7);
     assert!(appended.version > put.version);
     for consistency in [Consistency::Linearizable, Consistency::Lease, Consistency::Stale] {
-        let found = client.get(b"k", consistency).await.unwrap();
+        let found = client.with_consistency(consistency).get(b"k").await.unwrap();
         assert_eq!(found, Some(Versioned { value: b"one+two".to_vec(), version: appended.version }));
     }
     assert!(client.delete(b"k").await.unwrap());
@@ -62,7 +62,7 @@ async fn sizes_are_checked_before_anything_is_sent() {
     assert!(fake.writes().is_empty());
     let written = client.put(&[b'k'; 16 << 10], &vec![1; 8 << 20]).await.unwrap();
     assert_eq!(written.length, 8 << 20);
-    let found = client.get(&[b'k'; 16 << 10], Consistency::Linearizable).await.unwrap().unwrap();
+    let found = client.get(&[b'k'; 16 << 10]).await.unwrap().unwrap();
     assert_eq!(found.value.len(), 8 << 20);
     let error = client.append(&[b'k'; 16 << 10], b"x").await.unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::TooLarge, Outcome::Executed));
@@ -77,26 +77,24 @@ async fn a_scan_is_in_order_over_shards_and_groups() {
         client.put(key.as_bytes(), b"v").await.unwrap();
     }
     client.put(b"other", b"v").await.unwrap();
-    let options = ScanOptions { page: 7, ..ScanOptions::default() };
-    let mut scan = client.scan(b"user/", options.clone());
+    let mut scan = client.scan("user/").page_size(7);
     let mut got = Vec::new();
     for _ in 0..5 {
         got.extend(scan.next_page().await.unwrap().unwrap());
     }
     // Another process resumes the scan.
-    let cursors = serde_json::from_str(&serde_json::to_string(&scan.cursors()).unwrap()).unwrap();
-    let mut scan = client.scan(b"user/", ScanOptions { cursors: Some(cursors), ..options.clone() });
+    assert!(!scan.is_finished());
+    let mut scan = client.scan("user/").after(&got.last().unwrap().key).page_size(7);
     while let Some(pairs) = scan.next_page().await.unwrap() {
         assert!(!pairs.is_empty());
         got.extend(pairs);
     }
-    assert!(scan.cursors().end);
+    assert!(scan.is_finished());
     assert!(got.iter().all(|pair| pair.value == b"v"));
     let got: Vec<String> = got.into_iter().map(|pair| String::from_utf8(pair.key).unwrap()).collect();
     assert_eq!(got, keys);
 
-    let limited = ScanOptions { limit: Some(10), keys_only: true, ..options };
-    let mut scan = client.scan(b"user/", limited);
+    let mut scan = client.scan("user/").limit(10).keys_only().page_size(7);
     let mut few = Vec::new();
     while let Some(pairs) = scan.next_page().await.unwrap() {
         few.extend(pairs);
@@ -107,7 +105,7 @@ async fn a_scan_is_in_order_over_shards_and_groups() {
         keys.into_iter().map(String::into_bytes).collect::<Vec<_>>()
     );
     assert!(few.iter().all(|pair| pair.value.is_empty()));
-    assert_eq!(client.scan(b"nothing", ScanOptions::default()).next_page().await.unwrap(), None);
+    assert_eq!(client.scan(b"nothing").next_page().await.unwrap(), None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -163,7 +161,7 @@ async fn a_stale_read_needs_no_leader() {
     client.put(b"k", b"v").await.unwrap();
     fake.elect(0);
     fake.kill(1);
-    let found = client.get(b"k", Consistency::Stale).await.unwrap();
+    let found = client.with_consistency(Consistency::Stale).get(b"k").await.unwrap();
     assert_eq!(found.unwrap().value, b"v");
     assert!(fake.world.stale_reads.load(Ordering::Relaxed) > 0);
 }

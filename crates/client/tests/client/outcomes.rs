@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use client::{Client, ClientOptions, Consistency, Error, ErrorKind, Number, Outcome};
+use client::{Client, ClientOptions, Error, ErrorKind, Number, Outcome};
 use fakecluster::{Act, Fake, SHARDS, key_of};
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
@@ -107,7 +107,7 @@ async fn run(steps: Vec<Step>, timeout: Duration, in_flight_max: usize) -> Resul
     for Write { key, call } in writes {
         prop_assert!(call.is_finished(), "a call has no end");
         let result = call.await;
-        let found = client.get(&key, Consistency::Linearizable).await.unwrap().map(|found| found.value);
+        let found = client.get(&key).await.unwrap().map(|found| found.value);
         prop_assert!(matches!(found.as_deref(), None | Some(b"1")), "executed more than once");
         match result {
             Err(cancelled) => prop_assert!(cancelled.is_cancelled()),

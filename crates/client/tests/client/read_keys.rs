@@ -3,8 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use client::Consistency::Linearizable;
-use client::{Client, ErrorKind, TxnError};
+use client::{Client, ErrorKind, KeyParts, TxnError};
 use fakecluster::{Fake, key_of};
 
 /// Connects to a cluster in which the value of a key is the key itself.
@@ -21,7 +20,7 @@ async fn is_atomic(client: &Client, shards: &[u16]) -> bool {
     let client = client.clone();
     let asked = keys.clone();
     let read =
-        tokio::spawn(async move { client.read_keys(&asked, Linearizable).await }).await.unwrap().unwrap();
+        tokio::spawn(async move { client.read_keys(&asked, KeyParts::Values).await }).await.unwrap().unwrap();
     assert_eq!(Vec::from_iter(read.states.into_iter().map(|state| state.unwrap().value)), keys);
     read.is_atomic
 }
@@ -71,14 +70,14 @@ async fn multi_get_needs_a_transaction_only_under_contention() {
 async fn the_limits_hold_over_all_groups() {
     let fake = Fake::in_memory(2);
     let client = fake.client().await;
-    assert_eq!(client.read_keys(&["a"; 4096], Linearizable).await.unwrap().states.len(), 4096);
+    assert_eq!(client.read_keys(&["a"; 4096], KeyParts::Values).await.unwrap().states.len(), 4096);
     for shard in [0, 7] {
         client.put(&key_of(shard), &vec![7; 1 << 20]).await.unwrap();
     }
     let in_both = [0, 7].repeat(5).into_iter().map(key_of).collect();
     let long = |bytes, count| vec![vec![b'k'; bytes]; count];
     for keys in [long(1, 4097), long(16_385, 1), long(16_384, 513), vec![key_of(0); 9], in_both] {
-        assert_eq!(client.read_keys(&keys, Linearizable).await.unwrap_err().kind, ErrorKind::TooLarge);
+        assert_eq!(client.read_keys(&keys, KeyParts::Values).await.unwrap_err().kind, ErrorKind::TooLarge);
     }
     let error = client.multi_get(&vec![key_of(0); 9]).await.unwrap_err();
     assert_eq!(error.failed_step(), Some((8, TxnError::TooLarge)));

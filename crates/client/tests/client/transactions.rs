@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use client::{
-    Client, ClientOptions, Consistency, ErrorKind, Outcome, Transaction, TxnError, TxnResult, Versioned,
-};
+use client::{Client, ClientOptions, ErrorKind, Outcome, Transaction, TxnError, TxnResult, Versioned};
 use fakecluster::{Act, Fake, SHARDS, key_of};
 use tokio::time::Instant;
 use types::command::Op;
@@ -13,7 +11,7 @@ use types::txn::Conflict;
 use wire::v1::Code;
 
 async fn value(client: &Client, key: &[u8]) -> Option<Vec<u8>> {
-    client.get(key, Consistency::Linearizable).await.unwrap().map(|found| found.value)
+    client.get(key).await.unwrap().map(|found| found.value)
 }
 
 #[tokio::test(start_paused = true)]
@@ -120,7 +118,7 @@ async fn a_transaction_follows_its_home_shard() {
     let other = key_of(1);
     client.put(&home, b"1").await.unwrap();
     fake.give(0, 2);
-    client.transact(Transaction::new().copy(&home, &other).put(&other, b"2")).await.unwrap();
+    assert!(client.transact(Transaction::new().copy(&home, &other).put(&other, b"2")).await.unwrap().held);
     let shards: Vec<_> = fake.writes().iter().map(|seen| seen.request.shard).collect();
     assert!(shards.iter().all(|shard| *shard == shard_of(&home, SHARDS)), "{shards:?}");
     assert_eq!(value(&client, &home).await, None);
@@ -178,7 +176,7 @@ async fn a_transaction_acknowledges_earlier_replies() {
     let fake = Fake::in_memory(1);
     let client = fake.client().await;
     for _ in 0..3 {
-        client.transact(Transaction::new().incr(b"n", 1).incr(b"m", -1)).await.unwrap();
+        assert!(client.transact(Transaction::new().incr(b"n", 1).incr(b"m", -1)).await.unwrap().held);
     }
     let stamps: Vec<_> =
         fake.writes().iter().map(|s| (s.request.sequence.0, s.request.ack_through.0)).collect();

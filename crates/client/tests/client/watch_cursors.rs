@@ -16,7 +16,7 @@ async fn first_request(from: WatchFrom) -> v1::WatchRequest {
     let nodes = WatchNodes::answering([]);
     let client = nodes.client().await;
     let options = WatchOptions { from, ..WatchOptions::default() };
-    client.watch(WatchedKeys::Key(KEY.to_vec()), options).await.unwrap();
+    drop(client.watch(WatchedKeys::Key(KEY.to_vec()), options).await.unwrap());
     nodes.calls().remove(0).request
 }
 

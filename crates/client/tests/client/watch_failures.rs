@@ -35,7 +35,7 @@ fn with_reason(mut status: Status, reason: &'static str) -> Status {
 async fn a_refused_watch_tries_each_node_in_turn() {
     let nodes = WatchNodes::answering([Err(Status::unavailable("busy")), Err(Status::unavailable("busy"))]);
     let client = nodes.client().await;
-    open(&client).await.unwrap();
+    drop(open(&client).await.unwrap());
     let addresses: BTreeSet<String> = nodes.calls().into_iter().map(|call| call.address).collect();
     assert_eq!(addresses.len(), 3);
 }
@@ -113,7 +113,7 @@ async fn a_new_watch_avoids_the_connection_of_a_broken_watch() {
     let _keeps_the_connection = open(&client).await.unwrap();
     let mut broken = open(&client).await.unwrap();
     timeout(2 * SECOND, broken.next()).await.unwrap_err();
-    open(&client).await.unwrap();
+    drop(open(&client).await.unwrap());
     let [first, second, _reopened, new] = nodes.calls().try_into().unwrap();
     assert_eq!(second.connection, first.connection);
     assert_eq!(new.address, first.address);
@@ -129,7 +129,7 @@ async fn a_new_watch_shares_the_connection_of_a_slow_watch() {
     let mut slow = open(&client).await.unwrap();
     assert_eq!(slow.next().await.unwrap_err().kind, ErrorKind::Busy);
     timeout(SECOND, slow.next()).await.unwrap_err();
-    open(&client).await.unwrap();
+    drop(open(&client).await.unwrap());
     let [first, _slow, _reopened, new] = nodes.calls().try_into().unwrap();
     assert_eq!(new.connection, first.connection);
 }

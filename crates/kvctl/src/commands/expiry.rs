@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Client, ErrorKind, KeyExpiry, Outcome, Transaction, Ttl, TxnOp, TxnResult};
+use client::{Client, ErrorKind, KeyExpiry, KeyParts, Outcome, Transaction, Ttl, TxnOp, TxnResult};
 use connections::context::Context;
 use kvstore::limits::TTL_MS_MAX;
 use serde_json::json;
@@ -67,7 +67,7 @@ pub(crate) async fn show(args: &TtlArgs, context: &Context) -> Result<(), Failur
     if args.deadline {
         return show_deadline(key, context).await;
     }
-    match context.client().await?.ttl(key, context.consistency()).await? {
+    match context.client().await?.with_consistency(context.consistency()).ttl(key).await? {
         Ttl::Absent => print_result(key, false, None, context),
         Ttl::Never => print_result(key, true, None, context),
         Ttl::In(ttl) => print_result(key, true, Some(ttl), context),
@@ -75,7 +75,12 @@ pub(crate) async fn show(args: &TtlArgs, context: &Context) -> Result<(), Failur
 }
 
 async fn show_deadline(key: &[u8], context: &Context) -> Result<(), Failure> {
-    let mut read = context.client().await?.read_keys(&[key], context.consistency()).await?;
+    let mut read = context
+        .client()
+        .await?
+        .with_consistency(context.consistency())
+        .read_keys(&[key], KeyParts::Values)
+        .await?;
     let Some(state) = read.states.pop().flatten() else { return print_result(key, false, None, context) };
     let deadline = state.deadline.map(u64::from);
     if context.is_json() {
@@ -97,7 +102,7 @@ pub(crate) async fn cas(
         None => Transaction::new().when_absent(key),
     };
     let txn = compare.put(key, value).otherwise().get(key);
-    let reply = client.transact_with([], [KeyExpiry::new(key, Some(ttl))], txn).await?;
+    let reply = client.transact(txn.with_expiries([KeyExpiry::new(key, Some(ttl))])).await?;
     let (version, message) = match reply.results.first() {
         _ if reply.held => return Ok(()),
         Some(TxnResult::Value(Some((_, version)))) => {
@@ -114,7 +119,7 @@ pub(crate) async fn update(client: &Client, op: TxnOp, ttl: Duration) -> Result<
     let key = op.key().to_vec();
     let expiries = [KeyExpiry::when_deadline(&key, None), KeyExpiry::new(&key, Some(ttl))];
     let txn = Transaction::new().run(op.clone()).otherwise().run(op);
-    let mut reply = client.transact_with([], expiries, txn).await?;
+    let mut reply = client.transact(txn.with_expiries(expiries)).await?;
     reply.results.pop().ok_or_else(unexpected_result)
 }
 

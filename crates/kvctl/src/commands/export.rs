@@ -8,7 +8,7 @@ use bulk::export::{Format, Ttls};
 use bulk::owners::{Owners, Role};
 use bulk::records::Record;
 use bulk::throttled::patiently;
-use client::{Consistency, SnapshotEntry};
+use client::{Consistency, KeyParts, SnapshotEntry};
 use cmdline::durable;
 use connections::context::Context;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -103,9 +103,7 @@ async fn print(mut scan: Listing<'_>, args: &ExportArgs, context: &Context) -> R
 async fn expire_together(key: &[u8], date: &[u8], context: &Context) -> Result<bool, Failure> {
     let client = context.client().await?;
     let keys = [key, date];
-    let read =
-        patiently(async || Ok(client.read_keys_without_values(&keys, Consistency::Linearizable).await?))
-            .await?;
+    let read = patiently(async || Ok(client.read_keys(&keys, KeyParts::Revisions).await?)).await?;
     Ok(match &read.states[..] {
         [Some(key), Some(date)] => key.deadline == date.deadline,
         // Both have expired meanwhile, which the date says.

@@ -192,7 +192,7 @@ pub(crate) async fn get(args: &GetArgs, context: &Context) -> Result<(), Failure
     if args.scan.is_any_set() {
         return Err(Failure::usage("--limit, --keys-only, --count and --snapshot need --prefix"));
     }
-    let found = context.client().await?.get(key, context.consistency()).await?;
+    let found = context.client().await?.with_consistency(context.consistency()).get(key).await?;
     let Some(found) = found else {
         if context.is_json() {
             output::object(json!({ "key": json_bytes(key), "found": false }))?;
@@ -339,7 +339,7 @@ async fn routing_with_leaders(keys: &[Key], context: &Context) -> Result<client:
         for Key(key) in keys {
             // A node knows only the leaders of its own groups. A read finds any leader.
             if client.routing().await.locate(key).is_some_and(|place| place.leader.is_none()) {
-                let _value = client.get(key, client::Consistency::Linearizable).await;
+                let _value = client.get(key).await;
             }
         }
     };

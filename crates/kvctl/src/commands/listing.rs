@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use bulk::throttled::patiently;
-use client::{ErrorKind, Scan, ScanOptions, SnapshotEntry, SnapshotOptions, SnapshotScan};
+use client::{ErrorKind, Scan, SnapshotEntry, SnapshotOptions, SnapshotScan};
 use connections::context::Context;
 use connections::shutdown::{self, ShutdownSignals};
 use connections::tally::{Tally, Work};
@@ -92,10 +92,12 @@ impl Selection<'_> {
     /// The scan of these keys.
     pub(crate) async fn scan(&self, flags: &SnapshotFlags, context: &Context) -> Result<Scan, Failure> {
         let Selection { prefix, bounds, limit, keys_only, ttls } = *self;
-        let options =
-            ScanOptions { limit, keys_only, consistency: context.consistency(), ..ScanOptions::default() };
         bounds.warn_if_empty(prefix);
-        let mut scan = context.client().await?.scan(prefix, options);
+        let client = context.client().await?.with_consistency(context.consistency());
+        let mut scan = client.scan(prefix).limit(limit.unwrap_or(u64::MAX));
+        if keys_only {
+            scan = scan.keys_only();
+        }
         if let Some(Key(start)) = &bounds.start {
             scan = scan.from(start);
         }
@@ -207,7 +209,7 @@ impl Pages<'_> {
         match self {
             Pages::Live(scan) => {
                 let Some(pairs) = scan.next_page().await.map_err(failure_of)? else { return Ok(None) };
-                let entries = pairs.into_iter().map(|client::Pair { key, value, version }| {
+                let entries = pairs.into_iter().map(|client::Entry { key, value, version }| {
                     // A key that is about to expire still does after an import.
                     let ttl = scan.take_ttl(&key);
                     let ttl_ms = ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1));

@@ -97,7 +97,7 @@ pub(crate) async fn mput(args: &MputArgs, context: &Context) -> Result<(), Failu
     }
     let txn = pairs.iter().fold(Transaction::new(), |txn, (key, value)| txn.put(key, value));
     let expiries = pairs.iter().filter_map(|(key, _)| Some(KeyExpiry::new(key, Some(args.ttl?))));
-    context.client().await?.transact_with([], expiries, txn).await?;
+    let _unconditional = context.client().await?.transact(txn.with_expiries(expiries)).await?;
     if context.is_json() {
         let json = pairs.iter().map(|(key, value)| json!({ "key": json_bytes(key), "length": value.len() }));
         return output::object(json!({ "keys": json.collect::<Vec<_>>() }));

@@ -5,13 +5,12 @@ use std::pin::pin;
 
 use bulk::pipeline::{BATCH_BYTES_MAX, Event, IN_FLIGHT_KEYS, Pipeline, Size};
 use bulk::throttled::patiently;
-use client::{Client, ScanOptions, Transaction, TxnResult};
+use client::{Client, Transaction, TxnResult};
 use connections::context::Context;
 use connections::tally::{Tally, Work};
 use futures_util::{StreamExt as _, future, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use kvstore::key::shard_of;
-use kvstore::query::SCAN_PAIRS_MAX;
 use redis_layout::keys::{Format, PageKey, page_key};
 use redis_layout::stage::FIRST_MARKER;
 use serde_json::json;
@@ -66,8 +65,7 @@ impl Progress {
 }
 
 async fn remove_pages(client: &Client, prefix: &[u8], progress: &Progress) -> Result<(), Failure> {
-    let options = ScanOptions { keys_only: true, page: SCAN_PAIRS_MAX, ..ScanOptions::default() };
-    let mut pages = pin!(stream::unfold(client.scan(prefix, options).paged(), |mut scan| async move {
+    let mut pages = pin!(stream::unfold(client.scan(prefix).keys_only().paged(), |mut scan| async move {
         let page = patiently(async || Ok(scan.next_page().await?)).await;
         Some((page.transpose()?, scan))
     }));

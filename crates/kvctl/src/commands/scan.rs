@@ -2,7 +2,7 @@
 
 use bulk::records::{LineFormat, Record, escape};
 use bulk::throttled::patiently;
-use client::{Pair, SnapshotEntry};
+use client::{Entry, SnapshotEntry};
 use connections::context::Context;
 use serde_json::json;
 
@@ -101,7 +101,7 @@ async fn print(mut scan: Listing<'_>, flags: &ScanFlags, context: &Context) -> R
     writer.begin(&mut bytes);
     while let Some(page) = scan.next_page().await? {
         for SnapshotEntry { key, value, version, .. } in page {
-            writer.pair(Pair { key, value, version }, &mut bytes)?;
+            writer.pair(Entry { key, value, version }, &mut bytes)?;
         }
         scan.write(&mut bytes, output::text).await?;
     }
@@ -123,7 +123,7 @@ impl Writer {
         }
     }
 
-    fn pair(&mut self, pair: Pair, to: &mut Vec<u8>) -> Result<(), Failure> {
+    fn pair(&mut self, pair: Entry, to: &mut Vec<u8>) -> Result<(), Failure> {
         match self.format {
             Format::Json => {
                 if self.count > 0 {
@@ -163,7 +163,7 @@ mod tests {
         let mut bytes = Vec::new();
         writer.begin(&mut bytes);
         for key in keys {
-            let pair = Pair { key: key.as_bytes().to_vec(), value: b"v\t".to_vec(), version: 7 };
+            let pair = Entry { key: key.as_bytes().to_vec(), value: b"v\t".to_vec(), version: 7 };
             writer.pair(pair, &mut bytes).unwrap();
         }
         writer.end(&mut bytes);

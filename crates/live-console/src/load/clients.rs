@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use client::{Attempt, Client, ClientOptions, Consistency, Error, Outcome, Transaction};
+use client::{Attempt, Client, ClientOptions, Error, Outcome, Transaction};
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, mpsc, oneshot};
@@ -298,7 +298,7 @@ impl Caller {
             index = (index + 1) % KEYS;
             let acknowledged = self.shared.keys[index].acknowledged.load(Ordering::Relaxed);
             let began = Instant::now();
-            let read = self.shared.read(self.client.get(&key(index), Consistency::Linearizable)).await;
+            let read = self.shared.read(self.client.get(&key(index))).await;
             self.shared.measure(began, &read, false);
             if let Ok(found) = read
                 && number(found.as_ref().map(|found| &found.value[..])) < i128::from(acknowledged)
@@ -331,7 +331,7 @@ impl Caller {
             // An earlier append without an answer can't be executed any more after one with an answer.
             if appended.is_ok()
                 && list.len() % CHECK_EVERY == 0
-                && let Ok(found) = self.shared.read(self.client.get(LIST, Consistency::Linearizable)).await
+                && let Ok(found) = self.shared.read(self.client.get(LIST)).await
             {
                 self.shared.found(list.check(&found.map(|found| found.value).unwrap_or_default()));
             }

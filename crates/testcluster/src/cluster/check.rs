@@ -143,7 +143,7 @@ impl<'a> Check<'a> {
     }
 
     /// Checks that the history of all clients from this cluster is linearizable, and strictly serializable for
-    /// transactions. It has their writes, locks and reads of keys, but no stale reads, scans or watches.
+    /// transactions. It has their writes, locks, reads and scans, but no stale reads, paged scans, watches or caches.
     ///
     /// Prints the number of operations. Warns if there are none, or if those of ordinary clients had to be left out.
     ///
@@ -180,6 +180,7 @@ impl<'a> Check<'a> {
                 Ok(figures)
             }
             Verdict::Violation(window) => {
+                self.cluster.recorder.note_violation(&window);
                 Err(CheckError::NotLinearizable { window: Box::new(window), replay })
             }
             Verdict::Undecided(figures) => Err(CheckError::Undecided { figures, replay }),

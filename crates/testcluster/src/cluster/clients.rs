@@ -39,6 +39,7 @@ impl ClientLinks<'_> {
     /// # Errors
     /// [`Error::Io`] in mode Process, if the cluster's directory can't be used.
     pub fn drop_replies(&self, count: u32) -> Result<(), Error> {
+        self.cluster.recorder.note_event(format!("FAULT {count} replies to writes will be lost"));
         self.faults.drop_replies(count).map_err(unusable)
     }
 
@@ -56,6 +57,7 @@ impl ClientLinks<'_> {
     /// The same as for [`ClientLinks::drop_replies`]; [`Error::Invalid`] for a longer delay.
     pub fn delay_requests(&self, delay: Duration) -> Result<(), Error> {
         check_delay(delay)?;
+        self.cluster.recorder.note_event(format!("FAULT the requests of all clients take {delay:?} longer"));
         self.faults.delay_requests(delay).map_err(unusable)
     }
 
@@ -65,6 +67,7 @@ impl ClientLinks<'_> {
     /// [`Error::Client`] or [`Error::Node`] if a running node doesn't answer.
     pub async fn disconnect(&self) -> Result<(), Error> {
         let TestCluster { driver, configs, access, timeout, replay, .. } = self.cluster;
+        self.cluster.recorder.note_event("FAULT the connections of all clients break");
         let states = driver.desired.states().await;
         for config in configs.iter().filter(|config| states.get(&config.node) == Some(&NodeState::Up)) {
             if let Some(world) = self.cluster.place.world() {
@@ -85,6 +88,7 @@ impl ClientLinks<'_> {
     /// # Errors
     /// The same as for [`ClientLinks::drop_replies`].
     pub fn heal(&self) -> Result<(), Error> {
+        self.cluster.recorder.note_event("HEALED the lost replies and delays of all clients");
         self.faults.heal().map_err(unusable)
     }
 }

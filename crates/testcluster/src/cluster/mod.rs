@@ -45,7 +45,8 @@ const SKEW_PPM_MAX: i32 = 900_000;
 /// A reason why a correct cluster may give answers that the recorded calls don't explain.
 const WRONG_CLOCKS: &str = "the test may have changed the clocks of the nodes";
 
-/// A cluster. Dropping it ends all nodes and removes their files, even if the test panics.
+/// A cluster. Dropping it ends all nodes and removes their files, even if the test panics. In a test, it then prints a
+/// timeline of the last faults and calls, which `cargo test` shows if the test has failed.
 pub struct TestCluster {
     // The nodes must be dropped before their files.
     driver: Driver,
@@ -60,6 +61,7 @@ pub struct TestCluster {
     layout: Option<FirstLayout>,
     recorder: Recorder,
     replay: Replay,
+    prints_timeline: bool,
 }
 
 impl TestCluster {
@@ -102,6 +104,7 @@ impl TestCluster {
             configs,
             layout: None,
             recorder,
+            prints_timeline: replay.test.is_some(),
             replay,
         }
     }
@@ -402,6 +405,7 @@ impl TestCluster {
         self.simulated("a clock that jumps")?;
         self.check_known(&[node])?;
         if let Some(world) = self.world() {
+            self.recorder.note_event(format!("FAULT the clock of node {node} jumps by {by:?}"));
             world.machine(node).jump_clock(by);
         }
         Ok(())
@@ -461,13 +465,28 @@ impl TestCluster {
         self.begin_on_link(client, LinkFault::LostReplies)
     }
 
+    /// Executes the next write of one client, but drops the reply to each of its attempts. At its timeout, the client reports
+    /// an unknown outcome. In a [`Client::run`], this hits the commit. Reads, locks and all later writes work.
+    ///
+    /// # Errors
+    /// The same as for [`TestCluster::cut_off`].
+    pub fn lose_next_reply(&self, client: &impl ClientHandle) -> Result<(), Error> {
+        self.begin_on_link(client, LinkFault::LostNextReply).map(Fault::keep)
+    }
+
     fn begin_on_link(&self, client: &impl ClientHandle, fault: LinkFault) -> Result<Fault, Error> {
         let Some(link) = self.links.number_of(client) else {
             let message =
                 "this client isn't from this cluster; connect it with `client()` or `client_options()`";
             return Err(Error::Invalid(message.to_string()));
         };
-        Ok(Fault::new(self.links.begin(link, fault), fault.to_string(), Owner::Links(self.links.clone())))
+        let what = self.links.describe(client, fault);
+        Ok(Fault::new(
+            self.links.begin(link, fault),
+            what,
+            Owner::Links(self.links.clone()),
+            self.recorder.clone(),
+        ))
     }
 
     /// Injects faults between the cluster and all its clients: lost replies, delayed requests and broken connections.
@@ -503,7 +522,8 @@ impl TestCluster {
     /// # Errors
     /// [`Error::Node`] if a node doesn't come back.
     pub async fn heal(&self) -> Result<(), Error> {
-        self.client_links().heal()?;
+        self.driver.client_faults.heal().map_err(|error| Error::io("the faults of clients", error))?;
+        self.recorder.note_event("HEALED all faults");
         self.links.end(|_| true);
         self.reached(self.driver.desired.end(|_, _| true)).await
     }
@@ -515,6 +535,7 @@ impl TestCluster {
     /// [`Error::NoSuchNode`]; [`Error::Node`] if it doesn't come back.
     pub async fn restart(&self, node: u32) -> Result<(), Error> {
         self.check_known(&[node])?;
+        self.recorder.note_event(format!("FAULT node {node} restarts"));
         self.reached(self.driver.desired.restart(node)).await
     }
 
@@ -534,7 +555,8 @@ impl TestCluster {
         let what = kind.to_string();
         let (number, version) = self.driver.desired.begin(kind);
         // From now on the fault heals even if this call is cancelled.
-        let fault = Fault::new(number, what, Owner::Nodes(self.driver.desired.clone(), self.replay.clone()));
+        let owner = Owner::Nodes(self.driver.desired.clone(), self.replay.clone());
+        let fault = Fault::new(number, what, owner, self.recorder.clone());
         self.reached(version).await?;
         Ok(fault)
     }
@@ -563,6 +585,7 @@ impl TestCluster {
     pub async fn join(&self, group: u32) -> Result<(), Error> {
         let nodes = self.layout.map_or_else(|| self.nodes(), |layout| layout.members(group));
         self.client().await?.shardmaster().join(group, &nodes, false).await?;
+        self.recorder.note_event(format!("group {group} joins"));
         Ok(())
     }
 
@@ -572,6 +595,7 @@ impl TestCluster {
     /// [`Error::Client`] if the shardmaster refuses.
     pub async fn leave(&self, group: u32) -> Result<(), Error> {
         self.client().await?.shardmaster().leave(group, false).await?;
+        self.recorder.note_event(format!("group {group} leaves"));
         Ok(())
     }
 
@@ -581,6 +605,7 @@ impl TestCluster {
     /// [`Error::Client`] if the shardmaster refuses.
     pub async fn move_shards(&self, shards: &[u32], to: u32) -> Result<(), Error> {
         self.client().await?.shardmaster().move_shards(shards, to, false).await?;
+        self.recorder.note_event(format!("{} shards move to group {to}", shards.len()));
         Ok(())
     }
 
@@ -589,6 +614,16 @@ impl TestCluster {
     /// Stops all nodes normally. It is faster to drop the cluster.
     pub async fn stop(mut self) {
         self.driver.stop().await;
+    }
+}
+
+impl Drop for TestCluster {
+    fn drop(&mut self) {
+        // A test that returns an error looks like one that passes, until the harness sees its result.
+        let timeline = if self.prints_timeline { self.recorder.timeline() } else { String::new() };
+        if !timeline.is_empty() {
+            println!("{timeline}\n{}", self.replay);
+        }
     }
 }
 

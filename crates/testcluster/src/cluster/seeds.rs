@@ -1,13 +1,13 @@
 //! Runs one test on many simulated clusters, each with its own seed, runtime and thread.
 
 use std::fmt;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
 use super::watchdog::Watchdog;
 use super::{Builder, TestCluster};
 use crate::error::{Replay, notify, seed_from_environment};
-use crate::recorder::Call;
+use crate::recorder::{Call, Recorder};
 
 /// Default maximum of the simulated time of one run.
 const TIME_LIMIT: Duration = Duration::from_secs(600);
@@ -35,7 +35,7 @@ pub struct Seeds {
 #[error("{message}\n{replay}")]
 #[non_exhaustive]
 pub struct SeedError {
-    /// What went wrong.
+    /// What went wrong, with a timeline of the last faults and calls.
     pub message: String,
     /// The seed, and the command that repeats the run.
     pub replay: Replay,
@@ -150,23 +150,31 @@ fn run_on_thread(
     let (ended, end) = mpsc::channel::<()>();
     // A replay takes the name of the test from its thread.
     let name = std::thread::current().name().unwrap_or("main").to_string();
+    // The recorder outlasts a panic.
+    let recorder = Arc::new(OnceLock::new());
+    let shared = recorder.clone();
     let thread = std::thread::Builder::new().name(name).spawn(move || {
         let _ended = ended;
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let _ = started.send(Watchdog::of_this_thread(&mut runtime));
         let runtime = runtime.enable_all().start_paused(true).build();
         let runtime = runtime.map_err(|error| format!("a runtime: {error}"))?;
-        Ok(runtime.block_on(run_once(builder, seed, time_limit, &*test)))
+        Ok(runtime.block_on(run_once(builder, seed, time_limit, &*test, &shared)))
     });
     let thread = thread.map_err(|error| format!("a thread: {error}"))?;
     if let Ok(Some(watchdog)) = start.recv() {
         watchdog.wait(&end, time_limit)?;
     }
-    thread.join().unwrap_or_else(|panic| {
+    let ended: Result<Run, String> = thread.join().unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
         let failure = format!("the test panicked: {}", text.unwrap_or("no message"));
         Ok(Run { failure: Some(failure), ..Run::default() })
-    })
+    });
+    let mut run = ended?;
+    if let Some((failure, recorder)) = run.failure.as_mut().zip(recorder.get()) {
+        *failure = format!("{failure}\n{}", recorder.timeline()).trim_end().to_string();
+    }
+    Ok(run)
 }
 
 async fn run_once(
@@ -174,11 +182,14 @@ async fn run_once(
     seed: u64,
     time_limit: Duration,
     test: &impl AsyncFn(&TestCluster) -> TestResult,
+    recorder: &OnceLock<Recorder>,
 ) -> Run {
-    let cluster = match builder.start_simulated(seed).await {
+    let mut cluster = match builder.start_simulated(seed).await {
         Ok(cluster) => cluster,
         Err(error) => return Run { failure: Some(error.to_string()), ..Run::default() },
     };
+    cluster.prints_timeline = false;
+    recorder.get_or_init(|| cluster.recorder.clone());
     let failure = match tokio::time::timeout(time_limit, test(&cluster)).await {
         Ok(result) => result.err().map(|error| without_replay(&error.to_string(), &cluster.replay)),
         Err(_) => Some(describe_deadlock(&cluster, time_limit)),

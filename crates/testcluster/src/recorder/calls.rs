@@ -40,6 +40,12 @@ pub(crate) struct Call {
     pub(crate) ranges: Vec<KeyRange>,
 }
 
+impl From<Operation> for Call {
+    fn from(Operation { client, invoked, returned, txn, outcome }: Operation) -> Call {
+        Call { client, invoked, returned, txn: txn.into(), outcome, ranges: Vec::new() }
+    }
+}
+
 /// All calls of a cluster's ordinary clients.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
@@ -218,7 +224,7 @@ impl Call {
         keys
     }
 
-    fn claimed_key(&self) -> Option<&[u8]> {
+    pub(super) fn claimed_key(&self) -> Option<&[u8]> {
         match (&self.txn.compares[..], &self.txn.then[..]) {
             ([Compare { condition: Condition::ThenExpires { .. }, .. }], [TxnOp::Cas { key, .. }]) => {
                 Some(key)

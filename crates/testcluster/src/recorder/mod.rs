@@ -6,18 +6,22 @@
 mod calls;
 mod observer;
 mod ranges;
+mod timeline;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
-use client::{Client, Consistency, Error, Number, Txn, TxnOp, TxnReply, TxnResult, Versioned, Written};
-use history::{History, Operation, Outcome, alone};
+use client::{
+    Client, Consistency, Error, Number, Transaction, Txn, TxnOp, TxnReply, TxnResult, Versioned, Written,
+};
+use history::{History, Operation, Outcome, Window, alone};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use calls::Calls;
 pub(crate) use calls::{BYTES_MAX as CALL_BYTES_MAX, Call};
 pub(crate) use observer::CallRecorder;
+use timeline::Events;
 
 /// A reason why a correct cluster may give answers that the recorded calls don't explain.
 pub(crate) const UNRECORDED_CLIENTS: &str =
@@ -47,6 +51,9 @@ struct Seen {
     history: History,
     errors: Vec<String>,
     calls: Calls,
+    events: Events,
+    /// The time of a violation that a check has found.
+    violation: Option<u64>,
     /// The first reason why the calls may be incomplete, or may contradict the explicit history.
     gap: Option<&'static str>,
 }
@@ -55,6 +62,11 @@ impl Seen {
     fn new_client(&mut self) -> u64 {
         self.clients += 1;
         self.clients
+    }
+
+    /// The number of an ordinary client. Only the holder of the lock assigns one.
+    fn number_of(&mut self, who: &OnceLock<u64>) -> u64 {
+        *who.get_or_init(|| self.new_client())
     }
 }
 
@@ -201,18 +213,33 @@ impl Recorder {
     /// The operations of both kinds of clients, in the order of their calls.
     pub(crate) fn all_calls(&self) -> Vec<Call> {
         let seen = self.shared.seen.lock();
-        let as_call = |Operation { client, invoked, returned, txn, outcome }| Call {
-            client,
-            invoked,
-            returned,
-            txn: txn.into(),
-            outcome,
-            ranges: Vec::new(),
-        };
-        let mut all: Vec<Call> = seen.history.operations.iter().cloned().map(as_call).collect();
+        let mut all: Vec<Call> = seen.history.operations.iter().cloned().map(Call::from).collect();
         all.extend_from_slice(seen.calls.list());
         all.sort_by_key(|call| call.invoked);
         all
+    }
+
+    /// The number of an ordinary client.
+    pub(crate) fn number_of(&self, who: &OnceLock<u64>) -> u64 {
+        self.shared.seen.lock().number_of(who)
+    }
+
+    /// Adds a fault or another event to the timeline.
+    pub(crate) fn note_event(&self, event: impl Into<String>) {
+        let mut seen = self.shared.seen.lock();
+        seen.events.push(self.now(), event.into());
+    }
+
+    /// Makes the timeline end with the operations that a check can't order.
+    pub(crate) fn note_violation(&self, window: &Window) {
+        self.shared.seen.lock().violation = window.operations.iter().map(|operation| operation.invoked).max();
+    }
+
+    /// The last faults and calls as text, or those up to a violation. Empty if there are none.
+    pub(crate) fn timeline(&self) -> String {
+        let seen = self.shared.seen.lock();
+        let end = seen.violation.unwrap_or(u64::MAX);
+        timeline::describe(&seen.events, &seen.history.operations, seen.calls.list(), end)
     }
 
     /// Describes each lock that a client failed to take at its last attempt.
@@ -259,7 +286,8 @@ impl Recorded {
     /// # Errors
     /// The same as there.
     pub async fn get_by(&self, key: &[u8], consistency: Consistency) -> Result<Option<Versioned>, Error> {
-        let get = self.client.get(key, consistency);
+        let client = self.client.with_consistency(consistency);
+        let get = client.get(key);
         if consistency == Consistency::Stale {
             return get.await;
         }
@@ -327,13 +355,17 @@ impl Recorded {
         self.single(TxnOp::Incr { key: key.to_vec(), by }, self.client.incr(key, by), number).await
     }
 
-    /// [`Client::transact`].
+    /// [`Client::transact`]. If the transaction compares numbers or has expiries, the check sees it, but
+    /// [`Recorder::history`] doesn't.
     ///
     /// # Errors
     /// The same as there.
-    pub async fn transact(&self, txn: impl Into<Txn>) -> Result<TxnReply, Error> {
+    pub async fn transact(&self, txn: impl Into<Transaction>) -> Result<TxnReply, Error> {
         let txn = txn.into();
-        self.record(txn.clone(), self.client.transact(txn), TxnReply::clone).await
+        if !txn.is_simple() {
+            return self.client.transact(txn).await;
+        }
+        self.record(txn.clone().into_txn(), self.client.transact(txn), TxnReply::clone).await
     }
 
     async fn single<T>(

@@ -1,6 +1,6 @@
 //! Records the calls of one ordinary client.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use client::{Error, TxnOp, TxnReply, TxnResult};
 use history::Outcome;
@@ -16,14 +16,14 @@ use super::{Recorder, Seen};
 /// The part of a recorder that belongs to one client.
 pub(crate) struct CallRecorder {
     recorder: Recorder,
-    /// The client's number in the history. It gets one with its first call.
-    who: OnceLock<u64>,
+    /// The client's number in the history. It gets one with its first call or fault.
+    who: Arc<OnceLock<u64>>,
     versions: Mutex<Versions>,
 }
 
 impl CallRecorder {
-    pub(crate) fn new(recorder: Recorder) -> CallRecorder {
-        CallRecorder { recorder, who: OnceLock::new(), versions: Mutex::default() }
+    pub(crate) fn new(recorder: Recorder, who: Arc<OnceLock<u64>>) -> CallRecorder {
+        CallRecorder { recorder, who, versions: Mutex::default() }
     }
 
     /// Records the start of a write, and returns its number.
@@ -110,7 +110,7 @@ impl CallRecorder {
             return None;
         }
         self.versions.lock().add_values_to(&mut call.txn);
-        let client = *self.who.get_or_init(|| seen.new_client());
+        let client = seen.number_of(&self.who);
         Some(seen.calls.push(Call { client, ..call }))
     }
 }

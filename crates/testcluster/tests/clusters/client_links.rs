@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{ClientOptions, Consistency, Outcome};
+use client::{ClientOptions, Outcome};
 use testcluster::{Mode, TestCluster};
 use tokio::time::{Instant, sleep};
 
@@ -38,7 +38,7 @@ async fn a_delayed_write_runs_after_its_client_has_left() {
     cluster.heal().await.unwrap();
 
     let client = cluster.client().await.unwrap();
-    let read = async || client.get(b"k", Consistency::Linearizable).await.unwrap().unwrap().value;
+    let read = async || client.get(b"k").await.unwrap().unwrap().value;
     assert_eq!(read().await, b"1");
     sleep(12 * SECOND).await;
     assert_eq!(read().await, b"2");

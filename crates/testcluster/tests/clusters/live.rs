@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use client::{Client, ClientOptions, Consistency};
+use client::{Client, ClientOptions};
 use testcluster::{Error, Mode, TestCluster};
 
 async fn small() -> TestCluster {
@@ -19,7 +19,7 @@ async fn it_starts_in_a_line_and_leaves_nothing_behind() {
     let cluster = small().await;
     let client = cluster.client().await.unwrap();
     client.put(b"k", b"v").await.unwrap();
-    let found = client.get(b"k", Consistency::Linearizable).await.unwrap().unwrap();
+    let found = client.get(b"k").await.unwrap().unwrap();
     assert_eq!(found.value, b"v");
     let dir = cluster.dir().to_path_buf();
     let endpoints = cluster.endpoints();
@@ -84,7 +84,7 @@ async fn two_clusters_live_side_by_side_and_draw_alike_from_one_seed() {
     let (a, b) = tokio::join!(small(), small());
     assert_ne!(a.client().await.unwrap().cluster(), b.client().await.unwrap().cluster());
     a.client().await.unwrap().put(b"k", b"a").await.unwrap();
-    assert_eq!(b.client().await.unwrap().get(b"k", Consistency::Linearizable).await.unwrap(), None);
+    assert_eq!(b.client().await.unwrap().get(b"k").await.unwrap(), None);
     assert_eq!(a.rng("x").draw(), b.rng("x").draw());
     assert_ne!(a.rng("x").draw(), a.rng("y").draw());
 }

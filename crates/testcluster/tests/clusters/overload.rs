@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Client, ClientOptions, Consistency};
+use client::{Client, ClientOptions};
 use testcluster::{Mode, TestCluster};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -101,7 +101,7 @@ async fn a_write_that_expires_in_the_queue_is_never_executed() {
     hasty.put(b"expired", b"1").await.unwrap_err();
     assert!(backlog.join_all().await.iter().all(Option::is_some));
     latency(&patient).await;
-    assert_eq!(patient.get(b"expired", Consistency::Linearizable).await.unwrap(), None);
+    assert_eq!(patient.get(b"expired").await.unwrap(), None);
 }
 
 #[tokio::test]

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use client::{
-    Access, ClaimOptions, Client, ClientOptions, Consistency, ErrorKind, KeyExpiry, NumberCompare, Outcome,
-    Relation, Transaction, TxnOp, TxnReply, TxnResult,
+    Access, ClaimOptions, Client, ClientOptions, Consistency, ErrorKind, KeyExpiry, KeyParts, NumberCompare,
+    Outcome, Relation, Transaction, TxnOp, TxnReply, TxnResult,
 };
 use testcluster::history::{self, alone};
 use testcluster::{CheckError, Error, Mode, TestCluster};
@@ -17,7 +17,7 @@ async fn start(mode: Mode) -> TestCluster {
 }
 
 async fn value(client: &Client, key: &str) -> Option<String> {
-    let found = client.get(key.as_bytes(), Consistency::Linearizable).await.unwrap();
+    let found = client.get(key.as_bytes()).await.unwrap();
     found.map(|found| String::from_utf8(found.value).unwrap())
 }
 
@@ -39,8 +39,8 @@ async fn the_check_counts_each_call_of_each_kind_of_client_once() {
     let program = Client::connect(cluster.client_options()).await.unwrap();
     program.incr(b"stock", -1).await.unwrap();
     program.multi_get(&["stock"]).await.unwrap();
-    program.get(b"stock", Consistency::Stale).await.unwrap();
-    program.read_keys_without_values(&["stock"], Consistency::Linearizable).await.unwrap();
+    program.with_consistency(Consistency::Stale).get(b"stock").await.unwrap();
+    program.read_keys(&["stock"], KeyParts::Revisions).await.unwrap();
     test.client().append(b"stock", b"0").await.unwrap();
     assert_eq!(test.get(b"stock").await.unwrap().unwrap().value, b"10");
     assert_eq!(cluster.check().all().await.unwrap().history.operations, 6);
@@ -204,12 +204,19 @@ async fn use_everything(client: &Client, mut rng: testcluster::Prng) {
             5 => client.cas(&a, None, &text).await.is_err(),
             6 => client.swap(&a, &b).await.is_err(),
             7 => client.multi_get(&[&a, &b]).await.is_err(),
-            8 => client.read_keys(&[&a, &b], Consistency::Lease).await.is_err(),
+            8 => client
+                .with_consistency(Consistency::Lease)
+                .read_keys(&[&a, &b], KeyParts::Values)
+                .await
+                .is_err(),
             9 => {
                 let expiries = [KeyExpiry::keep(&a), KeyExpiry::new(&b, Some(ttl)).otherwise()];
                 let txn = Transaction::new().put(&a, &text).otherwise().put(&b, &text);
                 client
-                    .transact_with([NumberCompare::new(&a, Relation::Less, 20)], expiries, txn)
+                    .transact(
+                        txn.with_numbers([NumberCompare::new(&a, Relation::Less, 20)])
+                            .with_expiries(expiries),
+                    )
                     .await
                     .is_err()
             }
@@ -383,8 +390,8 @@ async fn a_transaction_that_only_reads_keeps_its_reply() {
     let deaf = cluster.client().await.unwrap();
     let _lost = cluster.drop_replies(&deaf).await.unwrap();
     let keys: Vec<String> = (0..16).map(|number| format!("k{number}")).collect();
-    deaf.read_keys(&keys, Consistency::Linearizable).await.unwrap();
-    deaf.transact(Transaction::new().get("k")).await.unwrap();
+    deaf.read_keys(&keys, KeyParts::Values).await.unwrap();
+    assert!(deaf.transact(Transaction::new().get("k")).await.unwrap().held);
     assert_eq!(deaf.multi_get(&keys).await.unwrap(), vec![None; 16]);
 }
 

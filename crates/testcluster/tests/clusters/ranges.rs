@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Cause, Channel, Client, ErrorKind, Pair, Scan, ScanOptions, Transaction};
+use client::{Cause, Channel, Client, Entry, ErrorKind, Scan, Transaction};
 use testcluster::{Builder, Mode, TestCluster};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -19,7 +19,7 @@ pub(crate) fn two_groups() -> Builder {
 }
 
 pub(crate) fn scan(client: &Client, prefix: &str) -> Scan {
-    client.scan(prefix.as_bytes(), ScanOptions::default())
+    client.scan(prefix.as_bytes())
 }
 
 async fn channel(cluster: &TestCluster, node: u32) -> Channel {
@@ -33,14 +33,14 @@ fn name(number: usize) -> String {
 /// Sets the keys `k/00000` and so on in one transaction.
 async fn fill(client: &Client, keys: usize, value: &str) {
     let puts = (0..keys).fold(Transaction::new(), |txn, number| txn.put(name(number), value));
-    client.transact(puts).await.unwrap();
+    assert!(client.transact(puts).await.unwrap().held);
 }
 
-pub(crate) fn keys_of(pairs: &[Pair]) -> Vec<&str> {
+pub(crate) fn keys_of(pairs: &[Entry]) -> Vec<&str> {
     pairs.iter().map(|pair| str::from_utf8(&pair.key).unwrap()).collect()
 }
 
-fn sum(pairs: &[Pair]) -> i64 {
+fn sum(pairs: &[Entry]) -> i64 {
     pairs.iter().map(|pair| str::from_utf8(&pair.value).unwrap().parse::<i64>().unwrap()).sum()
 }
 
@@ -72,8 +72,7 @@ async fn the_highest_keys_inverted_bounds_and_small_limits_are_no_special_cases(
     client.multi_put(&keys.map(|key| (key, ""))).await.unwrap();
     for mode in [std::convert::identity, Scan::paged] {
         // Each page has one key, so that every key is a bound once.
-        let scan =
-            |prefix| mode(client.scan(prefix, ScanOptions { page: 1, ..ScanOptions::default() }).reverse());
+        let scan = |prefix: &[u8]| mode(client.scan(prefix).page_size(1).reverse());
         let found = async |scan: Scan| {
             Vec::from_iter(scan.all().await.unwrap().into_iter().rev().map(|pair| pair.key))
         };
@@ -95,7 +94,7 @@ async fn scans_beside_steady_transfers_finish_and_show_whole_transactions() {
     let transfers = async |first: usize| {
         for turn in first..first + 30 {
             let transfer = Transaction::new().incr(name(turn % 10), -7).incr(name((turn * 3 + 1) % 10), 7);
-            client.transact(transfer).await.unwrap();
+            assert!(client.transact(transfer).await.unwrap().held);
         }
     };
     let scans = async || {

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use client::{ClaimOptions, Client, Consistency, Error, ErrorKind, Transaction, Ttl, Tx};
+use client::{ClaimOptions, Client, Error, ErrorKind, Transaction, Ttl, Tx};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -12,7 +12,7 @@ use crate::ranges::{keys_of, scan, two_groups};
 const MINUTE: Duration = Duration::from_secs(60);
 
 async fn text(client: &Client, key: &str) -> Option<String> {
-    let found = client.get(key.as_bytes(), Consistency::Linearizable).await.unwrap();
+    let found = client.get(key.as_bytes()).await.unwrap();
     found.map(|found| String::from_utf8(found.value).unwrap())
 }
 
@@ -121,7 +121,7 @@ async fn a_function_never_sees_half_a_transaction_even_if_it_swallows_the_confli
         runs.update(|runs| runs + 1);
         let ann = tx.get("ann").await?;
         if runs.get() == 1 {
-            client.transact(Transaction::new().incr("ann", 1).incr("bob", 1)).await?;
+            assert!(client.transact(Transaction::new().incr("ann", 1).incr("bob", 1)).await?.held);
         }
         let bob = tx.get("bob").await.unwrap_or_default();
         Ok::<_, Error>([ann, bob].map(|found| found.map(|found| found.value)))
@@ -206,7 +206,7 @@ async fn a_function_sets_keeps_and_removes_times_to_live() {
     };
     client.run(function).await.unwrap();
     for (key, expires) in [("new", true), ("kept", true), ("persisted", false), ("replaced", false)] {
-        let ttl = client.ttl(key.as_bytes(), Consistency::Linearizable).await.unwrap();
+        let ttl = client.ttl(key.as_bytes()).await.unwrap();
         assert_eq!(ttl != Ttl::Never, expires, "{key}: {ttl:?}");
     }
 }
@@ -253,7 +253,7 @@ async fn too_many_keys_or_scans_are_refused() {
     let cluster = two_groups().start().await.unwrap();
     let client = cluster.client().await.unwrap();
     let puts = (0..4100).fold(Transaction::new(), |txn, number| txn.put(format!("k/{number}"), ""));
-    client.transact_large([], puts).await.unwrap();
+    assert!(client.transact(puts.large()).await.unwrap().held);
     let wide = client.run(async |tx| tx.scan("k/").all().await).await;
     assert_eq!(wide.unwrap_err().kind, ErrorKind::TooLarge);
     let many = async |tx: &mut Tx| {

@@ -66,7 +66,7 @@ fn the_memory_of_the_process_doesnt_reach_the_simulation() {
 fn a_deadlock_ends_with_the_lock_that_a_client_waits_for() {
     let result = small().seeds(0..1).time_limit(Duration::from_secs(20)).run(async |cluster| {
         let _held = cluster.client().await?.lock(b"report", ClaimOptions::default()).await?;
-        cluster.client().await?.lock(b"report", ClaimOptions::default()).await?;
+        let _second = cluster.client().await?.lock(b"report", ClaimOptions::default()).await?;
         Ok(())
     });
     let message = result.unwrap_err().message;

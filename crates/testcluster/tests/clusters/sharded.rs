@@ -295,7 +295,7 @@ async fn without_the_shardmaster_the_other_nodes_restart_and_serve() {
         let new = cluster.client().await.unwrap();
         for key in &keys {
             assert_eq!(old.incr(key.as_bytes(), 1).await.unwrap().value, turn as i64 + 1);
-            assert!(new.get(key.as_bytes(), Consistency::Linearizable).await.unwrap().is_some());
+            assert!(new.get(key.as_bytes()).await.unwrap().is_some());
             time_of_get(&cluster, node, key).await;
         }
     }
@@ -346,7 +346,7 @@ async fn a_full_cluster_grows_to_nine_nodes_and_shrinks_again() {
     work_until(&cluster, &master, "123 123 123 123").await;
     assert_eq!(master.nodes().await.unwrap().nodes.len(), 3);
     for number in 0..kept {
-        assert!(client.get(&key(number), Consistency::Lease).await.unwrap().is_some());
+        assert!(client.with_consistency(Consistency::Lease).get(&key(number)).await.unwrap().is_some());
     }
 }
 

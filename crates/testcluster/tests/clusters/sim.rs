@@ -253,7 +253,7 @@ async fn a_node_ends_at_a_step_of_a_transaction_and_comes_back_when_that_is_heal
         let transaction = Transaction::new().put(here, step).put(there, step);
         let (done, down) = tokio::join!(client.transact(transaction), cluster.wait().down(node));
         down.unwrap();
-        done.unwrap();
+        assert!(done.unwrap().held);
         assert!(matches!(cluster.view().await.nodes[&node].state, NodeState::Ended(_)));
         ends.heal().await.unwrap();
     }
@@ -337,7 +337,7 @@ async fn planted(seed: u64) -> Option<String> {
         for _ in 0..12 {
             let read = async {
                 if known.is_none() || rng.chance(700) {
-                    let found = plain.get(b"k", client::Consistency::Linearizable).await.unwrap();
+                    let found = plain.get(b"k").await.unwrap();
                     known = Some(found.map(|found| (found.value, found.version)));
                 }
                 known.clone().unwrap()

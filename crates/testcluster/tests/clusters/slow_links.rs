@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Client, ClientOptions, Consistency};
+use client::{Client, ClientOptions};
 use testcluster::{Mode, TestCluster};
 use tokio::time::{Instant, sleep};
 use wire::v1;
@@ -86,7 +86,7 @@ async fn large_puts_travel_once_and_small_ones_are_quick_afterwards() {
 async fn a_client_sends_and_receives_a_large_value_once() {
     let rig = Rig::start(1).await;
     rig.check(&[1, 2, 3], 8 * MB, rig.put("a", 8 * MB)).await;
-    let get = async { assert!(rig.client.get(b"a", Consistency::Linearizable).await.unwrap().is_some()) };
+    let get = async { assert!(rig.client.get(b"a").await.unwrap().is_some()) };
     rig.check(&[OUTSIDE], 8 * MB, get).await;
 }
 

@@ -135,7 +135,7 @@ pub enum Expiry {
     In(u64),
 }
 
-/// The three basic conditions. The enum never gets new variants, because programs match it exhaustively.
+/// The three basic conditions on a key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum FirstCondition {
     /// Whether the key exists.
@@ -276,6 +276,7 @@ pub enum TxnOp {
 
 /// The reply to a transaction that ran.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+#[must_use = "check `held`: if a condition has failed, the first branch didn't run"]
 pub struct TxnReply {
     /// Whether all compares held. This tells which branch ran.
     pub held: bool,

@@ -46,7 +46,7 @@ mod tests {
 
     fn operation(invoked: u64, returned: u64, txn: Transaction, results: Vec<TxnResult>) -> Operation {
         let outcome = Outcome::Replied(TxnReply { held: true, results });
-        Operation { client: invoked, invoked, returned, txn: txn.into(), outcome }
+        Operation { client: invoked, invoked, returned, txn: txn.into_txn(), outcome }
     }
 
     #[test]

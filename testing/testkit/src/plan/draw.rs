@@ -81,6 +81,7 @@ pub fn draw(seed: u64) -> Plan {
     if !plan.is_light() && Prng::new(seed ^ 23 << 48).chance(400) {
         combine::add(Feature::Ranges, &mut plan, &mut Prng::new(seed));
     }
+    plan.has_caches = !plan.is_light() && Prng::new(seed ^ 29 << 48).chance(250);
     plan
 }
 

@@ -56,6 +56,8 @@ pub struct Plan {
     pub has_large_transactions: bool,
     /// Whether further clients scan, count and run functions on one range.
     pub has_ranges: bool,
+    /// Whether further clients stand for an election, and cache the keys that its winner writes.
+    pub has_caches: bool,
     /// If set, further clients write into tenants with small storage limits, one of them with this number of keys. The
     /// keys of all other clients get limits that they don't reach.
     pub keys_max: Option<u64>,
@@ -403,6 +405,7 @@ impl Plan {
         !(self.is_mirrored
             || self.has_large_transactions
             || self.has_ranges
+            || self.has_caches
             || is_extended
             || has_tenants
             || has_bursts

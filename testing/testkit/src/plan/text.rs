@@ -272,6 +272,9 @@ impl fmt::Display for Plan {
         if self.has_ranges {
             writeln!(f, "ranges")?;
         }
+        if self.has_caches {
+            writeln!(f, "caches")?;
+        }
         if self.has_large_transactions {
             writeln!(f, "large-transactions")?;
         }
@@ -621,6 +624,7 @@ struct Draft {
     ends_with_night: bool,
     has_large_transactions: bool,
     has_ranges: bool,
+    has_caches: bool,
     keys_max: Option<u64>,
     rate: Option<u64>,
     resources: Resources,
@@ -649,6 +653,7 @@ impl Draft {
             "hold-upgrade" => self.is_held = true,
             "night" => self.ends_with_night = true,
             "ranges" => self.has_ranges = true,
+            "caches" => self.has_caches = true,
             "large-transactions" => self.has_large_transactions = true,
             "tenants" => self.keys_max = Some(number(words.field("keys")?)?),
             "rate" => self.rate = Some(words.number()?),
@@ -688,6 +693,7 @@ impl Draft {
             ends_with_night: self.ends_with_night,
             has_large_transactions: self.has_large_transactions,
             has_ranges: self.has_ranges,
+            has_caches: self.has_caches,
             keys_max: self.keys_max,
             rate: self.rate,
             resources: self.resources,

@@ -43,7 +43,7 @@ pub(super) async fn run(cluster: &Cluster, recorder: &Recorder, steps: &[Step], 
         let recorder = recorder.clone();
         records.spawn(async move {
             let known = async { known.await.unwrap_or(Outcome::Unknown) };
-            recorder.record(recorder.new_client(), txn.into(), known, Outcome::clone).await;
+            recorder.record(recorder.new_client(), txn.into_txn(), known, Outcome::clone).await;
         });
     }
     let began_us = cluster.now_us();

@@ -1,7 +1,7 @@
 //! Runs several transactions at once, so that they meet in bundles. Those with different home groups compete for locks,
 //! and a read after a write is deferred.
 
-use client::{Consistency, Error, KeysRead, Transaction, TxnReply, TxnResult};
+use client::{Consistency, Error, KeyParts, KeysRead, Transaction, TxnReply, TxnResult};
 use history::Outcome;
 use history::prng::Prng;
 use testcluster::{Recorded, Recorder};
@@ -40,9 +40,10 @@ pub(super) async fn read(client: &Recorded, recorder: &Recorder, seed: u64) -> R
     let mut rng = Prng::new(!seed);
     for _ in 0..6 {
         let keys: Vec<&str> = (0..rng.between(2, 3)).map(|_| *rng.pick(&KEYS)).collect();
-        let gets = |count: usize| keys[..count].iter().fold(Transaction::new(), Transaction::get).into();
-        let read =
-            client.client().read_keys(&keys, *rng.pick(&[Consistency::Linearizable, Consistency::Lease]));
+        let gets = |count: usize| keys[..count].iter().fold(Transaction::new(), Transaction::get).into_txn();
+        let reader =
+            client.client().with_consistency(*rng.pick(&[Consistency::Linearizable, Consistency::Lease]));
+        let read = reader.read_keys(&keys, KeyParts::Values);
         let read = recorder.record(client.number(), gets(1), read, |read| outcome(read, 1));
         recorder.record(client.number(), gets(keys.len()), read, |read| outcome(read, keys.len())).await?;
     }

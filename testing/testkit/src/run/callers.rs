@@ -81,7 +81,7 @@ impl Callers {
             }
         };
         let outcome =
-            self.recorder.record(self.recorder.new_client(), txn.into(), answer, Outcome::clone).await;
+            self.recorder.record(self.recorder.new_client(), txn.into_txn(), answer, Outcome::clone).await;
         let (Outcome::Replied(first), Some(pause)) = (outcome, again) else { return };
         sleep(pause).await;
         tries.choose_next_node();
@@ -164,7 +164,7 @@ impl Callers {
                 page.pairs.iter().find(|pair| pair.key == *key).map(|pair| (pair.value.to_vec(), 0))
             };
             let results = keys.iter().map(found).map(TxnResult::Value).collect();
-            let txn = keys.iter().fold(Transaction::new(), Transaction::get).into();
+            let txn = keys.iter().fold(Transaction::new(), Transaction::get).into_txn();
             let outcome = Outcome::Replied(TxnReply { held: true, results });
             self.scanned.lock().push(Operation {
                 client: self.recorder.new_client(),

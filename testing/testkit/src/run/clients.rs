@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, ClientId, Consistency, Error, ErrorKind, KeyExpiry, Outcome, Transaction};
+use client::{Client, ClientId, Consistency, Error, ErrorKind, KeyExpiry, KeyParts, Outcome, Transaction};
 use history::Operation;
 use parking_lot::Mutex;
 use paxos::invariants::Violation;
@@ -222,6 +222,9 @@ impl Clients {
         if plan.has_ranges {
             working.spawn(ranges::work(cluster.clone()));
         }
+        if plan.has_caches {
+            working.spawn(super::caches::work(cluster.clone()));
+        }
         if plan.probes_ms.is_some() {
             working.spawn(probes::work(cluster.clone()));
         }
@@ -326,16 +329,14 @@ async fn keep(
     let put = client.put_for(key.as_bytes(), b"lent", Duration::from_millis(ttl_ms));
     calls.call(cluster, Some(client), what.clone(), put).await?;
     let keys = [key];
-    let read = || {
-        calls.call(cluster, Some(client), what.clone(), client.read_keys(&keys, Consistency::Linearizable))
-    };
+    let read = || calls.call(cluster, Some(client), what.clone(), client.read_keys(&keys, KeyParts::Values));
     let deadline = read().await?.states.pop()??.deadline;
     // The shard of the first other key coordinates. The rest share a tag, so that they make one large Prepare.
     let txn = (0..others)
         .fold(Transaction::new(), |txn, at| txn.when_absent(format!("{{{key}/{}}}{at}", at.min(1))));
     let expiries = [KeyExpiry::when_deadline(key, deadline), KeyExpiry::keep(key)];
-    let overwrite = client.transact_with([], expiries, txn.put(key, "kept"));
-    calls.call(cluster, Some(client), what.clone(), overwrite).await?;
+    let overwrite = client.transact(txn.put(key, "kept").with_expiries(expiries));
+    let _either_branch = calls.call(cluster, Some(client), what.clone(), overwrite).await?;
     let after = read().await?.states.pop()??;
     if after.deadline != deadline || after.value != b"kept" {
         cluster.violated(
@@ -351,7 +352,7 @@ async fn keep(
 async fn until_gone(cluster: &Cluster, client: &Client, key: &str, ttl_ms: u64) {
     let began_us = cluster.now_us();
     loop {
-        match client.get(key.as_bytes(), Consistency::Linearizable).await {
+        match client.get(key.as_bytes()).await {
             Ok(None) => return,
             Ok(Some(_))
                 if cluster.now_us() > cluster.calm_us.max(began_us) + ttl_ms * 1_000 + LATE_US_MAX =>

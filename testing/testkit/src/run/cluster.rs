@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Access, Client, ClientOptions, Dialer, Error, ScanOptions, Shardmaster};
+use client::{Access, Client, ClientOptions, Dialer, Error, Shardmaster};
 use kvserver::config::Config;
 use parking_lot::Mutex;
 use paxos::invariants::Violation;
@@ -282,8 +282,7 @@ impl Cluster {
 
     /// Reads all keys with a prefix.
     pub(super) async fn scan(&self, prefix: &str) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Error> {
-        let mut scan =
-            self.client_within(READY_WITHIN).await?.scan(prefix.as_bytes(), ScanOptions::default()).paged();
+        let mut scan = self.client_within(READY_WITHIN).await?.scan(prefix.as_bytes()).paged();
         let mut values = BTreeMap::new();
         while let Some(page) = scan.next_page().await? {
             values.extend(page.into_iter().map(|pair| (pair.key, pair.value)));

@@ -113,7 +113,7 @@ async fn fill_and_drain(cluster: &Cluster, limit: StateLimit, plan: &Plan) -> Re
     if plan.shares_nodes() {
         name = "u/r";
         let rename = Transaction::new().copy(name, &first).delete(&first);
-        client.transact(rename).await.map_err(refused("a new name for a value"))?;
+        let _accepted = client.transact(rename).await.map_err(refused("a new name for a value"))?;
     }
     client.put(name.as_bytes(), b"gone").await.map_err(refused("a shorter value"))?;
     let pop = |number| Transaction::new().get(key(number)).delete(key(number)).incr(PROGRESS, 1);
@@ -124,7 +124,8 @@ async fn fill_and_drain(cluster: &Cluster, limit: StateLimit, plan: &Plan) -> Re
         result.map_err(refused("a consumer's first record of its progress"))?;
     }
     for number in numbers {
-        client.transact(pop(number)).await.map_err(refused("a consumer that records its progress"))?;
+        let _accepted =
+            client.transact(pop(number)).await.map_err(refused("a consumer that records its progress"))?;
     }
     until_there_is_room(cluster, &client, &first, &large).await?;
     let rest = Transaction::new().delete(first).delete("u/r").delete(PROGRESS);

@@ -40,7 +40,7 @@ struct Holder {
 
 impl Holders {
     /// Records that a client has got a lock.
-    fn enter(&self, lock: &str, client: u32, token: u64) -> Result<(), Violation> {
+    pub(super) fn enter(&self, lock: &str, client: u32, token: u64) -> Result<(), Violation> {
         let next = Holder { token, client, is_active: true };
         let Some(last) = self.0.lock().insert(lock.to_string(), next) else { return Ok(()) };
         if !last.is_active && last.token < token {
@@ -55,7 +55,7 @@ impl Holders {
     }
 
     /// Records that a client no longer relies on its lock.
-    fn leave(&self, lock: &str, token: u64) {
+    pub(super) fn leave(&self, lock: &str, token: u64) {
         if let Some(holder) = self.0.lock().get_mut(lock).filter(|holder| holder.token == token) {
             holder.is_active = false;
         }
@@ -109,7 +109,7 @@ impl Holders {
             Transaction::new().when_absent(&report).put(&report, &value).otherwise().put(&report, &value);
         let write = claim.guard(write);
         self.leave(lock, token);
-        drop(claim);
+        claim.abandon();
         sleep(time).await;
         let newest = self.newest(lock);
         let mut has_written = false;
@@ -127,7 +127,7 @@ impl Holders {
             return;
         }
         // An error must not hide a write.
-        let stored = client.get(report.as_bytes(), Consistency::Linearizable).await;
+        let stored = client.get(report.as_bytes()).await;
         if has_written || stored.is_ok_and(|stored| stored.is_some_and(|it| it.value == value.as_bytes())) {
             let detail = format!("client {number} writes with token {token} of {lock}, after {newest}");
             cluster.observer.violated(Violation { property: "P13", detail });
@@ -143,7 +143,9 @@ pub(super) async fn check_removal(cluster: &Cluster) {
         let claim = holder.lock(REMOVED_LOCK, ClaimOptions { ttl: WAIT, wait: WAIT }).await?;
         let mut readers = JoinSet::new();
         for reader in std::iter::repeat_n(other.clone(), READERS) {
-            readers.spawn(async move { while reader.get(REMOVED_LOCK, Consistency::Lease).await.is_ok() {} });
+            readers.spawn(async move {
+                while reader.with_consistency(Consistency::Lease).get(REMOVED_LOCK).await.is_ok() {}
+            });
         }
         sleep(NOTICED_WITHIN).await;
         other.delete(REMOVED_LOCK).await?;

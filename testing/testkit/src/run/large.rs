@@ -73,7 +73,7 @@ fn written_keys(plan: &Plan) -> usize {
 
 /// Runs a transaction, and checks that it has found the same in all written keys.
 async fn transact(cluster: &Cluster, client: &Client, plan: &Plan, txn: Transaction) -> Result<(), Error> {
-    let reply = client.transact_large([], txn).await?;
+    let reply = client.transact(txn.large()).await?;
     cluster.observer.count(|figures| figures.large_transactions += 1);
     let without_version = |result| match result {
         TxnResult::Value(found) => TxnResult::Value(found.map(|(value, _)| (value, 0))),

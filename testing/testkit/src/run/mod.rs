@@ -5,6 +5,7 @@ mod addresses;
 mod attempts;
 mod batches;
 mod bursts;
+mod caches;
 mod callers;
 mod clients;
 mod cluster;
@@ -96,6 +97,7 @@ pub fn run(plan: &Plan, options: &Options) -> Report {
         plan.remove_extensions();
         plan.has_large_transactions = false;
         plan.has_ranges = false;
+        plan.has_caches = false;
         plan.is_mirrored = false;
         plan.load = None;
         // The first cluster may have been slightly above its limit.

@@ -6,9 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use client::{
-    Cause, ClaimOptions, Client, Consistency, ScanOptions, SnapshotOptions, Transaction, WatchOptions,
-};
+use client::{Cause, ClaimOptions, Client, SnapshotOptions, Transaction, WatchOptions};
 use history::prng::Prng;
 use kvstore::command::ShardId;
 use kvstore::key::shard_of;
@@ -216,14 +214,14 @@ impl Probes {
         let client = &self.client;
         let key = keys.first().map_or(&[][..], String::as_bytes);
         match kind {
-            Kind::Get => drop(client.get(key, Consistency::Linearizable).await?),
+            Kind::Get => drop(client.get(key).await?),
             Kind::Put | Kind::Batch => _ = client.put(key, b"").await?,
             Kind::Transfer => {
                 drop(client.transact(Transaction::new().incr(key, -1).incr(&keys[1], 1)).await?)
             }
             Kind::ReadPair => drop(client.multi_get(keys).await?),
             Kind::Scan => {
-                let scan = || client.scan(PREFIX.as_bytes(), ScanOptions::default());
+                let scan = || client.scan(PREFIX.as_bytes());
                 match scan().all().await {
                     // Under a hold, only a paged scan can read keys that keep changing, and the error says so.
                     Err(error) if self.cluster.plan.is_held && needs_paging(&error) => {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, Error, ErrorKind, Pair, ScanOptions, Transaction, Tx, TxnOp, TxnReply, TxnResult};
+use client::{Client, Entry, Error, ErrorKind, Transaction, Tx, TxnOp, TxnReply, TxnResult};
 use history::prng::Prng;
 use history::{History, Operation, Outcome, Verdict};
 use parking_lot::Mutex;
@@ -148,7 +148,7 @@ impl Ranges {
     async fn scan(&self, client: &Client, rng: &mut Prng) -> Result<(), Error> {
         let is_reverse = rng.chance(400);
         let limit = *rng.pick(&[1, 2, u64::MAX, u64::MAX]);
-        let scan = client.scan(PREFIX.as_bytes(), ScanOptions::default()).before(EXPIRING).limit(limit);
+        let scan = client.scan(PREFIX.as_bytes()).before(EXPIRING).limit(limit);
         let scan = if is_reverse { scan.reverse() } else { scan };
         let mut scan = if rng.chance(200) { scan.with_ttls() } else { scan };
         let invoked = self.recorder.now();
@@ -184,8 +184,7 @@ impl Ranges {
     /// Moves keep the number of keys, and one transaction puts all fillers.
     async fn count(&self, client: &Client) -> Result<(), Error> {
         let lowest = if *self.is_filled.lock() { TOKENS } else { 0 };
-        let count =
-            client.scan(PREFIX.as_bytes(), ScanOptions::default()).before(EXPIRING).count().await? as usize;
+        let count = client.scan(PREFIX.as_bytes()).before(EXPIRING).count().await? as usize;
         if !(lowest..=TOKENS).contains(&(count % FILLER_KEYS)) || count > FILLER_KEYS + TOKENS {
             self.cluster.violated(
                 "P7",
@@ -209,7 +208,7 @@ impl Ranges {
             } else {
                 let found = tx.get_many(&SLOTS[4..]).await?.into_iter().zip(&SLOTS[4..]);
                 pairs.extend(found.filter_map(|(found, slot)| {
-                    found.map(|found| Pair {
+                    found.map(|found| Entry {
                         key: slot.as_bytes().to_vec(),
                         value: found.value,
                         version: found.version,
@@ -263,7 +262,7 @@ impl Ranges {
             slots.iter().map(|slot| TxnResult::Value(tokens.get(slot).map(|value| (value.clone(), 0))));
         let outcome = Outcome::Replied(TxnReply { held: true, results: results.collect() });
         if !slots.is_empty() {
-            let txn = slots.into_iter().fold(Transaction::new(), Transaction::get).into();
+            let txn = slots.into_iter().fold(Transaction::new(), Transaction::get).into_txn();
             self.record(Operation { client: 0, invoked, returned, txn, outcome });
         }
     }
@@ -273,7 +272,7 @@ impl Ranges {
     }
 }
 
-fn tokens_in(pairs: &[Pair]) -> Tokens {
+fn tokens_in(pairs: &[Entry]) -> Tokens {
     let token = |slot: &'static str| {
         Some((slot, pairs.iter().find(|pair| pair.key == slot.as_bytes())?.value.clone()))
     };
@@ -289,8 +288,8 @@ fn next_move(tokens: &Tokens, choice: usize, value: String) -> client::Txn {
     let free: Vec<_> = SLOTS.into_iter().filter(|slot| !tokens.contains_key(slot)).collect();
     let txn = SLOTS.into_iter().fold(Transaction::new(), unchanged).put(free[choice / 2 % free.len()], value);
     match tokens.keys().nth(choice / 16 % TOKENS) {
-        Some(slot) if tokens.len() >= TOKENS => txn.delete(slot).into(),
-        Some(_) | None => txn.into(),
+        Some(slot) if tokens.len() >= TOKENS => txn.delete(slot).into_txn(),
+        Some(_) | None => txn.into_txn(),
     }
 }
 

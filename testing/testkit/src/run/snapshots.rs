@@ -105,7 +105,7 @@ impl Snapshots {
             let entry = entries.iter().find(|entry| entry.key == key.as_bytes());
             TxnResult::Value(entry.map(|entry| (entry.value.clone(), entry.version)))
         };
-        let txn = self.keys.iter().fold(Transaction::new(), |txn, key| txn.get(key)).into();
+        let txn = self.keys.iter().fold(Transaction::new(), |txn, key| txn.get(key)).into_txn();
         let outcome =
             Outcome::Replied(TxnReply { held: true, results: self.keys.iter().map(value).collect() });
         if !self.keys.is_empty() {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use client::{Channel, Consistency, SnapshotOptions};
+use client::{Channel, SnapshotOptions};
 use kvstore::key::shard_of;
 use testcluster::{Mode, TestCluster};
 use tokio::time::{sleep, timeout};
@@ -145,12 +145,7 @@ async fn no_single_cut_link_pauses_a_call_for_long_or_runs_it_twice() -> Result<
         sleep(3 * SECOND).await;
         assert_eq!(status(&cluster, from, Vec::new()).await?.detours, []);
     }
-    let counter = cluster
-        .client()
-        .await?
-        .get(key_in(0).as_bytes(), Consistency::Linearizable)
-        .await?
-        .context("the key is absent")?;
+    let counter = cluster.client().await?.get(key_in(0).as_bytes()).await?.context("the key is absent")?;
     assert_eq!(counter.value, transactions.to_string().as_bytes());
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use client::{
-    Cause, ClaimOptions, Client, Consistency, Dialer, ErrorKind, Outcome, SnapshotOptions, Transaction,
+    Cause, ClaimOptions, Client, Dialer, ErrorKind, Outcome, SnapshotOptions, Transaction,
 };
 use kvstore::key::shard_of;
 use parking_lot::Mutex;
@@ -288,7 +288,7 @@ async fn a_busy_queue_does_not_starve_a_client_that_polls() -> Result<()> {
             let claim = loop {
                 sleep(SECOND / 2).await;
                 assert!(began.elapsed() < 3 * SECOND + 2 * hold);
-                if outsider.get(LOCK, Consistency::Linearizable).await?.is_none()
+                if outsider.get(LOCK).await?.is_none()
                     && let Ok(claim) = outsider.lock(LOCK, ONCE).await
                 {
                     break claim;
@@ -425,7 +425,7 @@ async fn waiters_beyond_the_limit_of_a_proxy_keep_their_order() -> Result<()> {
     let inner = options.access.dialer.take().expect("it is simulated");
     options.access.dialer = Some(Dialer(Arc::new(Proxy { inner, waits: 0.into() })));
     let client = Client::connect(options).await?;
-    client.get(LOCK, Consistency::Linearizable).await?;
+    client.get(LOCK).await?;
     let mut waiters = Waiters::default();
     for _ in 0..120 {
         waiters.add(&client).await;
@@ -477,11 +477,11 @@ async fn readers_do_not_delay_the_only_user_of_a_lock() -> Result<()> {
     // A waiter that gives up leaves a queue that has seen a reader.
     let mut claim = client.lock(LOCK, ONCE).await?;
     let place = join(&mut connect(&cluster, EMPTY_NODE).await?).await?;
-    client.get(LOCK, Consistency::Linearizable).await?;
+    client.get(LOCK).await?;
     drop(place);
     for _ in 0..10 {
         sleep(SECOND / 2).await;
-        client.get(LOCK, Consistency::Linearizable).await?;
+        client.get(LOCK).await?;
         claim.release().await?;
         claim = client.lock(LOCK, ClaimOptions { wait: SECOND / 10, ..ONCE }).await?;
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use client::{ClaimOptions, Client, ClientOptions, Consistency, WatchOptions, WatchedKeys};
+use client::{ClaimOptions, Client, ClientOptions, WatchOptions, WatchedKeys};
 use simulated::World;
 use testcluster::{Mode, TestCluster};
 use tokio::time::{sleep, timeout};
@@ -113,7 +113,7 @@ async fn a_slow_leader_and_a_thin_link_cause_no_new_stream() -> Result<()> {
         world(&cluster).set_bandwidth(node, CLIENTS, Some(100_000));
     }
     timeout(6 * SECOND, client.put(KEY, &vec![7; 500_000])).await??;
-    timeout(6 * SECOND, client.get(KEY, Consistency::Linearizable)).await??;
+    timeout(6 * SECOND, client.get(KEY)).await??;
     cluster.client_links().delay_requests(3 * SECOND)?;
     client.put(KEY, b"slow").await?;
     let attempts = std::iter::from_fn(|| attempts.try_recv().ok());
@@ -132,7 +132,7 @@ async fn a_client_that_is_seconds_away_connects_and_calls() -> Result<()> {
         cluster.client_with(ClientOptions { timeout: 120 * SECOND, ..cluster.client_options() }).await?;
     client.put(KEY, b"value").await?;
     client.shardmaster().members().await?;
-    client.watch(WatchedKeys::Key(KEY.to_vec()), WatchOptions::default()).await?;
+    drop(client.watch(WatchedKeys::Key(KEY.to_vec()), WatchOptions::default()).await?);
     Ok(())
 }
 

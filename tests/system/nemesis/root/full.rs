@@ -7,7 +7,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use client::{Client, ClientOptions, Consistency, ErrorKind, Outcome};
+use client::{Client, ClientOptions, ErrorKind, Outcome};
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::root::Mount;
 use tests::work::env_or;
@@ -65,7 +65,7 @@ async fn short_timeout(nodes: &Nodes) -> Client {
 async fn assert_there(nodes: &Nodes, numbers: std::ops::Range<u32>) {
     let client = crate::nemesis::connect(nodes).await;
     for n in numbers {
-        let found = client.get(format!("large-{n}").as_bytes(), Consistency::Linearizable).await.unwrap();
+        let found = client.get(format!("large-{n}").as_bytes()).await.unwrap();
         assert!(found.is_some_and(|found| found.value == value(n)), "P6: large-{n} is lost");
     }
 }

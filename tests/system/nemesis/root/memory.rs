@@ -1,6 +1,5 @@
 //! Tests that nodes that have filled a small cgroup can restart within the same memory limit.
 
-use client::Consistency;
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::root::Cgroup;
 
@@ -32,7 +31,7 @@ fn a_full_node_starts_again_in_its_memory() {
         nodes.start_all();
         // Two leaders may have exceeded the limit together, and then even small writes are refused.
         for n in 0..written {
-            let read = || runtime.block_on(client.get(&key(n), Consistency::Linearizable)).ok();
+            let read = || runtime.block_on(client.get(&key(n))).ok();
             assert!(until("a read", TIMEOUT, read).is_some(), "value {n} is lost");
         }
     }

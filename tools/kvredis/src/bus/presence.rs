@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
-use client::{Client, Consistency, Error, ScanOptions};
+use client::{Client, Consistency, Error};
 use parking_lot::Mutex;
 use redis_layout::encoding::{put_bytes, put_number, take_bytes, take_number};
 use tokio::sync::Notify;
@@ -120,8 +120,7 @@ impl Presence {
 
     pub(crate) async fn read_others(&self, consistency: Consistency) -> Result<(), Error> {
         *self.read_at.lock() = Some(Instant::now());
-        let mut scan =
-            self.client.scan(&self.prefix, ScanOptions { consistency, ..ScanOptions::default() }).paged();
+        let mut scan = self.client.with_consistency(consistency).scan(&self.prefix).paged();
         let mut counts = Counts::default();
         while let Some(pairs) = scan.next_page().await? {
             for pair in pairs.into_iter().filter(|pair| pair.key != self.own_key) {

@@ -97,8 +97,9 @@ pub(super) async fn load(user: &User, cursor: u64) -> Result<Option<Vec<u8>>, St
     if cursor == 0 || cached.is_some() {
         return Ok(cached.map(Vec::from));
     }
-    let stored =
-        user.read(user.client.get(&layout::cursor_key(&user.root, cursor), user.consistency)).await?;
+    let stored = user
+        .read(user.client.with_consistency(user.consistency).get(&layout::cursor_key(&user.root, cursor)))
+        .await?;
     let stored = stored.filter(|stored| number_of(&stored.value) == cursor);
     // Starting again without an error could make the client loop forever.
     Ok(Some(stored.ok_or("ERR invalid cursor: it is unknown, or older than an hour")?.value))

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use client::{Cursors, Pair, Scan, ScanOptions};
+use client::{Entry, Scan};
 use futures_util::future::join_all;
 use redis_layout::date;
 use redis_layout::keys::{Id, PageKey, page_key};
@@ -151,7 +151,7 @@ async fn scan(view: &View, args: &[Bytes]) -> Outcome {
             .paged();
     let keys = pages.next(view).await?.unwrap_or_default();
     let cursor = match pages.position {
-        Cursors { after: Some(key), end: false } => cursors::save(&view.user, key).await?,
+        Position { after: Some(key), end: false } => cursors::save(&view.user, key).await?,
         _ => 0,
     };
     Ok(cursors::reply(cursor, matching_names(view, keys, options.pattern).await))
@@ -169,11 +169,17 @@ async fn matching_names(view: &View, keys: BTreeSet<Vec<u8>>, pattern: &[u8]) ->
     names
 }
 
+/// The last key that a listing has passed, and whether it is complete.
+struct Position {
+    after: Option<Vec<u8>>,
+    end: bool,
+}
+
 /// The keys with a prefix, with the changes of the round applied. A collection appears only with its head and its receipts.
 struct Pages {
     scan: Scan,
     prefix: Vec<u8>,
-    position: Cursors,
+    position: Position,
     only: Option<layout::Kind>,
     hides_overdue: bool,
 }
@@ -198,16 +204,11 @@ impl Pages {
         page: u32,
         only: Option<layout::Kind>,
     ) -> Pages {
-        let position = Cursors { after, end: false };
-        let cursors = Some(position.clone());
-        let options = ScanOptions {
-            limit: None,
-            keys_only: only.is_none(),
-            consistency: view.user.consistency,
-            page,
-            cursors,
-        };
-        Pages { scan: view.user.client.scan(&prefix, options), prefix, position, only, hides_overdue: true }
+        let mut scan = view.user.scan_after(&prefix, after.as_deref()).page_size(page);
+        if only.is_none() {
+            scan = scan.keys_only();
+        }
+        Pages { scan, prefix, position: Position { after, end: false }, only, hides_overdue: true }
     }
 
     async fn next(&mut self, view: &View) -> Result<Option<BTreeSet<Vec<u8>>>, Abort> {
@@ -215,9 +216,9 @@ impl Pages {
             return Ok(None);
         }
         let pairs = view.user.read(self.scan.next_page()).await?.unwrap_or_default();
-        let mut next = Cursors {
+        let mut next = Position {
             after: pairs.last().map(|pair| pair.key.clone()),
-            end: pairs.is_empty() || self.scan.cursors().end,
+            end: pairs.is_empty() || self.scan.is_finished(),
         };
         // The scan jumps over the rest of a large collection.
         if let Some(page) = next.after.as_deref().and_then(PageKey::of_collection) {
@@ -248,7 +249,7 @@ impl Pages {
 }
 
 /// The keys of a page whose date records are in that page, or would come after it. A record begins with its key.
-fn possibly_dated(pairs: &[Pair], is_last_page: bool) -> Vec<Vec<u8>> {
+fn possibly_dated(pairs: &[Entry], is_last_page: bool) -> Vec<Vec<u8>> {
     let owners = BTreeSet::from_iter(pairs.iter().filter_map(|pair| date::owner(&pair.key)));
     let end = pairs.last().filter(|_| !is_last_page);
     let keys = pairs.iter().map(|pair| &pair.key);

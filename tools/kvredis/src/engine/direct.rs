@@ -227,7 +227,7 @@ impl Plan {
         }
         let guards = guarded.iter().map(|key| dates.guard(key)).collect();
         let txn = Txn { compares: self.compares.clone(), then: ops, ..Txn::default() };
-        let reply = user.transact(guards, expiries, txn, may_be_large).await?;
+        let reply = user.transact(guards, expiries, txn.into(), may_be_large).await?;
         Ok(reply.held.then_some(reply.results))
     }
 

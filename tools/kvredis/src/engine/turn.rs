@@ -109,12 +109,12 @@ impl Turn {
         let mut has_turn = false;
         while !round.is_closed() {
             let put = if has_turn { when_own.clone() } else { when_free.clone() }.put(key, &value);
-            has_turn = client.transact_with([], [KeyExpiry::new(key, Some(ttl))], put).await?.held;
+            has_turn = client.transact(put.with_expiries([KeyExpiry::new(key, Some(ttl))])).await?.held;
             let pause = if has_turn { RENEWAL_INTERVAL } else { poll_pause(began) };
             let _still_running = timeout(pause, round.closed()).await;
         }
         if has_turn {
-            client.transact(when_own.delete(key)).await?;
+            let _unconditional = client.transact(when_own.delete(key)).await?;
             // The other gateways can see that the claim is gone before this engine's next one.
             sleep(POLL_PAUSE_MIN).await;
         }
@@ -128,7 +128,9 @@ impl Turn {
     }
 
     async fn honor_claim(&self) -> Result<(), client::Error> {
-        let Some(claim) = self.client.get(&self.key, Consistency::Lease).await? else { return Ok(()) };
+        let Some(claim) = self.client.with_consistency(Consistency::Lease).get(&self.key).await? else {
+            return Ok(());
+        };
         let ([owner, hashes @ ..], _) = claim.value.as_chunks() else { return Ok(()) };
         if *owner == self.owner || self.checks.lock().overdue == claim.version {
             return Ok(());
@@ -154,7 +156,7 @@ impl Turn {
     /// Returns the next version of a claim, or `None` if it has ended or can't be read.
     async fn await_renewal(&self, value: &[u8], version: u64, began: Instant) -> Option<u64> {
         loop {
-            let read = self.client.get(&self.key, Consistency::Lease).await;
+            let read = self.client.with_consistency(Consistency::Lease).get(&self.key).await;
             let claim = read.ok().flatten().filter(|claim| claim.value == value)?;
             if claim.version != version {
                 return Some(claim.version);

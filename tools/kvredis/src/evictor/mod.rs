@@ -14,7 +14,7 @@ mod survey;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Error, ScanOptions, Transaction};
+use client::{Error, Transaction};
 use futures_util::future::join_all;
 use redis_layout::keys::{Id, pages_prefix};
 use tokio::task::JoinSet;
@@ -328,8 +328,7 @@ async fn evict(user: &User, victim: &Victim) -> Result<(), Error> {
 
 /// The id never returns to the key, so its pages are garbage. The sweeper would need a whole pass to find them.
 async fn delete_pages(user: &User, head: &[u8], id: Id) -> Result<(), Error> {
-    let options = ScanOptions { keys_only: true, ..ScanOptions::default() };
-    let mut scan = user.client.scan(&pages_prefix(head, id), options).paged();
+    let mut scan = user.client.scan(pages_prefix(head, id)).keys_only().paged();
     while let Some(pages) = scan.next_page().await? {
         for deleted in join_all(pages.iter().map(|page| user.client.delete(&page.key))).await {
             deleted?;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::time::Duration;
 
-use client::{Cursors, Error, KeyState, Pair, ScanOptions};
+use client::{Entry, Error, KeyState};
 use redis_layout::date;
 use redis_layout::head::Head;
 use redis_layout::keys::{Id, PageKey};
@@ -145,11 +145,12 @@ impl Survey {
 
     pub(super) async fn read_page(&mut self, user: &User) -> Result<(), Error> {
         let Some(prefix) = self.prefixes.last() else { return Ok(()) };
-        let cursors = Some(Cursors { after: self.after.clone(), end: false });
-        let options = ScanOptions { page: PAGE_KEYS, cursors, ..ScanOptions::default() };
-        let mut scan = user.client.scan(prefix, options).paged().with_ttls();
+        let mut scan = user.client.scan(prefix).page_size(PAGE_KEYS).paged().with_ttls();
+        if let Some(key) = &self.after {
+            scan = scan.after(key);
+        }
         let pairs = scan.next_page().await?.unwrap_or_default();
-        self.after = pairs.last().filter(|_| !scan.cursors().end).map(|pair| pair.key.clone());
+        self.after = pairs.last().filter(|_| !scan.is_finished()).map(|pair| pair.key.clone());
         if self.after.is_none() {
             self.prefixes.pop();
         }
@@ -179,7 +180,7 @@ impl Survey {
         Ok(())
     }
 
-    fn add(&mut self, shard: u16, Pair { key, value, version }: Pair, deadline: Option<Instant>) {
+    fn add(&mut self, shard: u16, Entry { key, value, version }: Entry, deadline: Option<Instant>) {
         let rank = deadline.map(Rank::Expires).unwrap_or_else(|| {
             let seen = self.shards.entry(shard).or_default();
             *seen = Shard { keys: seen.keys + 1, last_version: seen.last_version.max(version) };

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use client::{Client, Consistency, KeyExpiry, ScanOptions, Transaction};
+use client::{Client, KeyParts, Transaction};
 use redis_layout::date;
 use tokio::time::sleep;
 
@@ -36,19 +36,14 @@ impl Setup {
     async fn make_overdue(&self, name: &str) {
         let key = key(name);
         let record = date::record_key(&key, self.native.routing().await.shards);
-        let states = self.native.read_keys(&[&key, &record], Consistency::Linearizable).await.unwrap().states;
+        let states = self.native.read_keys(&[&key, &record], KeyParts::Values).await.unwrap().states;
         assert!(dates::of(states[0].as_ref(), states[1].as_ref()).is_some(), "{name} has no date");
         let put = Transaction::new().put(&record, date::encode(1000));
-        self.native.transact_with([], [KeyExpiry::keep(&record)], put).await.unwrap();
+        assert!(self.native.transact(put.keep_ttl(&record)).await.unwrap().held);
     }
 
     async fn stored_keys(&self) -> usize {
-        self.native
-            .scan(&key(""), ScanOptions::default())
-            .next_page()
-            .await
-            .unwrap()
-            .map_or(0, |page| page.len())
+        self.native.scan(key("")).next_page().await.unwrap().map_or(0, |page| page.len())
     }
 }
 

@@ -5,7 +5,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::mem;
 
-use client::ScanOptions;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
@@ -247,7 +246,7 @@ impl Run<'_> {
         assert_eq!(connection.call("FLUSHALL").await, Some(Reply::ok()));
         sleep(10_000 * MS).await;
         let client = self.cluster.client().await.unwrap();
-        let left = client.scan(&layout::key(ROOT, 0, b""), ScanOptions::default()).next_page().await;
+        let left = client.scan(layout::key(ROOT, 0, b"")).next_page().await;
         assert_eq!(left.unwrap(), None, "the sweeper has left pages");
     }
 }

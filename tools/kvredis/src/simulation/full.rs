@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use client::{Client, ScanOptions};
+use client::{Client, KeyParts};
 use futures_util::future::join_all;
 use redis_layout::keys::PageKey;
 use tokio::time::sleep;
@@ -25,7 +25,7 @@ async fn limit(cluster: &TestCluster, max_keys: Option<u64>, max_bytes: Option<u
 }
 
 async fn count_pages(client: &Client) -> usize {
-    let mut scan = client.scan(ROOT.as_bytes(), ScanOptions::default());
+    let mut scan = client.scan(ROOT.as_bytes());
     let mut count = 0;
     while let Some(pairs) = scan.next_page().await.unwrap() {
         count += pairs.iter().filter(|pair| PageKey::parse(&pair.key).is_some()).count();
@@ -48,7 +48,7 @@ async fn count_keys(client: &Client, tag: &str) -> usize {
     let keys = Vec::from_iter(
         (0..100).map(|number| layout::key(ROOT, 0, format!("cache:{tag}{number}").as_bytes())),
     );
-    client.read_keys(&keys, client::Consistency::Linearizable).await.unwrap().states.iter().flatten().count()
+    client.read_keys(&keys, KeyParts::Values).await.unwrap().states.iter().flatten().count()
 }
 
 async fn fill_cache(connection: &mut Connection, tag: &str, count: usize, bytes: usize) {

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::Consistency;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -95,7 +94,7 @@ async fn a_gateway_that_keeps_losing_to_a_direct_client_gives_the_turn_back() {
     }));
     let await_turn = async |is_claimed: bool| {
         let turn = layout::turn_key(ROOT);
-        while client.get(&turn, Consistency::Linearizable).await.unwrap().is_some() != is_claimed {
+        while client.get(&turn).await.unwrap().is_some() != is_claimed {
             sleep(MS).await;
         }
     };

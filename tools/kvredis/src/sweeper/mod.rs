@@ -137,7 +137,9 @@ impl Sweeper {
 
     /// Whether another gateway has made a long pass lately. Its numbers of keys then count here, too.
     async fn has_other_swept(&self, user: &User) -> Result<bool, Error> {
-        let Some(swept) = user.client.get(&layout::swept_key(&self.root), user.consistency).await? else {
+        let Some(swept) =
+            user.client.with_consistency(user.consistency).get(&layout::swept_key(&self.root)).await?
+        else {
             return Ok(false);
         };
         if let Some(census) = Census::decode(swept.value.into()) {
@@ -150,7 +152,7 @@ impl Sweeper {
     /// nobody publishes; subscribers get the messages from its changelog.
     async fn keep_messages_key(&mut self, user: &User) -> Result<(), Error> {
         let key = layout::messages_key(&self.root);
-        let found = user.client.get(&key, user.consistency).await?;
+        let found = user.client.with_consistency(user.consistency).get(&key).await?;
         let version = found.as_ref().map_or(0, |found| found.version);
         let is_unchanged = self.messages_version.replace(version) == Some(version);
         if found.is_none_or(|found| is_unchanged && found.value.len() > 1) {
@@ -165,7 +167,7 @@ impl Sweeper {
         let old =
             self.suspects.receipts.extract_if(.., |_, seen| seen.elapsed() >= receipts::ABANDONED_AFTER);
         for (key, _) in Vec::from_iter(old) {
-            if client.get(&key, *consistency).await?.is_some() {
+            if client.with_consistency(*consistency).get(&key).await?.is_some() {
                 // This fails for a user who may only read. It also lets all sweepers look for further receipts.
                 client.delete(&layout::swept_key(&self.root)).await?;
                 redeliver(engine, &key).await;

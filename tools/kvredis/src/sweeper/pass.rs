@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use client::{Consistency, Cursors, Error, ErrorKind, KeyState, Pair, ScanOptions, Transaction};
+use client::{Entry, Error, ErrorKind, KeyParts, KeyState, Scan, Transaction};
 use futures_util::future::join_all;
 use redis_layout::date;
 use redis_layout::keys::{Format, Id, PageKey, page_key};
@@ -59,17 +59,16 @@ pub(super) struct Pass {
 struct Run<'a> {
     head: &'a [u8],
     id: Id,
-    pages: &'a [Pair],
+    pages: &'a [Entry],
 }
 
 impl Pass {
     /// Handles one page of the scan. Returns whether more may follow.
     pub(super) async fn step(&mut self, user: &User, suspects: &mut Suspects) -> Result<bool, Error> {
         let prefix = format!("{}/", user.root);
-        let mut scan =
-            user.client.scan(prefix.as_bytes(), keys_after(self.after.clone(), user)).paged().with_ttls();
+        let mut scan = keys_after(user, prefix.as_bytes(), self.after.as_deref()).with_ttls();
         let Some(pairs) = self.paced(scan.next_page()).await? else { return Ok(false) };
-        fn owner(pair: &Pair) -> Option<(&[u8], Id)> {
+        fn owner(pair: &Entry) -> Option<(&[u8], Id)> {
             PageKey::of_collection(&pair.key)
                 .filter(|page| page.id != Id::LAST)
                 .map(|page| (page.head, page.id))
@@ -92,7 +91,7 @@ impl Pass {
             self.census.cost += pages.len() + KEYS_PER_HEAD;
         }
         let mut cancelled = Vec::new();
-        for Pair { key, .. } in pairs.iter().filter(|pair| owner(pair).is_none()) {
+        for Entry { key, .. } in pairs.iter().filter(|pair| owner(pair).is_none()) {
             self.census.cost += 1;
             let ttl = scan.take_ttl(key);
             if self.records.is_suspect(key, ttl) {
@@ -112,7 +111,7 @@ impl Pass {
         }
         self.after = after;
         self.delete_records(user, &cancelled).await?;
-        Ok(!scan.cursors().end)
+        Ok(!scan.is_finished())
     }
 
     async fn delete_records(&mut self, user: &User, suspects: &[&[u8]]) -> Result<(), Error> {
@@ -169,7 +168,7 @@ impl Pass {
         let mut found = BTreeMap::new();
         while !rest.is_empty() {
             let (part, later) = rest.split_at(count.min(rest.len()));
-            match self.paced(user.client.read_keys(part, Consistency::Linearizable)).await {
+            match self.paced(user.client.read_keys(part, KeyParts::Values)).await {
                 Err(error) if error.kind == ErrorKind::TooLarge && part.len() > 1 => count = part.len() / 2,
                 read => {
                     let states = part.iter().zip(read?.states);
@@ -189,7 +188,7 @@ impl Pass {
         suspects: &mut Suspects,
     ) -> Result<(), Error> {
         let earlier = suspects.stages.remove(key);
-        let Some(marker) = user.client.get(key, Consistency::Linearizable).await? else { return Ok(()) };
+        let Some(marker) = user.client.get(key).await? else { return Ok(()) };
         let PageKey { head, id, number } = PageKey::parse(key).expect("a marker has the key of a page");
         let while_unchanged = Transaction::new().when_version(key, marker.version);
         match State::parse(&marker.value) {
@@ -226,8 +225,7 @@ impl Pass {
         guard: &Transaction,
     ) -> Result<(), Error> {
         let PageKey { head, id, number } = PageKey::parse(marker).expect("a marker has the key of a page");
-        let mut scan =
-            user.client.scan(&redis_layout::keys::pages_prefix(head, id), keys_after(after, user)).paged();
+        let mut scan = keys_after(user, &redis_layout::keys::pages_prefix(head, id), after.as_deref());
         while let Some(mut pages) = self.paced(scan.next_page()).await? {
             let is_last = pages.last().is_some_and(|page| number_of(page) >= stage::pages_of(number).end);
             pages.retain(|page| stage::pages_of(number).contains(&number_of(page)));
@@ -276,11 +274,10 @@ impl Pass {
     }
 }
 
-fn keys_after(after: Option<Vec<u8>>, user: &User) -> ScanOptions {
-    let cursors = Some(Cursors { after, end: false });
-    ScanOptions { limit: None, keys_only: true, consistency: user.consistency, page: PAGE_KEYS, cursors }
+fn keys_after(user: &User, prefix: &[u8], after: Option<&[u8]>) -> Scan {
+    user.scan_after(prefix, after).keys_only().page_size(PAGE_KEYS).paged()
 }
 
-fn number_of(page: &Pair) -> u64 {
+fn number_of(page: &Entry) -> u64 {
     PageKey::parse(&page.key).map_or(u64::MAX, |page| page.number)
 }

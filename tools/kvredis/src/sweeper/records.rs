@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Consistency, Error, Transaction};
+use client::{Error, KeyParts, Transaction};
 use redis_layout::date;
 use tokio::time::Instant;
 
@@ -34,7 +34,7 @@ impl Records {
 /// Deletes a record if it is cancelled, and returns whether it did.
 pub(super) async fn delete_if_cancelled(user: &User, record: &[u8]) -> Result<bool, Error> {
     let owner = date::owner(record).expect("only records are suspects");
-    let read = user.client.read_keys_without_values(&[owner, record], Consistency::Linearizable).await?;
+    let read = user.client.read_keys(&[owner, record], KeyParts::Revisions).await?;
     let [of_owner, Some(found)] = &read.states[..] else { return Ok(false) };
     // Only a new version of the record can match its key again.
     if !read.is_atomic

@@ -202,7 +202,7 @@ impl Draft {
 
     async fn send(self, view: &View, may_be_large: bool) -> Result<(), Abort> {
         let has_guards = !self.guards.is_empty();
-        match view.user.transact(self.guards, self.expiries, self.transaction.into(), may_be_large).await {
+        match view.user.transact(self.guards, self.expiries, self.transaction, may_be_large).await {
             Ok(reply) if reply.held => Ok(()),
             Ok(_) => Err(Abort::Conflict),
             // The next round predicts nothing, so it may use a large transaction.

@@ -1,7 +1,6 @@
 //! Fetches the pages that a command has skipped, or that a commit copies.
 
 use bytes::Bytes;
-use client::ScanOptions;
 use redis_layout::keys::{Id, PageKey, page_key, pages_prefix};
 use redis_layout::page::{self, Link};
 
@@ -58,7 +57,7 @@ pub(super) async fn read_linked(
 
 /// Adds up the stored pages of a collection, without holding them.
 pub(super) async fn measure(user: &User, head: &[u8], id: Id) -> Result<Volume, Abort> {
-    let mut scan = user.client.scan(&pages_prefix(head, id), ScanOptions::default()).paged();
+    let mut scan = user.client.scan(pages_prefix(head, id)).paged();
     let mut volume = Volume::default();
     while let Some(pages) = user.read(scan.next_page()).await? {
         let bytes = pages.iter().map(|page| page.key.len() + page.value.len()).sum();

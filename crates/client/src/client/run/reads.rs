@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use types::range::KeyRange;
 use types::txn::{Compare, Condition, Relation, Txn};
 
-use crate::client::scan::Pair;
-use crate::results::Versioned;
+use crate::results::{Entry, Versioned};
 
 /// The reads of one run.
 #[derive(Default)]
@@ -44,23 +43,23 @@ impl Reads {
     }
 
     /// Whether the pairs of a scan agree with the keys that were read before. A missing key shows in the comparisons.
-    pub(super) fn agrees_with(&self, pairs: &[Pair]) -> bool {
-        let agrees = |pair: &Pair, known: &Option<Versioned>| {
+    pub(super) fn agrees_with(&self, pairs: &[Entry]) -> bool {
+        let agrees = |pair: &Entry, known: &Option<Versioned>| {
             known.as_ref().is_some_and(|it| it.version == pair.version)
         };
         pairs.iter().all(|pair| self.get(&pair.key).is_none_or(|known| agrees(pair, known)))
     }
 
     /// Adds all pairs of a range.
-    pub(super) fn add_range(&mut self, range: KeyRange, pairs: Vec<Pair>) {
+    pub(super) fn add_range(&mut self, range: KeyRange, pairs: Vec<Entry>) {
         self.ranges.entry(range).or_insert(pairs.len() as u64);
         self.keys.extend(
-            pairs.into_iter().map(|Pair { key, value, version }| (key, Some(Versioned { value, version }))),
+            pairs.into_iter().map(|Entry { key, value, version }| (key, Some(Versioned { value, version }))),
         );
     }
 
     /// Like [`Reads::comparisons`], with those of one more scan.
-    pub(super) fn comparisons_with(&self, range: &KeyRange, pairs: &[Pair]) -> Txn {
+    pub(super) fn comparisons_with(&self, range: &KeyRange, pairs: &[Entry]) -> Txn {
         let mut txn = self.comparisons();
         let new = pairs.iter().filter(|pair| !self.keys.contains_key(&pair.key));
         txn.compares.extend(new.map(|pair| has_version(&pair.key, pair.version)));

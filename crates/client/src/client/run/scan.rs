@@ -6,10 +6,9 @@ use types::limits::TXN_KEYS_MAX;
 use types::range::{KeyRange, Order};
 
 use super::Tx;
-use crate::client::scan::{Pair, Scan};
+use crate::client::scan::Scan;
 use crate::error::{Error, ErrorKind};
-use crate::options::ScanOptions;
-use crate::results::Versioned;
+use crate::results::{Entry, Versioned};
 
 /// A scan of [`Tx::scan`]. Its options are those of a [`Scan`].
 #[must_use = "a scan reads nothing until `all` is awaited"]
@@ -54,7 +53,7 @@ impl<'a> TxScan<'a> {
     ///
     /// # Errors
     /// Those of [`Tx::get_many`]. [`ErrorKind::TooLarge`] if the function has more than 4,096 keys or 64 scans.
-    pub async fn all(self) -> Result<Vec<Pair>, Error> {
+    pub async fn all(self) -> Result<Vec<Entry>, Error> {
         let TxScan { tx, range, order, limit } = self;
         if tx.is_outdated {
             return Err(tx.outdated());
@@ -65,7 +64,7 @@ impl<'a> TxScan<'a> {
 
         // Each own write may hide a stored pair. After an earlier read, the confirmation finds the moment.
         let wanted = limit.saturating_add(tx.writes.keys_in(&range).count() as u64).min(TXN_KEYS_MAX + 1);
-        let mut scan = Scan::new(tx.client.clone(), range.clone(), ScanOptions::default()).limit(wanted);
+        let mut scan = Scan::new(tx.client.clone(), range.clone()).limit(wanted);
         if order == Order::Descending {
             scan = scan.reverse();
         }
@@ -101,10 +100,10 @@ impl<'a> TxScan<'a> {
 fn overlaid(
     tx: &Tx,
     range: &KeyRange,
-    stored: &[Pair],
+    stored: &[Entry],
     order: Order,
     limit: u64,
-) -> (Vec<Pair>, Option<Error>) {
+) -> (Vec<Entry>, Option<Error>) {
     let keys: BTreeSet<&Vec<u8>> =
         stored.iter().map(|pair| &pair.key).chain(tx.writes.keys_in(range)).collect();
     let mut keys = Vec::from_iter(keys);
@@ -120,7 +119,7 @@ fn overlaid(
         let found =
             found.map(|at| Versioned { value: stored[at].value.clone(), version: stored[at].version });
         match tx.writes.apply(key, found) {
-            Ok(Some(Versioned { value, version })) => pairs.push(Pair { key: key.clone(), value, version }),
+            Ok(Some(Versioned { value, version })) => pairs.push(Entry { key: key.clone(), value, version }),
             Ok(None) => {}
             Err(error) => return (pairs, Some(error)),
         }

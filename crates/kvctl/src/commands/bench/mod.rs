@@ -290,7 +290,7 @@ impl Caller {
             Workload::Put | Workload::Append | Workload::Txn => false,
         };
         if reads {
-            return self.client.get(&key, self.consistency).await.map(|_| ());
+            return self.client.with_consistency(self.consistency).get(&key).await.map(|_| ());
         }
         if self.workload == Workload::Append {
             return self.client.append(&key, &self.value).await.map(|_| ());

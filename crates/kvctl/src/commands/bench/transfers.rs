@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     fn drawn(transfers: &Transfers) -> Txn {
-        let txn = Txn::from(transfers.draw(&mut SmallRng::seed_from_u64(1)));
+        let txn = transfers.draw(&mut SmallRng::seed_from_u64(1)).into_txn();
         assert_eq!(txn.accesses().len(), transfers.at_once);
         let moved = txn.then.iter().map(|op| match op {
             TxnOp::Incr { by, .. } => *by,

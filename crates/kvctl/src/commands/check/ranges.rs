@@ -1,7 +1,7 @@
 //! The operations of the check that read ranges. Each is recorded as one transaction on the keys of its round. One that
 //! fails without an effect says nothing, and is left out.
 
-use client::{Client, Consistency, Error, Pair, ScanOptions, Transaction, Tx, Txn, TxnReply, TxnResult};
+use client::{Client, Consistency, Entry, Error, Transaction, Tx, Txn, TxnReply, TxnResult};
 use history::Outcome;
 use parking_lot::Mutex;
 
@@ -12,12 +12,11 @@ const RUNS_MAX: usize = 3;
 
 /// Scans all keys of a round.
 pub(super) async fn scan(client: &Client, keys: &Keys, consistency: Consistency) -> Option<(Txn, Outcome)> {
-    let pairs =
-        client.scan(keys.prefix(), ScanOptions { consistency, ..ScanOptions::default() }).all().await.ok()?;
+    let pairs = client.with_consistency(consistency).scan(keys.prefix()).all().await.ok()?;
     let result =
         |name: &Vec<u8>| TxnResult::Value(find(&pairs, name).map(|pair| (pair.value.clone(), pair.version)));
     let reply = TxnReply { held: true, results: keys.names.iter().map(result).collect() };
-    Some((keys.names.iter().fold(Transaction::new(), Transaction::get).into(), Outcome::Replied(reply)))
+    Some((keys.names.iter().fold(Transaction::new(), Transaction::get).into_txn(), Outcome::Replied(reply)))
 }
 
 /// Runs a function that scans the registers of a round, and sets the one that `choice` selects.
@@ -49,9 +48,12 @@ pub(super) async fn run(client: &Client, keys: &Keys, choice: usize, value: &[u8
         Some(pair) => txn.when_value(name, &pair.value),
         None => txn.when_absent(name),
     };
-    Some((registers.iter().copied().fold(Transaction::new(), unchanged).put(written, value).into(), outcome))
+    Some((
+        registers.iter().copied().fold(Transaction::new(), unchanged).put(written, value).into_txn(),
+        outcome,
+    ))
 }
 
-fn find<'a>(pairs: &'a [Pair], key: &[u8]) -> Option<&'a Pair> {
+fn find<'a>(pairs: &'a [Entry], key: &[u8]) -> Option<&'a Entry> {
     pairs.iter().find(|pair| pair.key == key)
 }

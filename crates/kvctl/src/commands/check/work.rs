@@ -156,7 +156,7 @@ impl Caller {
     /// read fails.
     pub(super) async fn look_again(&mut self, mut closed: Closed) -> Option<Closed> {
         let names = closed.keys.names.clone();
-        let look = Txn::from(names.iter().fold(Transaction::new(), Transaction::get));
+        let look = names.iter().fold(Transaction::new(), Transaction::get).into_txn();
         let invoked = self.shared.now();
         let reply = loop {
             match self.client.transact(look.clone()).await {
@@ -227,16 +227,16 @@ impl Caller {
             15..=16 => {
                 let two = of(random, KeyKind::Counter, 2);
                 let amount = random.random_range(1..=9);
-                Transaction::new().incr(&two[0], -amount).incr(&two[1], amount).into()
+                Transaction::new().incr(&two[0], -amount).incr(&two[1], amount).into_txn()
             }
             17 => {
                 let two = of(random, KeyKind::Register, 2);
-                Transaction::new().copy(&two[0], &two[1]).copy(&two[1], &two[0]).into()
+                Transaction::new().copy(&two[0], &two[1]).copy(&two[1], &two[0]).into_txn()
             }
             18 => {
                 let count = random.random_range(2..=KEYS / 2);
                 let some = sample(random, KEYS, count).into_iter().map(|at| &keys.names[at]);
-                some.fold(Transaction::new(), Transaction::get).into()
+                some.fold(Transaction::new(), Transaction::get).into_txn()
             }
             _ => {
                 let register = one(random, KeyKind::Register);
@@ -245,7 +245,7 @@ impl Caller {
                     Some(seen) => Transaction::new().when_value(&register, seen),
                     None => Transaction::new().when_absent(&register),
                 };
-                begun.put(&register, value).append(list, item).otherwise().get(register).into()
+                begun.put(&register, value).append(list, item).otherwise().get(register).into_txn()
             }
         }
     }
@@ -282,7 +282,7 @@ async fn ask(client: &Client, txn: &Txn, consistency: Consistency) -> Result<Txn
     let length = |written: client::Written| TxnResult::Written { length: written.length };
     let result = match single {
         TxnOp::Get { key } => {
-            let found = client.get(key, consistency).await?;
+            let found = client.with_consistency(consistency).get(key).await?;
             TxnResult::Value(found.map(|found| (found.value, found.version)))
         }
         TxnOp::Put { key, value } => length(client.put(key, value).await?),

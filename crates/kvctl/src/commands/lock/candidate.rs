@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use client::{Cause, Claim, ClaimOptions, Client, Consistency, ErrorKind};
+use client::{Cause, Claim, ClaimOptions, Client, ErrorKind};
 use connections::context::Context;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -136,8 +136,7 @@ impl<'a> Candidate<'a> {
     /// Says who has the claim.
     async fn held(&self, client: &Client) -> Failure {
         let name = quoted(self.name);
-        let what = match timeout(self.step_timeout(), client.get(self.name, Consistency::Linearizable)).await
-        {
+        let what = match timeout(self.step_timeout(), client.get(self.name)).await {
             Ok(Ok(Some(found))) => format!("{name} is held by {}", quoted(&found.value)),
             Ok(Ok(None) | Err(_)) | Err(_) => format!("{name} was held by another client"),
         };

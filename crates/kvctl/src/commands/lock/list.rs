@@ -5,7 +5,7 @@
 
 use bulk::records::escape;
 use bulk::throttled::patiently;
-use client::{Pair, ScanOptions};
+use client::Entry;
 use connections::context::Context;
 use serde_json::json;
 
@@ -33,12 +33,12 @@ pub(super) fn own_name() -> Vec<u8> {
 
 /// Prints a line for each lock: NAME TAB TOKEN TAB HOLDER.
 pub(super) async fn run(prefix: &[u8], context: &Context) -> Result<(), Failure> {
-    let options = ScanOptions { consistency: context.consistency(), ..ScanOptions::default() };
-    let mut scan = context.client().await?.scan(prefix, options).paged().with_ttls();
+    let mut scan =
+        context.client().await?.with_consistency(context.consistency()).scan(prefix).paged().with_ttls();
     let mut objects = Vec::new();
     let mut lines = Vec::new();
     while let Some(page) = patiently(async || Ok(scan.next_page().await?)).await? {
-        for Pair { key, value, version } in page {
+        for Entry { key, value, version } in page {
             let Some(ttl) = scan.take_ttl(&key).filter(|_| is_holder(&value)) else { continue };
             let name = json_bytes(&key);
             let holder = json_bytes(&value);

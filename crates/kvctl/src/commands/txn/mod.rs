@@ -11,6 +11,8 @@ use rustyline::DefaultEditor;
 use rustyline::error::ReadlineError;
 use tokio::io::AsyncReadExt as _;
 
+use client::Transaction;
+
 use crate::failure::{Exit, Failure};
 use crate::files;
 use crate::output::{self, message};
@@ -76,7 +78,8 @@ pub(crate) async fn run(args: &TxnArgs, context: &Context) -> Result<(), Failure
     }
     let client = context.client().await?;
     let Script { txn, numbers, deadlines, expiries, .. } = script.clone();
-    let reply = client.transact_with(numbers, deadlines.into_iter().chain(expiries), txn).await?;
+    let txn = Transaction::from(txn).with_numbers(numbers).with_expiries(deadlines).with_expiries(expiries);
+    let reply = client.transact(txn).await?;
     show::reply(&script.txn, has_compares, &reply, context)?;
     if !reply.held && !script.has_else {
         // Like a `cas` that finds another value, the transaction ran but changed nothing.

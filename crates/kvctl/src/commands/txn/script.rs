@@ -181,7 +181,7 @@ impl Script {
                 self.deadlines.push(deadline_compare(words)?)
             }
             (None | Some(Block::Compare), true) if let Some(guard) = guard(words)? => {
-                self.txn.compares.extend(Txn::from(guard).compares)
+                self.txn.compares.extend(guard.into_txn().compares)
             }
             (None | Some(Block::Compare), true) => match number_compare(words, is_quoted)? {
                 Some(compare) => self.numbers.push(compare),
@@ -339,7 +339,7 @@ async fn operations(words: &[&str], context: &Context) -> Result<Vec<TxnOp>, Fai
         ["swap", a, b] => none.copy(b, a).copy(a, b),
         _ => return Err(misused(words)),
     };
-    Ok(Txn::from(done).then)
+    Ok(done.into_txn().then)
 }
 
 /// Returns the error for a malformed line. The hint shows the correct usage if the first word is known.
@@ -417,7 +417,7 @@ mod tests {
             .cas("k", None, "new")
             .cas("k", Some(b"old"), "new")
             .copy("to", "from");
-        assert_eq!(script.txn, Txn::from(expected));
+        assert_eq!(script.txn, expected.into_txn());
         assert!(script.has_else);
     }
 
@@ -433,7 +433,7 @@ mod tests {
             .when("e", Condition::Value(Relation::Greater, b"30".to_vec()))
             .when("f", Condition::Value(Relation::Less, b"1.5".to_vec()))
             .when_value("g", "30");
-        assert_eq!(script.txn, Txn::from(bytes));
+        assert_eq!(script.txn, bytes.into_txn());
         for wrong in [
             "value a >= x",
             "value a <= '3'",
@@ -447,7 +447,7 @@ mod tests {
     #[tokio::test]
     async fn keys_may_expire_in_either_block() {
         let script = parse("put a 1 --ttl 5s; persist b; else: expire c 2m; get c").await.unwrap();
-        assert_eq!(script.txn, Txn::from(Transaction::new().put("a", "1").otherwise().get("c")));
+        assert_eq!(script.txn, Transaction::new().put("a", "1").otherwise().get("c").into_txn());
         let after = |key, seconds| KeyExpiry::new(key, Some(Duration::from_secs(seconds)));
         assert_eq!(script.expiries, [after("a", 5), KeyExpiry::new("b", None), after("c", 120).otherwise()]);
     }
@@ -456,7 +456,7 @@ mod tests {
     async fn one_line_needs_no_headers_but_else() {
         let script = parse("absent lock; put lock me; swap a b").await.unwrap();
         let expected = Transaction::new().when_absent("lock").put("lock", "me").copy("b", "a").copy("a", "b");
-        assert_eq!((script.txn, script.has_else), (Txn::from(expected), false));
+        assert_eq!((script.txn, script.has_else), (expected.into_txn(), false));
         assert!(parse("get a; else:").await.unwrap().has_else);
     }
 

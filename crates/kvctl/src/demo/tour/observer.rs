@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Client, Consistency, Location};
+use client::{Client, Location};
 use connections::context::{Connected, Context};
 use connections::launcher::cluster::{ClientFaults, DemoDirectory};
 use connections::nodes;
@@ -43,7 +43,7 @@ impl Observer {
 
     /// Returns the value of a key, or an empty text if it is absent.
     pub(super) async fn value(&self, key: &str) -> Result<String, Failure> {
-        let found = self.client().await?.get(key.as_bytes(), Consistency::Linearizable).await?;
+        let found = self.client().await?.get(key.as_bytes()).await?;
         Ok(String::from_utf8_lossy(&found.map(|found| found.value).unwrap_or_default()).into_owned())
     }
 

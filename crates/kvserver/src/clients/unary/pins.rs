@@ -68,7 +68,7 @@ impl PinnedScan {
             let id = PinId(context.env.rng().random());
             let txn = Txn::pin(pinned.clone(), Pin { id, user: user_of(groups), lapse_ms });
             let began = Instant::now();
-            groups.run_logged(&txn).await.map_err(as_read)?;
+            let _has_no_conditions = groups.run_logged(&txn).await.map_err(as_read)?;
 
             // The groups say how many shards they have of the pin. Some lack if a lock has lapsed, or a shard has moved.
             let owners =

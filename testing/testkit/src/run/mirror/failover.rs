@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use client::{Client, Consistency, Transaction, Ttl};
+use client::{Client, Transaction, Ttl};
 use kvmirror::Environment;
 use kvmirror::lost::{LostKey, LostKeys};
 use kvstore::mirror::Side;
@@ -48,7 +48,7 @@ pub(super) async fn check(sites: &mut [Site; 2], operator: &Operator, old: Side)
         .client_within(CHECK_TIMEOUT)
         .await
         .map_err(|error| error.to_string())?;
-    client.get(LAST.as_bytes(), Consistency::Linearizable).await.map_err(|error| error.to_string())?;
+    client.get(LAST.as_bytes()).await.map_err(|error| error.to_string())?;
     let acknowledged = RefCell::default();
     let mut file = File::default();
     let prolonged = RefCell::default();
@@ -102,7 +102,7 @@ pub(super) async fn check(sites: &mut [Site; 2], operator: &Operator, old: Side)
     check_moment("the new primary with the lost writes", &values, acknowledged.len())?;
     let newer = pair.client_within(CHECK_TIMEOUT).await.map_err(failed)?;
     for key in prolonged.take() {
-        let is_kept = match newer.ttl(&key, Consistency::Linearizable).await.map_err(failed)? {
+        let is_kept = match newer.ttl(&key).await.map_err(failed)? {
             Ttl::Absent => false,
             Ttl::Never => true,
             Ttl::In(ttl) => ttl > SHORT_TTL,
@@ -124,7 +124,7 @@ pub(super) async fn check(sites: &mut [Site; 2], operator: &Operator, old: Side)
     });
     operator.verify().await?;
     operator.switch_over(old).await?;
-    match client.get(LAST.as_bytes(), Consistency::Linearizable).await {
+    match client.get(LAST.as_bytes()).await {
         Err(error) if error.is_another_cluster() => Ok(version),
         answer => Err(format!("a client of the old timeline gets {answer:?}")),
     }
