@@ -5,7 +5,7 @@
 
 use std::error::Error;
 
-use testcluster::{Mode, TestCluster};
+use synod::testing::{Mode, TestCluster};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {

@@ -2,34 +2,32 @@
 //!
 //! Start `cargo demo`, then run `cargo run -p examples --example transactions [ADDRESS]`.
 
-use client::{Client, ClientOptions, Error, NumberCompare, Relation, Transaction};
+use synod::{Client, Error, Transaction};
 
 /// Returns whether the payer had enough money.
-async fn pay(client: &Client, from: &str, to: &str, amount: i64) -> Result<bool, Error> {
-    let has_enough = NumberCompare::new(from, Relation::Greater, amount - 1);
-    let transfer = Transaction::new().incr(from, -amount).incr(to, amount);
-    Ok(client.transact(transfer.with_numbers([has_enough])).await?.held)
+async fn pay(db: &Client, from: &str, to: &str, amount: i64) -> Result<bool, Error> {
+    let transfer = Transaction::new().when_number(from, amount..).incr(from, -amount).incr(to, amount);
+    Ok(db.transact(transfer).await?.held)
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
     let address = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:7101".to_owned());
-    let client =
-        Client::connect(ClientOptions { endpoints: vec![address], ..ClientOptions::default() }).await?;
+    let db = synod::connect(address).await?;
 
-    client.multi_put(&[("ann", "100"), ("max", "50")]).await?;
+    db.multi_put(&[("ann", "100"), ("max", "50")]).await?;
     for amount in [70, 40] {
-        let is_paid = pay(&client, "ann", "max", amount).await?;
+        let is_paid = pay(&db, "ann", "max", amount).await?;
         println!("ann {} {amount}", if is_paid { "paid" } else { "can't pay" });
     }
 
     // Both values are from the same moment, so their sum is always 150.
     let names = ["ann", "max"];
-    for (name, account) in names.iter().zip(client.multi_get(&names).await?) {
+    for (name, account) in names.iter().zip(db.multi_get(&names).await?) {
         if let Some(account) = account {
-            println!("{name} has {}", account.value.escape_ascii());
+            println!("{name} has {}", account.text()?);
         }
     }
-    client.close().await;
+    db.close().await;
     Ok(())
 }

@@ -4,22 +4,21 @@
 
 use std::time::Duration;
 
-use client::{Client, ClientOptions, Error, WatchKind, WatchOptions, WatchedKeys};
+use synod::Error;
+use synod::watch::{WatchKind, WatchOptions};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
     let address = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:7101".to_owned());
-    let client =
-        Client::connect(ClientOptions { endpoints: vec![address], ..ClientOptions::default() }).await?;
+    let db = synod::connect(address).await?;
 
     // The watch reports each later change, also across elections and moves of shards.
-    let keys = WatchedKeys::Prefix(b"online/".to_vec());
-    let mut watch = client.watch(keys, WatchOptions::default()).await?;
+    let mut watch = db.watch("online/", WatchOptions::default()).await?;
 
     // Usually, other programs make the changes.
-    client.put(b"online/ann", b"laptop").await?;
-    client.delete(b"online/ann").await?;
-    client.put_for(b"online/ann", b"phone", Duration::from_secs(1)).await?;
+    db.put("online/ann", "laptop").await?;
+    db.delete("online/ann").await?;
+    db.put_for("online/ann", "phone", Duration::from_secs(1)).await?;
 
     loop {
         let event = watch.next().await?;
@@ -35,6 +34,6 @@ async fn main() -> Result<(), Error> {
             _ => {}
         }
     }
-    client.close().await;
+    db.close().await;
     Ok(())
 }

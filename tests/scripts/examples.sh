@@ -24,6 +24,8 @@ check() {
   checked+="$1 "
 }
 
+check shop "4 left"
+
 # The tutorial shows this output.
 check client "$(awk '/^```/ { shown = 0 } shown; /^\$ cargo run .* client$/ { shown = 1 }' docs/tutorials/first-client.md)"
 

@@ -5,8 +5,8 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use client::{
-    Claim, ClaimOptions, Client, ClientId, Error, Sequence, Ttl, WatchCursor, WatchFrom,
-    WatchKind, WatchOptions, WatchedKeys,
+    Claim, ClaimOptions, Client, ClientId, Error, Sequence, Ttl, WatchCursor, WatchFrom, WatchKind,
+    WatchOptions, WatchedKeys,
 };
 use tests::kvctl;
 use tests::mirror::Mirror;

@@ -1,8 +1,10 @@
 //! Uses Synod from outside of this workspace. Installs the programs with the commands in
 //! `docs/how-to/install.md`, and runs a demo with them. Builds a crate from the examples in `docs/how-to/embed.md`: its
 //! tests must pass, and deliberate bugs must be found, with seeds that reproduce them. The crate is built as a user's is: by
-//! git URL, with the newest dependencies, and with Cargo's default profile.
+//! git URL, with the newest dependencies, and with Cargo's default profile. So is the README's program, also against the
+//! packages that would be published.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -12,9 +14,10 @@ use std::sync::OnceLock;
 const PLANTED: &str = r#"
 use std::collections::HashMap;
 
-use testcluster::TestCluster;
-use testcluster::client::{Client, Consistency, TxnOp, TxnReply, TxnResult};
-use testcluster::history::{Outcome, alone};
+use synod::raw::TxnOp;
+use synod::testing::TestCluster;
+use synod::testing::history::{Outcome, alone};
+use synod::{Client, TxnReply, TxnResult};
 
 struct Cache {
     client: Client,
@@ -57,7 +60,7 @@ async fn a_cache_in_front_of_the_store() {
 
 /// Prints what a run of one seed did. Sixteen further tests start live clusters at once.
 const RUNS: &str = r#"
-use testcluster::{Mode, TestCluster, TestResult};
+use synod::testing::{Mode, TestCluster, TestResult};
 
 #[tokio::test]
 async fn one_seed() -> TestResult {
@@ -88,7 +91,7 @@ live_tests!(live_8 live_9 live_a live_b live_c live_d live_e live_f);
 
 /// Packages for terminals and for whole processes, which a test of a user mustn't compile.
 const UNWANTED: [&str; 7] =
-    ["clap", "cmdline", "comfy-table", "crossterm", "indicatif", "mimalloc", "tracing-subscriber"];
+    ["clap", "synod-cmdline", "comfy-table", "crossterm", "indicatif", "mimalloc", "tracing-subscriber"];
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_path_buf()
@@ -125,7 +128,12 @@ fn run(command: &mut Command) -> String {
 
 /// Commits the files of this tree to a new repository, and returns its URL. The repository of the tree itself
 /// lacks changes that aren't committed.
-fn publish() -> String {
+fn publish() -> &'static str {
+    static URL: OnceLock<String> = OnceLock::new();
+    URL.get_or_init(commit_tree)
+}
+
+fn commit_tree() -> String {
     let dir = place().join("synod");
     let _absent = fs::remove_dir_all(&dir);
     let git = |arguments: &[&str]| {
@@ -177,9 +185,9 @@ fn write_crate(dir: &Path) {
     let page = page("docs/how-to/embed.md");
     // The page offers a git URL instead of its path. That also works without a clone beside the crate.
     let url = publish();
-    let manifest = blocks(&page, "toml")[0]
-        .replace(r#"path = "../synod/crates/testcluster""#, &format!(r#"git = "{url}""#));
-    assert!(manifest.contains(&url), "the page says where the crate is");
+    let manifest =
+        blocks(&page, "toml")[0].replace(r#"path = "../synod/crates/synod""#, &format!(r#"git = "{url}""#));
+    assert!(manifest.contains(url), "the page says where the crate is");
     fs::create_dir(dir.join("src")).unwrap();
     fs::create_dir(dir.join("tests")).unwrap();
     let examples = blocks(&page, "rust");
@@ -276,11 +284,75 @@ fn a_crate_of_ones_own_tests_with_it_and_finds_planted_bugs() {
 
     fails_and_replays(dir, "SYNOD_MODE=sim cargo test --test planted", "isn't linearizable");
     fails_and_replays(dir, "cargo test --test tickets", "both clients issued this number");
+    assert!(shell(dir, "cargo test --test tickets").1.contains("FAULT a client is cut off (client 1)"));
+    assert!(
+        shell(dir, "SYNOD_MODE=sim cargo test --test planted")
+            .1
+            .contains("faults and calls until the violation:")
+    );
     let tickets = dir.join("tests/tickets.rs");
     let repaired =
         fs::read_to_string(&tickets).unwrap().replace("transact(write)", "transact(claim.guard(write))");
     fs::write(tickets, repaired).unwrap();
     assert!(passes(dir, "cargo test --test tickets -- --nocapture").contains("100 seeds passed"));
+}
+
+/// Builds the README's program in a crate named `client`, which must not need the packages of a server.
+fn build_client(dependency: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let package = "[package]\nname = \"client\"\nversion = \"0.1.0\"\nedition = \"2024\"";
+    let tokio = r#"tokio = { version = "1", features = ["macros", "rt"] }"#;
+    fs::write(dir.join("Cargo.toml"), format!("{package}\n[dependencies]\n{tokio}\n{dependency}")).unwrap();
+    fs::create_dir(dir.join("src")).unwrap();
+    fs::write(dir.join("src/main.rs"), page("examples/shop.rs")).unwrap();
+    fs::copy(root().join("rust-toolchain.toml"), dir.join("rust-toolchain.toml")).unwrap();
+    passes(dir, "cargo build");
+    let packages = passes(dir, "cargo tree --prefix none");
+    let names: BTreeSet<_> = packages.lines().filter_map(|line| line.split(' ').next()).collect();
+    let own: Vec<_> = names.iter().filter(|name| name.starts_with("synod")).copied().collect();
+    assert_eq!(own, ["synod", "synod-base", "synod-client", "synod-types", "synod-wire"]);
+    assert!(!names.contains("axum"));
+}
+
+#[test]
+#[ignore = "outside: builds a crate of its own"]
+fn a_crate_named_client_builds_against_a_git_url() {
+    build_client(&format!(r#"synod = {{ git = "{}" }}"#, publish()));
+}
+
+#[test]
+#[ignore = "outside: packages the crates, and builds them"]
+fn the_packages_are_complete_and_a_crate_named_client_builds_against_them() {
+    let metadata =
+        run(tests::cargo().args(["metadata", "--no-deps", "--format-version=1"]).current_dir(root()));
+    let metadata: serde_json::Value = serde_json::from_str(&metadata).unwrap();
+    let published =
+        metadata["packages"].as_array().unwrap().iter().filter(|package| package["publish"].is_null());
+    let names: Vec<&str> = published.map(|package| package["name"].as_str().unwrap()).collect();
+    assert!(names.iter().all(|name| name.starts_with("synod")), "{names:?}");
+
+    // Cargo's own verification would build the dependencies again for each package, because their features differ.
+    let mut package = tests::cargo();
+    package.args(["package", "--locked", "--allow-dirty", "--no-verify", "--target-dir"]).arg(place());
+    run(package.args(names.iter().flat_map(|name| ["-p", name])).current_dir(root()));
+    let unpacked = place().join("unpacked");
+    let _absent = fs::remove_dir_all(&unpacked);
+    fs::create_dir_all(&unpacked).unwrap();
+    let version = env!("CARGO_PKG_VERSION");
+    let mut patches = "[patch.crates-io]\n".to_string();
+    for name in &names {
+        let archive = place().join(format!("package/{name}-{version}.crate"));
+        // With the dates of the archive, Cargo would keep what it has built from earlier files.
+        run(Command::new("tar").arg("-xmf").arg(archive).current_dir(&unpacked));
+        patches += &format!("{name} = {{ path = {:?} }}\n", unpacked.join(format!("{name}-{version}")));
+    }
+    build_client(&format!("synod = \"{version}\"\n{patches}"));
+
+    let members: Vec<_> = names.iter().map(|name| format!("{name}-{version}")).collect();
+    let workspace = format!("[workspace]\nresolver = \"3\"\nmembers = {members:?}\n{patches}");
+    fs::write(unpacked.join("Cargo.toml"), workspace).unwrap();
+    passes(&unpacked, "cargo check --workspace");
 }
 
 #[test]

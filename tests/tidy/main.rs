@@ -6,6 +6,7 @@
 
 mod ci;
 mod ci_runner;
+mod client;
 mod excerpts;
 mod extensions;
 mod imports;

@@ -54,6 +54,12 @@ def test_the_code_of_the_manual_runs(shared: Cluster, tmp_path: Path) -> None:
     assert output.startswith("\n".join(re.findall(r"print\(.*\)  # (.*)", code)))
 
 
+def test_the_code_of_the_readme_runs(shared: Cluster, tmp_path: Path) -> None:
+    (code,) = re.findall(r"```python\n(.*?)```", (PACKAGE / "../../README.md").read_text(), re.DOTALL)
+    code = code.replace("(address)", f"({shared.endpoints}, timeout={TIMEOUT_S})")
+    assert run(sys.executable, "-c", code, cwd=tmp_path) == "[4]\n"
+
+
 @pytest.mark.slow
 def test_a_killed_pytest_leaves_nothing(tmp_path: Path) -> None:
     (tmp_path / "test_killed.py").write_text("import os\ndef test(synod_cluster):\n    os.killpg(0, 9)\n")

@@ -1,21 +1,16 @@
 //! The replicated state machine of the key-value store. The crate does no I/O and reads no clock, so the same
 //! code runs in nodes, in the simulator and in models.
 //!
-//! The modules form layers. From the bottom up:
+//! The requests, replies and limits are in the package `types`, which clients use, too. The modules here form layers. From the
+//! bottom up:
 //!
-//! - `limits`: the replicated limits and the maximum sizes.
-//! - `key`, `range`, `usage`, `btree`: keys, their shards, ranges and sizes, and the ordered map of a shard.
+//! - `key`, `btree`: stored keys, and the ordered map of a shard.
 //! - `removals`, `pins`: the last removed keys, and the clones of ranges. Reads need them, and they aren't replicated.
 //! - `digest`: the incremental state hash.
 //! - `pacer`: congestion control for imports, bulk deletes and shard moves. It isn't replicated.
-//! - `txn::language`, `txn::messages`: the transactions that clients send, and the messages of two-phase
-//!   commit.
-//! - `command`: the write requests of clients, and the replies.
 //! - `session`: the session table, which makes requests take effect at most once.
 //! - `legacy`: the rules that only old logs need.
-//! - `handoff::messages`: the messages that move a shard between groups.
 //! - `entry`: the log entries that don't come from clients.
-//! - `query`: reads and their answers.
 //! - `shard`: one shard with its data, sessions and transactions.
 //! - `handoff::state`: a group's state for one shard, and the phases of a move.
 //! - `store`: the state of a group, with a state for each shard.
@@ -24,7 +19,6 @@
 //! - `backlog`: finishes overdue work, such as dropping expired sessions.
 //! - `txn::admit`, `txn::bundle`, `txn::commit`, `handoff::apply`: apply transactions and moves to a store.
 //! - `scan`, `read_keys`, `read_range`, `snapshot`: answer reads of keys, and convert a store to pages and back.
-//! - `reader`: combines the answers of several groups into a read of one moment. Clients and nodes run it.
 //! - `prefetch`: loads what the next requests need into the processor's cache.
 //! - `apply`: applies the log entries of a shard group.
 //! - `explain`: describes log entries as text.

@@ -83,10 +83,11 @@ impl fmt::Debug for GroupError {
 /// Replicas of a state machine `S`. Dropping this ends all nodes and removes their files.
 ///
 /// ```no_run
+/// # mod synod { pub use testcluster as testing; pub use testcluster::client::*; }
 /// # use paxos::ids::{ClientId, Sequence};
 /// # use paxos::rsm::state_machine::{RequestId, StateMachine};
 /// # async fn example<S: StateMachine<Query = ()> + Default>() -> Result<(), testcluster::GroupError> {
-/// use testcluster::TestGroup;
+/// use synod::testing::TestGroup;
 /// let mut group = TestGroup::start(3, S::default).await?;
 /// let id = RequestId { client: ClientId(1), sequence: Sequence(1) };
 /// let reply = group.propose(id, "one".into()).await?;

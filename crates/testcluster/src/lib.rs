@@ -1,16 +1,17 @@
 //! Starts Synod clusters in your own tests, injects faults, and checks what clients saw.
 //!
 //! ```no_run
-//! use testcluster::TestCluster;
+//! # mod synod { pub use testcluster as testing; pub use testcluster::client::*; }
+//! use synod::testing::TestCluster;
 //!
 //! #[tokio::test]
 //! async fn a_write_survives_its_leader() -> Result<(), Box<dyn std::error::Error>> {
 //!     let cluster = TestCluster::builder().groups(2).replicas(3).seed(42).start().await?;
 //!     let client = cluster.client().await?;
-//!     client.put(b"k", b"v").await?;
+//!     client.put("k", "v").await?;
 //!     let leader = cluster.wait().leader(1).await?;
 //!     let down = cluster.crash(leader).await?;
-//!     client.append(b"k", b"w").await?;
+//!     client.append("k", "w").await?;
 //!     down.heal().await?;
 //!     cluster.check().all().await?;
 //!     Ok(())
@@ -36,7 +37,9 @@
 //! [`lossy`](TestCluster::lossy), [`doubled`](TestCluster::doubled) and [`shuffled`](TestCluster::shuffled)
 //! return a [`Fault`] once it is in effect. Dropping it heals the fault. The faults in force add up. In mode
 //! Sim, disks, clocks and connections can fail, too. [`TestCluster::cut_off`],
-//! [`delay_requests`](TestCluster::delay_requests) and [`drop_replies`](TestCluster::drop_replies) hit one client.
+//! [`delay_requests`](TestCluster::delay_requests), [`drop_replies`](TestCluster::drop_replies) and
+//! [`lose_next_reply`](TestCluster::lose_next_reply) hit one client. A test that fails shows a timeline of its last faults
+//! and calls.
 //!
 //! # Time
 //!
@@ -44,18 +47,19 @@
 //! milliseconds. This one shows that a program that was paused can't write any more when another one has its lock:
 //!
 //! ```
-//! use testcluster::client::{ClaimOptions, ErrorKind, Transaction};
-//! use testcluster::{Mode, TestCluster};
+//! # mod synod { pub use testcluster as testing; pub use testcluster::client::*; }
+//! use synod::{ClaimOptions, ErrorKind, Transaction};
+//! use synod::testing::{Mode, TestCluster};
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let cluster = TestCluster::builder().mode(Mode::Sim).seed(42).start().await?;
 //! let (one, other) = (cluster.client().await?, cluster.client().await?);
-//! let claim = one.lock(b"nightly", ClaimOptions::default()).await?;
+//! let claim = one.lock("nightly", ClaimOptions::default()).await?;
 //! let late = claim.guard(Transaction::new().put("report", "late"));
-//! // Nobody renews a dropped claim, like that of a paused program.
-//! drop(claim);
-//! let next = other.lock(b"nightly", ClaimOptions::default()).await?;
+//! // Nobody renews the claim any more, as if its program were paused.
+//! claim.abandon();
+//! let next = other.lock("nightly", ClaimOptions::default()).await?;
 //! assert_eq!(one.transact(late).await.unwrap_err().kind, ErrorKind::LockLost);
 //! assert!(next.is_held());
 //! # cluster.stop().await;
@@ -97,10 +101,12 @@ mod view;
 mod workers;
 
 /// The client library, so that a test needs no other dependency.
+#[doc(hidden)]
 pub use client;
 /// The types of [`Recorder::record`] and of the checker's results.
 pub use history;
 /// The library for a replicated service of your own, which [`TestService`] tests.
+#[doc(hidden)]
 pub use service;
 
 pub use cluster::{

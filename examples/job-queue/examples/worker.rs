@@ -1,6 +1,7 @@
 //! Adds a job, and works until the queue is empty. The argument is the address of a node.
 
 use job_queue::{Command, Queue};
+use synod::service;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), service::Error> {

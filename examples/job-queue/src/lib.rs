@@ -1,6 +1,7 @@
 //! A replicated job queue. Each job goes to exactly one worker, even if nodes crash.
 
 use serde::{Deserialize, Serialize};
+use synod::service;
 
 /// The state. Every node has a copy.
 #[derive(Clone, Default, Serialize, Deserialize)]

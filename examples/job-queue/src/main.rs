@@ -1,5 +1,5 @@
 //! The server and its command line.
 
 fn main() -> std::process::ExitCode {
-    service::main::<job_queue::Queue>()
+    synod::service::main::<job_queue::Queue>()
 }

@@ -1,10 +1,10 @@
 //! Tests the queue on simulated clusters.
 
 use job_queue::{Command, Queue};
-use testcluster::{ServiceCheck, TestService};
+use synod::testing::{ServiceCheck, TestService, Violation};
 
 #[test]
-fn random_commands_survive_random_faults() -> Result<(), testcluster::Violation> {
+fn random_commands_survive_random_faults() -> Result<(), Violation> {
     let check = ServiceCheck::<Queue>::new(|rng| match rng.below(2) {
         0 => Command::Push(format!("job {}", rng.below(1000))),
         _ => Command::Pop,

@@ -14,11 +14,11 @@
 //!
 //! A transaction passes through these modules:
 //!
-//! 1. `language` defines the compares, expiries and operations that a client sends.
+//! 1. `types::txn` defines the compares, expiries and operations that a client sends.
 //! 2. `admit` runs the transaction at once, or adds it to the `queue` of its group.
 //! 3. `bundle` turns the queued transactions into one attempt of two-phase commit.
 //! 4. `commit` is the protocol between the coordinator and the participants. Its state is in `record` and `locks`.
-//! 5. `run` runs the transactions when the votes have arrived. `evaluate` computes the reply and the writes of each.
+//! 5. `run` runs the transactions when the votes have arrived. `types::txn::evaluate` computes the reply and the writes of each.
 //!
 //! A transaction can also lock a range: to compare its number of keys, or to pin it for a scan (`pinning`).
 //!

@@ -2,7 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers, too")]
 
+mod caches;
 mod client_links;
+mod elections;
+mod every_method;
 mod live;
 mod modes;
 mod overload;
@@ -15,3 +18,5 @@ mod seeds;
 mod sharded;
 mod sim;
 mod slow_links;
+mod timeline;
+mod values;

@@ -18,6 +18,13 @@ pub(crate) fn two_groups() -> Builder {
     TestCluster::builder().mode(Mode::Sim).seed(1).groups(2).shards(8)
 }
 
+/// A new cluster with two groups, and a client.
+pub(crate) async fn connected() -> (TestCluster, Client) {
+    let cluster = two_groups().start().await.unwrap();
+    let client = cluster.client().await.unwrap();
+    (cluster, client)
+}
+
 pub(crate) fn scan(client: &Client, prefix: &str) -> Scan {
     client.scan(prefix.as_bytes())
 }

@@ -5,9 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::Result;
-use client::{
-    Cause, ClaimOptions, Client, Dialer, ErrorKind, Outcome, SnapshotOptions, Transaction,
-};
+use client::{Cause, ClaimOptions, Client, Dialer, ErrorKind, Outcome, SnapshotOptions, Transaction};
 use kvstore::key::shard_of;
 use parking_lot::Mutex;
 use testcluster::{Mode, TestCluster};

@@ -5,10 +5,10 @@
 //! sends the *records* that differ: pairs, with versions and deadlines, and session rows. The secondary stages them in
 //! a clone of each shard. When all clones are complete, they replace the shards.
 //!
-//! - `state`: the role of a shard, and its last round.
-//! - `command`, `apply`, `roles`: the log entries, and their effects.
+//! - `types::mirror`: the role of a shard, the log entries and the queries.
+//! - `apply`, `roles`, `pending`: the effects of the log entries.
 //! - `staged`: the clone in which a round is staged.
-//! - `query`, `read`: the reads that find differences.
+//! - `read`: the reads that find differences.
 
 mod apply;
 mod pending;

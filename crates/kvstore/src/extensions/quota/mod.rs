@@ -7,7 +7,7 @@
 //! The rounds of a mirror bring data that spends no allowance. So a grant names the last round that it has counted, and a
 //! shard with a later one waits for the next grant.
 //!
-//! `accounts` has the replicated state and its commands, `charge` checks writes, and `read` measures a group.
+//! `types::quota` has the replicated state and its commands, `charge` checks writes, and `read` measures a group.
 //! `coordinator` and `shares` aren't replicated: they run on the shardmaster's leader.
 
 mod charge;
