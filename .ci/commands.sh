@@ -127,7 +127,7 @@ test_alone() {
 
 # Runs the long tests of services. No other step spends its time in that package, so only this one optimizes it.
 test_services() {
-  cargo test "${OPTIMIZED[@]}" --config profile.dev.package.service.opt-level=2 --test service -- --ignored --test-threads 1
+  cargo test "${OPTIMIZED[@]}" --config profile.dev.package.synod-service.opt-level=2 --test service -- --ignored --test-threads 1
 }
 
 test_stream_queues() {

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
-PROGRAMS = ["kvserver", "kvctl", "kvmon", "kvmirror", "kvredis"]
+PACKAGES = ["synod-kvserver", "synod-kvctl", "kvmon", "kvmirror", "kvredis"]
 SCRIPTS = ROOT / "crates/live-console/web/vendor"
 LICENSE_FILE = re.compile(r"(licen[cs]e|unlicense|copying|copyright)([-._].*)?", re.IGNORECASE)
 FURTHER_FILE = re.compile(r"(notices?|authors)(\..*)?", re.IGNORECASE)
@@ -50,7 +50,7 @@ def main() -> None:
 
 def crates() -> list[dict[str, Any]]:
     """Only `cargo tree` resolves the features of the programs alone, and only `cargo metadata` has the directories."""
-    selection = [f"--package={name}" for name in PROGRAMS]
+    selection = [f"--package={name}" for name in PACKAGES]
     tree = output("cargo", "tree", "--locked", "--edges=normal,build", "--prefix=none", "--color=never", *selection)
     used = {tuple(line.split()[:2]) for line in tree.splitlines()}
     host = output("rustc", "--print=host-tuple").strip()

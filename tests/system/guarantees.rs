@@ -88,7 +88,10 @@ impl Program {
     fn write_more(&self) -> u64 {
         self.runtime.block_on(async {
             self.client.multi_put(&[("app/a", "2"), ("app/b", "2")]).await.unwrap();
-            self.client.lock(b"app/later", LOCK).await.unwrap().token()
+            let claim = self.client.lock(b"app/later", LOCK).await.unwrap();
+            let token = claim.token();
+            claim.abandon();
+            token
         })
     }
 

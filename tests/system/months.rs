@@ -50,6 +50,8 @@ async fn visit(client: Client, number: u64) {
         lock.release().await.unwrap();
         drop(watch);
         client.close().await;
+    } else {
+        lock.abandon();
     }
 }
 

@@ -9,7 +9,7 @@ const LOCK: &str = "tools/lab/Cargo.lock";
 /// The folders of its packages.
 const FOLDERS: &[&str] = &["tools/exercise/", "tools/lab/", "tools/site/"];
 /// The programs that ship.
-const PROGRAMS: &[&str] = &["kvserver", "kvctl"];
+const PROGRAMS: &[&str] = &["synod-kvserver", "synod-kvctl"];
 
 /// Finds other manifests that name its packages as dependencies or members, and programs that it builds.
 fn ties(tree: &Tree) -> Vec<String> {
@@ -33,6 +33,7 @@ fn ties(tree: &Tree) -> Vec<String> {
 fn no_other_package_is_built_with_the_laboratory() {
     let tree = the_tree();
     assert!(tree.files[MANIFEST].lines().any(|line| line == "[workspace]") && tree.has(LOCK));
+    assert!(PROGRAMS.iter().all(|name| tree.files["Cargo.lock"].contains(&format!("name = \"{name}\""))));
     assert_none(&ties(&tree));
 }
 
@@ -43,5 +44,5 @@ fn a_tie_to_the_laboratory_is_noticed() {
     assert_eq!(found("Cargo.toml", "exclude = [\"tools/lab\"]\nmembers = [\"tools/label\"]"), 0);
     assert_eq!(found("crates/kvctl/Cargo.toml", "x = { path = \"../../tools/lab\" }"), 1);
     assert_eq!(found("Cargo.toml", "members = [\"tools/*\", \"tools/lab/wasm\", \"tools/site\"]"), 3);
-    assert_eq!(found(LOCK, "name = \"paxos\"\nname = \"kvserver\"\n"), 1);
+    assert_eq!(found(LOCK, "name = \"synod-paxos\"\nname = \"synod-kvserver\"\n"), 1);
 }

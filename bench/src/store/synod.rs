@@ -68,13 +68,13 @@ impl Calls for Client {
             Read::Lease => Consistency::Lease,
             Read::Quorum => Consistency::Linearizable,
         };
-        Ok(Client::get(self, &key, consistency).await?.is_some())
+        Ok(Client::get(&self.with_consistency(consistency), key).await?.is_some())
     }
 }
 
 impl Transacts for Client {
     async fn read(&self, key: [u8; KEY_BYTES]) -> Result<(i64, u64)> {
-        let found = Client::get(self, &key, Consistency::Linearizable).await?.context("a key is gone")?;
+        let found = Client::get(self, key).await?.context("a key is gone")?;
         Ok((str::from_utf8(&found.value)?.parse()?, found.version))
     }
 

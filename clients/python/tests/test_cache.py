@@ -22,6 +22,14 @@ def look(cache: Any) -> dict[bytes, bytes] | synod.Error:
         return error
 
 
+def test_each_waiter_learns_of_a_change(other: Client, key: bytes) -> None:
+    with other.cache(key) as cache, ThreadPoolExecutor(1) as thread:
+        assert not thread.submit(cache.changed, 0).result()
+        other.put(key, "")
+        assert cache.changed(TIMEOUT_S)
+        assert thread.submit(cache.changed, 0).result()
+
+
 def test_a_cache_is_loaded_and_follows_changes(db: Any, other: Client, key: bytes) -> None:
     for number in range(20):
         other.put_json(key + b"%d" % number, [number])

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use wire::hedge;
 use wire::v1::RoutingRequest;
+use wire::{hedge, ordered_watch};
 
 use crate::access::Access;
 use crate::call::{self, Shared};
@@ -36,8 +36,8 @@ pub(crate) struct Connection {
     pub(crate) watch_channels: WatchChannels,
     runtime: Handle,
     tasks: Mutex<JoinSet<()>>,
-    /// The releases of dropped locks.
-    releases: Mutex<JoinSet<()>>,
+    /// Number of dropped locks that are being released.
+    releases: Arc<ordered_watch::Sender<usize>>,
 }
 
 impl Connection {
@@ -53,31 +53,32 @@ impl Connection {
             watch_channels: WatchChannels::default(),
             runtime: Handle::current(),
             tasks: Mutex::new(tasks),
-            releases: Mutex::default(),
+            releases: Arc::default(),
         }
     }
 
     /// Runs a task that goes on if its caller no longer waits. Any thread may call this.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn_in(&self.tasks, task);
-    }
-
-    /// Like [`Connection::spawn`], for a task that [`Connection::finish_releases`] waits for.
-    pub(crate) fn spawn_release(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn_in(&self.releases, task);
-    }
-
-    fn spawn_in(&self, tasks: &Mutex<JoinSet<()>>, task: impl Future<Output = ()> + Send + 'static) {
-        let mut tasks = tasks.lock();
+        let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
         tasks.spawn_on(task, &self.runtime);
     }
 
+    /// Like [`Connection::spawn`], for a task that [`Connection::finish_releases`] waits for.
+    pub(crate) fn spawn_release(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let releases = self.releases.clone();
+        releases.send_modify(|count| *count += 1);
+        self.spawn(async move {
+            task.await;
+            releases.send_modify(|count| *count -= 1);
+        });
+    }
+
     /// Waits briefly until the dropped locks are released. The others end by themselves.
     pub(crate) async fn finish_releases(&self) {
-        let mut releases = std::mem::take(&mut *self.releases.lock());
-        let all = async { while releases.join_next().await.is_some() {} };
-        let _best_effort = tokio::time::timeout(RELEASE_TIMEOUT, all).await;
+        let mut releases = self.releases.subscribe();
+        let _best_effort =
+            tokio::time::timeout(RELEASE_TIMEOUT, releases.wait_for(|count| *count == 0)).await;
     }
 
     /// Ends all calls, streams and tasks.

@@ -435,7 +435,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::LockLost`] if `work` was stopped; its last write may still take effect. Otherwise those of `work` and of
+    /// [`ErrorKind::LockLost`] if `work` was stopped, or has outlasted the lock. Its last write may still take effect. Otherwise those of `work` and of
     /// [`Client::campaign`].
     pub async fn lead<T, E: From<Error>>(
         &self,

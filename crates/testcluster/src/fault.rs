@@ -45,6 +45,7 @@ impl Fault {
     /// [`Error::Node`] if a node doesn't come back.
     pub async fn heal(mut self) -> Result<(), Error> {
         self.is_kept = true;
+        self.recorder.note_event(format!("HEALED {}", self.what));
         let version = self.end();
         let Owner::Nodes(desired, replay) = &self.owner else { return Ok(()) };
         desired.reached(version).await.map_err(|why| Error::Node(why, replay.clone()))
@@ -52,7 +53,6 @@ impl Fault {
 
     /// Ends the fault. Returns the version that the nodes must reach.
     fn end(&self) -> u64 {
-        self.recorder.note_event(format!("HEALED {}", self.what));
         match &self.owner {
             Owner::Nodes(desired, _) => desired.end(|number, _| number == self.number),
             Owner::Links(links) => {
@@ -84,6 +84,8 @@ impl fmt::Debug for Fault {
 impl Drop for Fault {
     fn drop(&mut self) {
         if !self.is_kept {
+            // A test that fails also drops its faults, although they were in force until then.
+            self.recorder.note_event(format!("HEALED, as its handle is dropped: {}", self.what));
             self.end();
         }
     }

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import copy
 import math
+import threading
 import weakref
 from typing import Any, TypeVar
 
@@ -33,6 +34,8 @@ class BaseCache:
         self._follower = _Follower(caller, prefix)
         # The number of changes that `changed` has reported. The first load counts as reported.
         self._reported = 1
+        # The same for each thread or task that has waited, so that no waiter takes a change away from another.
+        self._reported_to: weakref.WeakKeyDictionary[object, int] = weakref.WeakKeyDictionary()
         weakref.finalize(self, self._follower.stop)
 
     def get(self, key: Data) -> bytes | None:
@@ -51,11 +54,12 @@ class BaseCache:
         """Returns all entries in key order."""
         return sorted(self._follower.read().copy().values())
 
-    async def _changed(self, timeout: Seconds | None) -> bool:
+    async def _changed(self, waiter: object, timeout: Seconds | None) -> bool:
         seconds = math.inf if timeout is None else to_seconds(timeout, "timeout")
-        if not await self._follower.await_change(self._reported, now() + seconds):
+        reported = self._reported_to.setdefault(waiter, self._reported)
+        if not await self._follower.await_change(reported, now() + seconds):
             return False
-        self._reported = self._follower.changes
+        self._reported = self._reported_to[waiter] = self._follower.changes
         return True
 
 
@@ -66,11 +70,11 @@ class Cache(BaseCache):
     """
 
     def changed(self, timeout: Seconds | None = None) -> bool:
-        """Waits until the content has changed since the last call. Returns false after `timeout`.
+        """Waits until the content has changed since this thread's last call. Returns false after `timeout`.
 
         The beginning and the end of an outage count as changes.
         """
-        return run(self._changed(timeout))
+        return run(self._changed(threading.current_thread(), timeout))
 
     def close(self) -> None:
         """Ends the watch. Reads then raise `ClosedError`."""

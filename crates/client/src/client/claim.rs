@@ -208,18 +208,21 @@ impl Claim {
         self,
         work: impl AsyncFnOnce(&Claim) -> Result<T, E>,
     ) -> Result<T, E> {
+        let name = self.name().escape_ascii().to_string();
+        let lost =
+            |what| Error::new(ErrorKind::LockLost, Outcome::Unknown, format!("the lock \"{name}\" {what}"));
         let result = tokio::select! {
             // After a pause of the program, the work must not get another turn.
             biased;
-            () = self.at_risk() => {
-                let name = self.name().escape_ascii();
-                let message = format!("the lock \"{name}\" is lost or at risk, so its work was stopped");
-                return Err(Error::new(ErrorKind::LockLost, Outcome::Unknown, message).into());
-            }
+            () = self.at_risk() => return Err(lost("is lost or at risk, so its work was stopped").into()),
             result = work(&self) => result,
         };
-        // The work is done. If the release fails, the claim ends by itself.
-        let _ended = self.release().await;
+        // Work that blocks its thread may have outlasted the claim. If the release fails, the claim ends by itself.
+        let was_held = self.is_held();
+        let was_gone = self.release().await == Ok(false);
+        if result.is_ok() && (was_gone || !was_held) {
+            return Err(lost("was lost before its work had ended").into());
+        }
         result
     }
 

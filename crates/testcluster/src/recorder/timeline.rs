@@ -119,8 +119,10 @@ fn describe_call(call: &Call) -> String {
         }
         Outcome::Failed { .. } if txn.then.is_empty() => steps(&txn.otherwise),
         _ if !txn.then.is_empty() => steps(&txn.then),
-        _ if txn.is_read_only() => format!("compare {}{ending}", compared_keys(txn)),
-        _ => format!("set the TTL of {}{ending}", compared_keys(txn)),
+        _ if txn.clauses().any(|(_, clause)| clause.sets_ttl()) => {
+            format!("set the TTL of {}{ending}", compared_keys(txn))
+        }
+        _ => format!("compare {}{ending}", compared_keys(txn)),
     }
 }
 

@@ -58,6 +58,14 @@ async fn a_leader_resigns_when_its_work_fails_or_its_caller_gives_up() -> TestRe
 }
 
 #[tokio::test]
+async fn work_that_ends_just_after_the_loss_of_its_lock_fails() -> TestResult {
+    let (_cluster, db) = connected().await;
+    let result = db.lead("chief", "", async |_| db.delete("chief").await).await;
+    assert_eq!(result.unwrap_err().kind, ErrorKind::LockLost);
+    Ok(())
+}
+
+#[tokio::test]
 async fn run_and_lead_work_in_spawned_tasks() -> TestResult {
     let (_cluster, db) = connected().await;
     let key = "count".to_string();
@@ -100,7 +108,7 @@ async fn a_dropped_lock_is_free_at_once_and_an_abandoned_one_is_not() -> TestRes
 async fn closing_a_client_finishes_the_release_of_a_dropped_lock() -> TestResult {
     let (cluster, db) = connected().await;
     drop(db.lock("lock", ONCE).await?);
-    db.close().await;
+    tokio::join!(db.clone().close(), db.close());
     assert_eq!(cluster.client().await?.leader("lock").await?, None);
     Ok(())
 }

@@ -270,7 +270,7 @@ async fn waiters_that_give_up_delay_nobody_and_a_silent_one_only_briefly() -> Re
 #[ignore = "slow: simulates seven minutes"]
 async fn the_expiry_of_a_lock_wakes_a_waiter_after_a_long_wait() -> Result<()> {
     let cluster = start().await?;
-    drop(cluster.client().await?.lock(LOCK, ClaimOptions { ttl: 400 * SECOND, ..ONCE }).await?);
+    cluster.client().await?.lock(LOCK, ClaimOptions { ttl: 400 * SECOND, ..ONCE }).await?.abandon();
     Waiters::of_new_clients(&cluster, 3).await?.finish_in_order(402 * SECOND).await
 }
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 from .._cache import BaseCache
 from .._values import Seconds
 
@@ -11,7 +13,7 @@ class Cache(BaseCache):
 
     async def changed(self, timeout: Seconds | None = None) -> bool:
         """Like `synod.Cache.changed`. A cancelled wait loses no change."""
-        return await self._changed(timeout)
+        return await self._changed(asyncio.current_task(), timeout)
 
     async def close(self) -> None:
         """Ends the watch. Reads then raise `ClosedError`."""
