@@ -82,15 +82,17 @@ impl Connection {
     }
 
     /// Ends all calls, streams and tasks.
-    pub(crate) fn close(&self) {
+    pub(crate) async fn close(&self) {
         self.shared.with(Engine::shut);
-        self.tasks.lock().abort_all();
+        // A cache fails only when its task has ended.
+        let mut tasks = std::mem::take(&mut *self.tasks.lock());
+        tasks.shutdown().await;
     }
 }
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.close();
+        self.shared.with(Engine::shut);
     }
 }
 

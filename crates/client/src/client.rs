@@ -155,7 +155,7 @@ impl Client {
     /// half a second.
     pub async fn close(self) {
         tokio::join!(self.connection.finish_releases(), call::acknowledge(self.shared()));
-        self.connection.close();
+        self.connection.close().await;
     }
 }
 

@@ -211,8 +211,8 @@ impl Claim {
         let name = self.name().escape_ascii().to_string();
         let lost =
             |what| Error::new(ErrorKind::LockLost, Outcome::Unknown, format!("the lock \"{name}\" {what}"));
+        // The risk is checked first, so that the work gets no further turn after a pause of the program.
         let result = tokio::select! {
-            // After a pause of the program, the work must not get another turn.
             biased;
             () = self.at_risk() => return Err(lost("is lost or at risk, so its work was stopped").into()),
             result = work(&self) => result,

@@ -72,7 +72,7 @@ fn a_deadlock_ends_with_the_lock_that_a_client_waits_for() {
     let message = result.unwrap_err().message;
     assert!(message.starts_with("deadlock: the test didn't end within 20s of simulated time"), "{message}");
     assert!(
-        message.ends_with("client 2 didn't get the lock \"report\", which client 1 took last"),
+        message.contains("client 2 didn't get the lock \"report\", which client 1 took last\n"),
         "{message}"
     );
 }
