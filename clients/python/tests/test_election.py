@@ -16,6 +16,32 @@ from synod.testing import Cluster
 TTL_S = 4000
 
 
+def test_retry_stands_for_election_again_but_gives_up_on_a_lost_lock(other: Client, key: bytes) -> None:
+    def work(lock: synod.Lock) -> int:
+        term = other.incr(key + b"terms")
+        if term < 3:
+            other.delete(key)
+        lock.run(lambda tx: tx.get(key))
+        return term
+
+    assert synod.retry(lambda: other.lead(key, "me", work, ttl=TTL_S)) == 3
+    lost = other.lock(key, ttl=TTL_S)
+    other.delete(key)
+    with pytest.raises(synod.LockLostError):
+        synod.retry(lambda: lost.run(lambda tx: tx.get(key)))
+    lost.release()
+
+
+def test_retry_of_asyncio_ends_at_the_first_final_error() -> None:
+    errors = [synod.InvalidError("INVALID", ""), synod.ConflictError("CONFLICT", "")]
+
+    async def fail() -> None:
+        raise errors.pop()
+
+    with pytest.raises(synod.InvalidError):
+        asyncio.run(aio.retry(fail))
+
+
 def test_a_rival_with_the_same_value_is_not_elected(db: Any, other: Client, key: bytes) -> None:
     assert db.leader(key) is None
     first = db.campaign(key, "web1:80", ttl=TTL_S)

@@ -425,12 +425,8 @@ impl Client {
     /// # use client as synod;
     /// # async fn example(db: synod::Client) -> synod::Result<()> {
     /// # async fn schedule_jobs(claim: &synod::Claim) -> synod::Result<()> { Ok(()) }
-    /// loop {
-    ///     match db.lead("scheduler", "10.0.0.7:8080", async |claim| schedule_jobs(claim).await).await {
-    ///         Err(error) if error.kind == synod::ErrorKind::LockLost || error.is_temporary() => continue,
-    ///         result => return result,
-    ///     }
-    /// }
+    /// // Stands for election again after each loss.
+    /// synod::retry(|| db.lead("scheduler", "10.0.0.7:8080", async |claim| schedule_jobs(claim).await)).await
     /// # }
     /// ```
     ///
@@ -501,7 +497,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Those of [`Client::watch`] and [`Watch::next`].
+    /// Those of [`Client::watch`] and [`Watch::next`]. [`ErrorKind::Timeout`] if the loading stands still.
     pub async fn cache(&self, prefix: impl AsRef<[u8]>) -> Result<Cache, Error> {
         Cache::load(self, prefix.as_ref()).await
     }

@@ -141,6 +141,8 @@ impl Error {
         match self.kind {
             // A node also counts as an old release until it has connected for the first time.
             ErrorKind::Unavailable => !self.is_another_cluster() && !self.is_snapshot_gone(),
+            // `lead` can win again, but the claim of a guard stays lost.
+            ErrorKind::LockLost => self.outcome == Outcome::Unknown,
             ErrorKind::Timeout
             | ErrorKind::NoLeader
             | ErrorKind::Busy
@@ -157,7 +159,6 @@ impl Error {
             | ErrorKind::TxnFailed { .. }
             | ErrorKind::SequenceReused
             | ErrorKind::AlreadyAcknowledged
-            | ErrorKind::LockLost
             | ErrorKind::Precondition
             | ErrorKind::Cancelled
             | ErrorKind::Protocol => false,

@@ -55,6 +55,7 @@ mod monitor;
 mod options;
 mod read_keys;
 mod results;
+mod retry;
 mod retry_budget;
 mod routing;
 mod shardmaster;
@@ -85,6 +86,7 @@ pub use extra_time::resolve_writes;
 pub use options::{ClientOptions, Consistency};
 pub use read_keys::{KeyParts, KeyState, KeysRead};
 pub use results::{Entry, Number, Versioned, Written};
+pub use retry::retry;
 #[doc(hidden)]
 pub use retry_budget::RetryBudget;
 pub use routing::{Group, Location, Member, Routing};

@@ -120,21 +120,22 @@
 //! # Elect a worker
 //!
 //! [`Client::lead`] runs its work in one program at a time, and stops it when the lock is at risk. [`Claim::run`] writes only
-//! while the lock is held. [`Client::lock`] returns a plain lock, which is released when it is dropped.
+//! while the lock is held, and [`retry`] stands for election again. [`Client::lock`] returns a plain lock, which is released when it is dropped.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> testcluster::TestResult {
 //! # let cluster = testcluster::TestCluster::builder().mode(testcluster::Mode::Sim).seed(1).shards(4).start().await?;
 //! # let db = cluster.client().await?;
-//! db.lead("shipper", "10.0.0.7:8080", async |claim| {
+//! let ship = async |claim: &synod::Claim| {
 //!     let leader = db.leader("shipper").await?.expect("this program leads");
 //!     assert_eq!(leader.text()?, "10.0.0.7:8080");
 //!     claim.run(async |tx| -> synod::Result<()> {
 //!         tx.incr("shipped", 1);
 //!         Ok(())
 //!     }).await
-//! }).await?;
+//! };
+//! synod::retry(|| db.lead("shipper", "10.0.0.7:8080", ship)).await?;
 //! # Ok(())
 //! # }
 //! ```
@@ -142,7 +143,8 @@
 //! # Handle errors
 //!
 //! An [`Error`] has a [kind](ErrorKind) and an [outcome](Outcome). Only a write whose outcome is unknown may have changed
-//! something. To repeat it safely, give the operation an id first, and let its transaction check and store that id.
+//! something. To repeat it safely, give the operation an id first, and let its transaction check and store that id. Then
+//! [`retry`] can repeat it until it succeeds.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -157,11 +159,7 @@
 //!     Ok(())
 //! };
 //! # cluster.lose_next_reply(&db)?;
-//! while let Err(error) = db.run(pay_once).await {
-//!     if !error.is_temporary() {
-//!         return Err(error.into());
-//!     }
-//! }
+//! synod::retry(|| db.run(pay_once)).await?;
 //! assert_eq!(db.get_json("balance").await?, Some(-30));
 //! # Ok(())
 //! # }
@@ -173,7 +171,7 @@ pub use ::service;
 #[doc(inline)]
 pub use client::{
     Cache, Claim, ClaimOptions, Client, ClientOptions, Consistency, Entry, Error, ErrorKind, Outcome, Result,
-    Scan, Transaction, Ttl, Tx, TxnReply, TxnResult, Versioned, connect,
+    Scan, Transaction, Ttl, Tx, TxnReply, TxnResult, Versioned, connect, retry,
 };
 #[cfg(feature = "testing")]
 #[doc(inline)]

@@ -23,6 +23,7 @@ from ._errors import (
 )
 from ._lock import Lock
 from ._read_keys import KeysRead, KeyState
+from ._retry import retry
 from ._tls import Tls
 from ._transaction import Transaction
 from ._txn import Txn, TxnResult
@@ -60,6 +61,7 @@ __all__ = [
     "TxnResult",
     "UnavailableError",
     "Watch",
+    "retry",
 ]
 
 if TYPE_CHECKING:

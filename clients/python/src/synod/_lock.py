@@ -104,6 +104,9 @@ class BaseLock:
             if self.is_held:
                 raise
             raise self._lost_error() from error
+        except LockLostError as error:
+            # Earlier parts of the work may have written, and the client can lead again.
+            raise self._lost_error() from error
 
     def _make_plain_caller(self, timeout: Seconds | None) -> Caller:
         """The holder's own transactions don't use the lock's session, and count towards its tenant's rate."""

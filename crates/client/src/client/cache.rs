@@ -7,10 +7,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde_core::de::DeserializeOwned;
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use wire::ordered_watch::{Receiver, Sender};
 
 use super::Client;
@@ -18,6 +19,9 @@ use crate::error::{Error, ErrorKind};
 use crate::results::{Entry, Versioned};
 use crate::watch::{Watch, WatchEvent, WatchFrom, WatchKind, WatchOptions};
 use crate::{backoff, json};
+
+/// Time that a resync may stand still, besides the client's timeout. A watch needs a few seconds more to name an outage.
+const PATIENCE: Duration = Duration::from_secs(10);
 
 type Map = BTreeMap<Vec<u8>, Versioned>;
 
@@ -41,7 +45,7 @@ pub struct Cache {
 impl Cache {
     pub(super) async fn load(client: &Client, prefix: &[u8]) -> Result<Cache, Error> {
         let prefix: Arc<[u8]> = prefix.into();
-        let (watch, map) = begin(client, &prefix).await?;
+        let (watch, map) = begin(client, &prefix, patience(client)).await?;
         let updater = Updater { client: client.clone(), prefix: prefix.clone(), state: Sender::new(Ok(map)) };
         let state = updater.state.subscribe();
         let (alive, dropped) = oneshot::channel();
@@ -132,10 +136,12 @@ impl Updater {
     async fn follow(&self, mut watch: Watch) -> Error {
         loop {
             match watch.next().await {
-                Ok(event) if event.kind == WatchKind::Resync => match resync(&mut watch).await {
-                    Ok(map) => self.state.send_replace(Ok(map)),
-                    Err(error) => return error,
-                },
+                Ok(event) if event.kind == WatchKind::Resync => {
+                    match resync(&mut watch, patience(&self.client)).await {
+                        Ok(map) => self.state.send_replace(Ok(map)),
+                        Err(error) => return error,
+                    }
+                }
                 Ok(event) => self.state.send_modify(|state| {
                     if let Ok(map) = state {
                         apply(map, event);
@@ -150,7 +156,8 @@ impl Updater {
     async fn recover(&self) -> Watch {
         loop {
             sleep(self.client.pause(backoff::CACHE)).await;
-            match begin(&self.client, &self.prefix).await {
+            // Reads fail already, so even the slowest resync may finish.
+            match begin(&self.client, &self.prefix, Duration::MAX).await {
                 Ok((watch, map)) => {
                     self.state.send_replace(Ok(map));
                     return watch;
@@ -173,17 +180,23 @@ impl Drop for Updater {
 }
 
 /// Begins a watch, and reads the keys that exist.
-async fn begin(client: &Client, prefix: &[u8]) -> Result<(Watch, Map), Error> {
+async fn begin(client: &Client, prefix: &[u8], patience: Duration) -> Result<(Watch, Map), Error> {
     let mut watch = client.watch(prefix, WatchOptions { from: WatchFrom::Start, previous: false }).await?;
-    let map = resync(&mut watch).await?;
+    let map = resync(&mut watch, patience).await?;
     Ok((watch, map))
 }
 
-/// Collects the events until the end of a resync.
-async fn resync(watch: &mut Watch) -> Result<Map, Error> {
+fn patience(client: &Client) -> Duration {
+    client.timeout().saturating_add(PATIENCE)
+}
+
+/// Collects the events until the end of a resync. `patience` limits the wait for each.
+async fn resync(watch: &mut Watch, patience: Duration) -> Result<Map, Error> {
+    let stalled =
+        |_| Error::not_executed(ErrorKind::Timeout, "no node has sent the keys of the cache in time");
     let mut map = Map::new();
     loop {
-        let event = watch.next().await?;
+        let event = timeout(patience, watch.next()).await.map_err(stalled)??;
         if event.kind == WatchKind::Synced {
             return Ok(map);
         }

@@ -220,7 +220,7 @@ impl Claim {
         // Work that blocks its thread may have outlasted the claim. If the release fails, the claim ends by itself.
         let was_held = self.is_held();
         let was_gone = self.release().await == Ok(false);
-        if result.is_ok() && (was_gone || !was_held) {
+        if was_gone || !was_held {
             return Err(lost("was lost before its work had ended").into());
         }
         result

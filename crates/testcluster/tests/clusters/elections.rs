@@ -66,6 +66,29 @@ async fn work_that_ends_just_after_the_loss_of_its_lock_fails() -> TestResult {
 }
 
 #[tokio::test]
+async fn retry_stands_for_election_again_but_gives_up_on_a_lost_claim() -> TestResult {
+    let (_cluster, db) = connected().await;
+    let lost = db.lock("lost", ONCE).await?;
+    db.delete("lost").await?;
+    let error = client::retry(|| lost.run(async |tx| tx.get("k").await)).await.unwrap_err();
+    assert_eq!(error.kind, ErrorKind::LockLost);
+
+    let terms = tokio::spawn(async move {
+        let work = async |claim: &Claim| {
+            let term = db.incr("terms", 1).await?.value;
+            if term < 3 {
+                db.delete("chief").await?;
+            }
+            claim.run(async |tx| tx.get("k").await).await?;
+            Ok(term)
+        };
+        client::retry(|| db.lead("chief", "", work)).await
+    });
+    assert_eq!(terms.await??, 3);
+    Ok(())
+}
+
+#[tokio::test]
 async fn run_and_lead_work_in_spawned_tasks() -> TestResult {
     let (_cluster, db) = connected().await;
     let key = "count".to_string();

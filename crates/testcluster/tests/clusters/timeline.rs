@@ -22,11 +22,11 @@ async fn count(db: &Client) -> Result<(), Error> {
 fn failure(test: impl AsyncFn(&TestCluster) -> TestResult + Send + Sync + 'static) -> Vec<String> {
     let error = TestCluster::builder().shards(4).seeds([7]).run(test).unwrap_err();
     assert!(error.to_string().contains("replay with: SYNOD_SEED=7 "), "{error}");
-    error
-        .message
-        .lines()
-        .map(|line| line.split_once(" s  ").map_or(line, |(_, text)| text).trim().to_string())
-        .collect()
+    let without_times = |line: &str| {
+        let text = line.split_once(" s  ").map_or(line, |(_, text)| text);
+        text.split_once(", at ").map_or(text.trim().to_string(), |(text, _)| format!("{text}, later"))
+    };
+    error.message.lines().map(without_times).collect()
 }
 
 #[tokio::test]
@@ -71,11 +71,11 @@ fn a_failed_assertion_shows_the_faults_and_calls_that_led_to_it() {
         "the test panicked: counted twice",
         "faults and calls until the end of the test:",
         "client 1: lock lock",
-        "client 1: delete lock -> was there",
+        "client 1: release lock",
         "FAULT node 3 is down",
         "HEALED node 3 is down",
         "FAULT a client loses the reply to its next write (client 1)",
-        "client 1: incr visits +1 -> outcome unknown",
+        "client 1: incr visits +1 -> outcome unknown, later",
         "client 1: incr visits +1 -> 2",
         "client 1: scan \"vis\" -> 1 found (3 times)",
         "client 1: get visits -> \"2\"",
@@ -88,6 +88,8 @@ fn the_timeline_of_a_violation_ends_with_it_and_is_short() {
     let lines = failure(async |cluster| {
         let db = cluster.client().await?;
         cluster.slow(1, 2, Duration::from_millis(1)).await?.heal().await?;
+        cluster.lose_next_reply(&db)?;
+        while db.incr("visits", 1).await.is_err() {}
         for number in 0..200 {
             db.put(format!("key/{number}"), "x".repeat(100_000)).await?;
             if number == 100 {
@@ -105,8 +107,12 @@ fn the_timeline_of_a_violation_ends_with_it_and_is_short() {
     let start = lines.iter().position(|line| line == "faults and calls until the violation:").unwrap();
     let timeline = &lines[start + 1..];
     assert!(timeline[0].starts_with("FAULT 1ms of delay"), "{timeline:#?}");
-    assert!(timeline[2].ends_with("(earlier calls are left out)"), "{timeline:#?}");
+    assert_eq!(
+        timeline[3..5],
+        ["client 1: incr visits +1 -> outcome unknown, later", "client 1: incr visits +1 -> 2"]
+    );
+    assert!(timeline[5].ends_with("SYNOD_TIMELINE=1000 shows more)"), "{timeline:#?}");
     assert_eq!(timeline.last().unwrap(), "client 2: get key/100 -> absent");
-    assert_eq!(timeline.len(), 33);
+    assert_eq!(timeline.len(), 36);
     assert!(timeline.iter().all(|line| line.len() < 250));
 }

@@ -20,6 +20,8 @@ const ELECTION: &str = "u/election";
 const PREFIX: &str = "u/c/";
 /// The token of the last winner that has written.
 const LAST_TOKEN: &str = "u/c/token";
+/// A key that expires. The checker of P12 expects a key to exist once its write has a reply, so no transaction sets it.
+const EXPIRING: &str = "u/c/brief";
 const CLIENTS: u32 = 2;
 /// Time for the last checks, besides the plan's grace. An election may first have to expire.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -54,6 +56,8 @@ async fn take_part(cluster: &Cluster, holders: &Holders, number: u32, calm: Inst
         let seed = rng.below(u64::MAX);
         let work = async |claim: &Claim| write(cluster, holders, number, claim, Prng::new(seed)).await;
         let _may_meet_a_fault = timeout_at(patience, client.lead(ELECTION, number.to_string(), work)).await;
+        let _may_meet_a_fault =
+            timeout_at(calm, client.put_for(EXPIRING, "", Duration::from_millis(300))).await;
         sleep(POLL_INTERVAL).await;
     }
     cache
@@ -78,14 +82,14 @@ async fn write(
     }
     for _ in 0..rng.between(1, 12) {
         let key = format!("{PREFIX}{}", rng.below(4));
-        let change = rng.below(3);
+        let deletes = rng.chance(300);
         let last = claim.run(async |tx| {
             let last: Option<u64> = tx.get_json(LAST_TOKEN).await?;
             tx.put_json(LAST_TOKEN, &token);
-            match change {
-                0 => tx.delete(&key),
-                1 => tx.put_json(&key, &token),
-                _ => tx.put_for(&key, "brief", Duration::from_millis(300)),
+            if deletes {
+                tx.delete(&key);
+            } else {
+                tx.put_json(&key, &token);
             }
             Ok::<_, Error>(last)
         });

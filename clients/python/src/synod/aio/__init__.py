@@ -3,7 +3,8 @@
 from ._cache import Cache
 from ._client import Client
 from ._lock import Lock
+from ._retry import retry
 from ._transaction import Transaction
 from ._watch import Watch
 
-__all__ = ["Cache", "Client", "Lock", "Transaction", "Watch"]
+__all__ = ["Cache", "Client", "Lock", "Transaction", "Watch", "retry"]
