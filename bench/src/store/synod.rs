@@ -91,7 +91,7 @@ impl Transacts for Client {
 
     async fn add(&self, numbers: [([u8; KEY_BYTES], i64); 2]) -> Result<()> {
         let txn = numbers.iter().fold(Transaction::new(), |txn, (key, by)| txn.incr(key, *by));
-        self.transact(txn).await?;
+        let _unconditional = self.transact(txn).await?;
         Ok(())
     }
 }

@@ -64,12 +64,14 @@ def describe(cls: type) -> Interface:
 
 def interface() -> Interface:
     found: Interface = {}
-    for value in [*(getattr(synod, name) for name in synod.__all__), Cluster]:
-        if inspect.isclass(value):
-            found |= describe(value)
-    for name in aio.__all__:
-        found |= {f"aio.{member}": facts for member, facts in describe(getattr(aio, name)).items()}
-    return found
+    for module, prefix in ((synod, ""), (aio, "aio.")):
+        for name in module.__all__:
+            value = getattr(module, name)
+            if inspect.isclass(value):
+                found |= {prefix + member: facts for member, facts in describe(value).items()}
+            elif inspect.isfunction(value):
+                found[prefix + name] = parameters(value)
+    return found | describe(Cluster)
 
 
 def breaks(before: Interface, now: Interface) -> list[str]:
