@@ -21,7 +21,7 @@ impl Formats {
     pub const DATED_TXNS: Formats = Formats(1);
     /// Adds drained nodes.
     pub const DRAINED_NODES: Formats = Formats(1);
-    /// Adds keys that expire, and the [`Tick`](crate::rsm::led_time::Tick) at the end of a batch.
+    /// Adds keys that expire, and the `Tick` at the end of a batch.
     pub const EXPIRY: Formats = Formats(2);
     /// Adds the changelogs of watched shards.
     pub const CHANGELOGS: Formats = Formats(3);
@@ -45,13 +45,13 @@ impl Formats {
     pub const DEADLINES: Formats = Formats(10);
     /// Adds transactions with more than 128 keys or 256 operations.
     pub const LARGE_TXNS: Formats = Formats(10);
-    /// Adds the [`Room`](crate::rsm::room::Room) of a batch, and of a vote in two-phase commit.
+    /// Adds the [`Room`](crate::room::Room) of a batch, and of a vote in two-phase commit.
     pub const ROOM: Formats = Formats(11);
     /// Adds large transactions, and the mark of a batch that takes long to apply.
     pub const SLOW_BATCHES: Formats = Formats(11);
-    /// Adds the rules that finish [overdue work](crate::rsm::state_machine::StateMachine::has_backlog), such as dropping
+    /// Adds the rules that finish overdue work, such as dropping
     /// expired sessions without a request. Also bounds the work of a batch, and lets
-    /// [oversized](crate::quorum::Membership::is_oversized) groups shrink.
+    /// oversized groups shrink.
     pub const BACKLOG: Formats = Formats(12);
     /// Adds the shardmaster's commands that suspend a group without shards, and that start many small moves.
     pub const SUSPENSIONS: Formats = Formats(13);

@@ -4,7 +4,7 @@
 //! the log and passed to `apply`.
 //!
 //! An entry in the log of a shard group is such a request or, if its first byte is 0, a
-//! [`GroupRequest`](crate::entry::GroupRequest). The two can't be confused, because a request begins with the
+//! request with a [`GroupCommand`](crate::entry::GroupCommand). The two can't be confused, because a request begins with the
 //! client's id, which is never 0.
 
 use base::codec;

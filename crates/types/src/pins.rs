@@ -20,7 +20,7 @@ pub struct Pin {
 /// A log entry about a pin that exists. Both may arrive late or several times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum PinCommand {
-    /// Keeps the pin for another [`PIN_KEEP_MS`].
+    /// Keeps the pin for another [`PIN_KEEP_MS`](crate::limits::PIN_KEEP_MS).
     Keep(PinId),
     /// Drops the pin.
     Release(PinId),
