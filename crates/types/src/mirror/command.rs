@@ -43,7 +43,7 @@ pub struct Part {
     pub round: u64,
     /// Number of earlier parts. The first part under a new ballot drops what was staged.
     pub index: u64,
-    /// Records, changes and [pending writes](pending_write).
+    /// Records, changes and pending writes (`kvstore::mirror::pending_write`).
     pub items: Vec<Item>,
     /// Set in the last part.
     pub end: Option<Round>,
