@@ -95,6 +95,7 @@ mod host;
 mod link;
 mod mode;
 mod recorder;
+#[cfg(feature = "service")]
 mod services;
 mod supervisor;
 mod view;
@@ -106,6 +107,7 @@ pub use client;
 /// The types of [`Recorder::record`] and of the checker's results.
 pub use history;
 /// The library for a replicated service of your own, which [`TestService`] tests.
+#[cfg(feature = "service")]
 #[doc(hidden)]
 pub use service;
 
@@ -123,6 +125,7 @@ pub use kvserver::config::Config;
 pub use link::ClientHandle;
 pub use mode::{BINARY_VARIABLE, MODE_VARIABLE, Mode};
 pub use recorder::{Recorded, Recorder, outcome_of};
+#[cfg(feature = "service")]
 pub use services::{ServiceCheck, ServiceReport, TestService, Violation};
 pub use supervisor::{NodeState, Supervisor};
 pub use view::{NodeView, Replica, View};
