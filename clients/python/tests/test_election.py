@@ -32,6 +32,20 @@ def test_retry_stands_for_election_again_but_gives_up_on_a_lost_lock(other: Clie
     lost.release()
 
 
+def test_a_leader_passes_on_the_loss_of_another_lock(other: Client, key: bytes) -> None:
+    lost = other.lock(key + b"other", ttl=TTL_S)
+    other.delete(key + b"other")
+    with pytest.raises(synod.LockLostError, match="other.* is lost") as raised:
+        other.lead(key, "me", lambda _: lost.run(lambda tx: tx.get(key)), ttl=TTL_S)
+    assert raised.value.outcome is synod.Outcome.NOT_EXECUTED
+    lost.release()
+
+
+def test_the_blocking_retry_refuses_a_coroutine() -> None:
+    with pytest.raises(TypeError, match="aio"):
+        synod.retry(lambda: asyncio.sleep(0))
+
+
 def test_retry_of_asyncio_ends_at_the_first_final_error() -> None:
     errors = [synod.InvalidError("INVALID", ""), synod.ConflictError("CONFLICT", "")]
 

@@ -166,8 +166,11 @@ class _Follower:
                     for event in page.events:
                         entries = self._apply(event, entries)
                     reader.drop_page()
-                    heard_at = now()
-                elif entries is not self._content and now() - heard_at >= self._caller.timeout:
+                    # A progress message doesn't advance a resync.
+                    if page.events:
+                        heard_at = now()
+                        continue
+                if entries is not self._content and now() - heard_at >= self._caller.timeout:
                     raise reader.error or UnavailableError("TIMEOUT", "no node has sent the keys of the cache in time")
         finally:
             reader.stop()

@@ -89,6 +89,15 @@ class LockHeldError(Error):
 class LockLostError(Error):
     """The lock was lost before a transaction that it guards, or before its `with` block or `Client.lead` ended."""
 
+    # The name of the lock, if a guard or a function has found it lost.
+    _lock: bytes | None = None
+
+
+def lock_lost(name: bytes, effect: str) -> LockLostError:
+    error = LockLostError("LOCK_LOST", f"the lock {name!r} is lost, so {effect}")
+    error._lock = name
+    return error
+
 
 _BY_CODE: dict[str, type[Error]] = {
     **dict.fromkeys(["TOO_LARGE", "STATE_FULL", "DISK_FULL", "QUOTA_EXCEEDED"], LimitError),

@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from ._calls import Caller
 from ._clock import backoff, now
-from ._errors import ConflictError, LockLostError
+from ._errors import ConflictError, lock_lost
 from ._read_keys import read_keys
 from ._txn import Txn, TxnResult, decode, send
 from .generated import synod_pb2 as pb
@@ -95,7 +95,7 @@ class _Guarded:
         response = await send(self._in_time(), request)
         if response.held or (keys and response.results[keys.index(name)].value.version == self._guard.version.version):
             return response
-        raise LockLostError("LOCK_LOST", f"the lock {name!r} is lost, so neither branch has run")
+        raise lock_lost(name, "neither branch has run")
 
     def _in_time(self) -> Caller:
         """The first request has the client's own caller, since only the calls of that one share batches."""

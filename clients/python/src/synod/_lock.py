@@ -19,7 +19,7 @@ from typing import NamedTuple, TypeVar
 from ._blocking import run
 from ._calls import ATTEMPT_S, Caller
 from ._clock import backoff, now
-from ._errors import ClosedError, Error, LockHeldError, LockLostError, Outcome, UnavailableError
+from ._errors import ClosedError, Error, LockHeldError, LockLostError, Outcome, UnavailableError, lock_lost
 from ._read_set import Guard
 from ._sessions import Pin
 from ._threads import Flag, Result, is_exiting
@@ -92,7 +92,7 @@ class BaseLock:
         """A holder that is cut off would otherwise learn nothing from its calls."""
         self._caller.transport.check_open()
         if not self.is_held:
-            raise LockLostError("LOCK_LOST", f"the lock {self.name!r} is lost, so the function has written nothing")
+            raise lock_lost(self.name, "the function has written nothing")
 
     @contextmanager
     def _leading(self) -> Iterator[None]:
@@ -105,6 +105,8 @@ class BaseLock:
                 raise
             raise self._lost_error() from error
         except LockLostError as error:
+            if error._lock != self.name:
+                raise
             # Earlier parts of the work may have written, and the client can lead again.
             raise self._lost_error() from error
 

@@ -6,6 +6,8 @@ from typing import TypeVar
 
 from ._clock import backoff
 from ._errors import Error, LockLostError, Outcome, UnavailableError
+from ._threads import is_exiting
+from ._transaction import refuse_coroutine
 
 Result = TypeVar("Result")
 
@@ -18,7 +20,9 @@ def retry(function: Callable[[], Result]) -> Result:
     pauses = backoff()
     while True:
         try:
-            return function()
+            result = function()
+            refuse_coroutine(result)
+            return result
         except Error as error:
             if not is_temporary(error):
                 raise
@@ -27,5 +31,7 @@ def retry(function: Callable[[], Result]) -> Result:
 
 def is_temporary(error: Error) -> bool:
     """`lead` can win again, but the lock of a guard stays lost."""
+    if error.code == "NO_THREAD":
+        return not is_exiting()
     is_deposed = isinstance(error, LockLostError) and error.outcome is Outcome.UNKNOWN
     return isinstance(error, UnavailableError) or is_deposed

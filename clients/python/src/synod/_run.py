@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from ._calls import Caller
 from ._clock import backoff, jitter, now
-from ._errors import ConflictError, Error, LimitError, LockLostError
+from ._errors import ConflictError, Error, LimitError, lock_lost
 from ._range import KeyRange
 from ._read_set import Guard, ReadSet
 from ._scan import Scan, ScanOptions
@@ -145,7 +145,7 @@ async def run_until_committed(
                 return result
             queued_s = now() - sent_at
         if guard and (await _get(caller, guard.name)).version != guard.token:
-            raise LockLostError("LOCK_LOST", f"the lock {guard.name!r} is lost, so the function has written nothing")
+            raise lock_lost(guard.name, "the function has written nothing")
         # A slow commit has waited for its rivals. Their next runs need about as long, or they would queue again.
         pause = next(pauses) + jitter(min(2 * queued_s, max(deadline - now(), 0.0) / 2))
         if now() + pause >= deadline:
