@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use paxos::durable::Durable;
 use paxos::ids::{NodeId, Slot};
 use paxos::invariants::Violation;
+use paxos::io::Write;
 use paxos::message::{Entry, Payload};
 use paxos::quorum::Membership;
 use paxos::replica::Replica;
@@ -48,6 +49,19 @@ fn lost(disk: &Durable<Payload>, replica: &Replica<Payload>) -> Option<String> {
         }
     }
     None
+}
+
+/// A crash may spare writes that were never reported as durable. If they have replaced a vote, a later `ChosenEnd` confirms
+/// them, and not that vote.
+fn take_survivors(disk: &mut Durable<Payload>, replica: &Replica<Payload>) {
+    for slot in disk.pending.clone() {
+        if let Some((ballot, entry)) = replica.log().vote(slot).cloned() {
+            disk.replay(Write::Accepted { slot, ballot, entry });
+        }
+        if let Some(entry) = replica.log().chosen(slot).cloned() {
+            disk.replay(Write::Chosen { slot, entry });
+        }
+    }
 }
 
 impl P6 {
@@ -102,6 +116,7 @@ impl Checker for P6 {
                 self.applied_end.insert(at, replica.applied_end());
                 let disk = self.disks.entry(at).or_default();
                 disk.trim(replica.log().compacted_end());
+                take_survivors(disk, replica);
                 found.map_or(Ok(()), |what| violation("P6", format!("{at} comes back and {what}")))
             }
             Observation::Durable { at, writes } => {
@@ -157,7 +172,10 @@ impl Checker for P6 {
 
 #[cfg(test)]
 mod tests {
-    use paxos::io::Write;
+    use std::sync::Arc;
+
+    use paxos::quorum::Voters;
+    use paxos::replica::{Config, FIRST_SLOT, Recovered};
 
     use super::*;
     use crate::checkers::fixture::{Three, at, ballot, ending, entry, fresh, property};
@@ -179,6 +197,28 @@ mod tests {
             p6.observe(&Observation::Durable { at: at(1), writes: &writes }).unwrap();
             let back = p6.observe(&Observation::Recovered { at: at(1), replica: &fresh(1) });
             assert_eq!(property(&back), Some("P6"));
+        }
+    }
+
+    #[test]
+    fn a_chosen_entry_that_a_crash_has_spared_replaces_the_vote_that_lost() {
+        let vote = Write::Accepted { slot: Slot(1), ballot: ballot(1), entry: entry("lost") };
+        let mut durable = Durable::default();
+        durable.replay(vote.clone());
+        durable.replay(Write::Chosen { slot: Slot(1), entry: entry("won") });
+        let config = Config { me: NodeId(1), voters: Voters::new([NodeId(1)]), limits: Default::default() };
+        let recovered = Recovered {
+            durable,
+            state_end: FIRST_SLOT,
+            trimmed_end: FIRST_SLOT,
+            restarted: true,
+            membership: None,
+        };
+        let replica = Replica::recover(Arc::new(config), recovered);
+        let mut p6 = P6::default();
+        for write in [vote, Write::ChosenEnd(Slot(2))] {
+            p6.observe(&Observation::Durable { at: at(1), writes: &[write] }).unwrap();
+            p6.observe(&Observation::Recovered { at: at(1), replica: &replica }).unwrap();
         }
     }
 
