@@ -37,7 +37,7 @@ pub(crate) struct CompareArgs {
     /// Only run cells whose name contains one of these texts, separated by semicolons
     #[arg(long, value_delimiter = ';')]
     cells: Vec<String>,
-    /// Give Synod its default of two groups for puts and gets, instead of one. "The leader" then leads group 1
+    /// Give Synod two groups, instead of its default of one. "The leader" then leads group 1
     #[arg(long)]
     two_groups: bool,
     /// Skip killing leaders and restarting nodes
@@ -195,8 +195,10 @@ async fn measure_transactions(args: &CompareArgs, side: &Side, report: &mut Repo
         return Ok(());
     }
     let cluster = match side.kind {
-        Kind::Synod { .. } => Cluster::start_two_groups(&side.place).await?,
-        Kind::Etcd | Kind::EtcdTuned => Cluster::start(side.kind, &side.place, &[]).await?,
+        Kind::Synod { .. } if args.two_groups => Cluster::start_two_groups(&side.place).await?,
+        Kind::Synod { .. } | Kind::Etcd | Kind::EtcdTuned => {
+            Cluster::start(side.kind, &side.place, &[]).await?
+        }
         Kind::ZooKeeper => return Ok(()),
     };
     eprintln!("{}", side.name);

@@ -36,6 +36,7 @@ const HOLD: Duration = Duration::from_millis(5);
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 /// Pause between an event and the next put.
 const PUT_PAUSE: Duration = Duration::from_millis(2);
+const WATCHERS: usize = 1_000;
 /// Maximum time that a cell may take beyond its duration.
 const OVERRUN_MAX: Duration = Duration::from_secs(60);
 
@@ -51,9 +52,9 @@ pub(crate) struct CoordinationArgs {
     /// Duration of a cell, in seconds
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
-    /// Give Synod one group instead of two
+    /// Give Synod two groups, instead of its default of one
     #[arg(long)]
-    one_group: bool,
+    two_groups: bool,
     /// Only run cells whose name contains one of these texts, separated by semicolons
     #[arg(long, value_delimiter = ';')]
     cells: Vec<String>,
@@ -66,6 +67,8 @@ enum Cell {
     Update,
     LongestWait,
     Handovers,
+    Load,
+    FanOut,
     Watch(Role),
 }
 
@@ -85,13 +88,15 @@ enum Role {
     Outsider,
 }
 
-const CELLS: [(&str, Cell); 9] = [
+const CELLS: [(&str, Cell); 11] = [
     ("list 10 of 100,000 keys", Cell::List(Naming::Plain)),
     ("list 10 of 100,000 keys, with a tag", Cell::List(Naming::Tagged)),
     ("count 100,000 keys", Cell::Count),
     ("read, modify and write, 256 callers", Cell::Update),
     ("lock, longest wait among 4 clients", Cell::LongestWait),
     ("lock, handovers among 32 clients", Cell::Handovers),
+    ("load ten keys and watch them", Cell::Load),
+    ("one event for 1,000 watchers of a prefix", Cell::FanOut),
     ("put to watcher, at the leader", Cell::Watch(Role::Leader)),
     ("put to watcher, at a follower", Cell::Watch(Role::Follower)),
     ("put to watcher, at a node without the group", Cell::Watch(Role::Outsider)),
@@ -138,12 +143,12 @@ async fn measure(
     eprintln!("{}", side.name);
     let cluster = match side.kind {
         Kind::Synod { .. } if cells[0].1.is_watch() => coordinating::start_with_outsider(&side.place).await?,
-        Kind::Synod { .. } if !args.one_group => Cluster::start_two_groups(&side.place).await?,
+        Kind::Synod { .. } if args.two_groups => Cluster::start_two_groups(&side.place).await?,
         Kind::Synod { .. } | Kind::Etcd | Kind::EtcdTuned | Kind::ZooKeeper => {
             Cluster::start(side.kind, &side.place, &[]).await?
         }
     };
-    if matches!(cells[0].1, Cell::List(_) | Cell::Count | Cell::Update) {
+    if cells.iter().any(|(_, cell)| matches!(cell, Cell::List(_) | Cell::Count | Cell::Update | Cell::Load)) {
         coordinating::fill(&cluster, &all_keys(), &load::value(VALUE_BYTES)).await?;
     }
     for (name, cell) in cells {
@@ -167,6 +172,8 @@ impl Cell {
             Cell::Update => Figures::of(update(cluster, time).await?),
             Cell::LongestWait => Ok(Figures::of_time(longest_wait_ms(cluster, time).await?)),
             Cell::Handovers => Figures::of(hand_over(cluster, time).await?),
+            Cell::Load => Ok(Figures::of_time(load_ms(cluster, time).await?)),
+            Cell::FanOut => Ok(Figures::of_time(fan_out_ms(cluster, time).await?)),
             Cell::Watch(role) => Ok(Figures::of_time(watch_delay_ms(cluster, role, time).await?)),
         }
     }
@@ -296,6 +303,43 @@ async fn hand_over(cluster: &Cluster, time: Duration) -> Result<Measured> {
         measurement.repeat(Turn(locker));
     }
     measurement.finish(cluster).await
+}
+
+/// The median time to get the keys of a directory, and a watch that continues them. Each node has its turn.
+async fn load_ms(cluster: &Cluster, time: Duration) -> Result<f64> {
+    let caller = Unary::connect(cluster, &cluster.nodes).await?;
+    let end = Instant::now() + time;
+    let mut times_ms = Vec::new();
+    for directory in (0..DIRECTORIES).cycle().take_while(|_| Instant::now() < end) {
+        let began = Instant::now();
+        let keys = caller.load_and_watch(Naming::Plain.prefix(directory).into()).await?;
+        times_ms.push(began.elapsed().as_secs_f64() * 1e3);
+        ensure!(keys == KEYS_PER_DIRECTORY, "the state has {keys} keys");
+    }
+    Ok(Spread::of(times_ms).context("no watch began in time")?.median)
+}
+
+/// The median time from the beginning of a put until all watchers have its event. Each has a stream of its own.
+async fn fan_out_ms(cluster: &Cluster, time: Duration) -> Result<f64> {
+    let callers = try_join_all((0..CONNECTIONS).map(|_| Unary::connect(cluster, &cluster.nodes))).await?;
+    let mut watchers = Vec::new();
+    for caller in callers.iter().cycle().take(WATCHERS) {
+        watchers.push(caller.watch("config/".into()).await?);
+    }
+    let value = load::value(VALUE_BYTES);
+    let end = Instant::now() + time;
+    let mut times_ms = Vec::new();
+    for number in (0..).take_while(|_| Instant::now() < end) {
+        let key = Bytes::from(format!("config/{number}"));
+        let began = Instant::now();
+        callers[0].put(key.clone(), value.clone()).await?;
+        for watcher in &mut watchers {
+            await_event(watcher, &key).await?;
+        }
+        times_ms.push(began.elapsed().as_secs_f64() * 1e3);
+        sleep(PUT_PAUSE).await;
+    }
+    Ok(Spread::of(times_ms).context("no put ended in time")?.median)
 }
 
 /// The median time from the beginning of a put at the leader until its event has reached a watcher of a prefix.

@@ -1,5 +1,5 @@
-//! Loads of transactions on two accounts. In Synod the accounts are in different groups. Their order is random, so
-//! both groups coordinate.
+//! Loads of transactions on two accounts. If Synod has two groups, the accounts are in different ones. Their order is
+//! random.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub(crate) enum Transfer {
     Optimistic,
 }
 
-/// The keys of the accounts, in two halves. In Synod, each half is in one group.
+/// The keys of the accounts, in two halves. With two groups, each half is in one of them.
 #[derive(Clone)]
 pub(crate) struct Accounts(Arc<[Vec<Key>; 2]>);
 
@@ -39,6 +39,7 @@ impl Accounts {
     pub(crate) async fn open(cluster: &Cluster) -> Result<Accounts> {
         let caller = cluster.callers(1, 1, Via::Best).await?.pop().context("no caller")?;
         let routing = if let Caller::Synod(client) = &caller { Some(client.routing().await) } else { None };
+        let routing = routing.filter(|routing| routing.groups.len() > 1);
         let half_of = |number: u64| match &routing {
             Some(routing) => routing.locate(&key(number)).map(|place| u64::from(place.group.0) % 2),
             None => Some(number % 2),

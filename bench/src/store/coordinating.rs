@@ -107,6 +107,23 @@ impl Unary {
         }
     }
 
+    /// Gets the keys with a prefix and a watch of their changes, which then ends. Returns the number of keys.
+    pub(crate) async fn load_and_watch(&self, prefix: Bytes) -> Result<usize> {
+        let Unary::Synod(mut kv) = self.clone() else {
+            let keys = self.list(prefix.clone()).await?;
+            return self.watch(prefix).await.map(|_| keys);
+        };
+        let keys = Some(v1::watch_request::Keys::Prefix(prefix));
+        let request = v1::WatchRequest { keys, with_state: true, ..Default::default() };
+        let mut responses = kv.watch(request).await?.into_inner();
+        let mut kinds = Vec::new();
+        while !kinds.contains(&v1::WatchKind::Synced) {
+            let events = responses.message().await?.context("the watch has ended")?.events;
+            kinds.extend(events.iter().map(v1::WatchEvent::kind));
+        }
+        Ok(kinds.into_iter().filter(|kind| *kind == v1::WatchKind::Exists).count())
+    }
+
     /// Returns when the watch of a prefix has begun.
     pub(crate) async fn watch(&self, prefix: Bytes) -> Result<Watcher> {
         let mut watcher = match self.clone() {
