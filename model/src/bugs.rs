@@ -39,6 +39,10 @@ pub enum Bug {
     ImpatientFollower,
     /// Leases: every Prepare claims that the lease of the first leader was released.
     AlwaysReleased,
+    /// Reads at followers: a read takes the answer to an earlier question.
+    EarlierAnswerCounts,
+    /// Reads at followers: a read needs only the slots that the follower knows to be chosen.
+    FollowerTrustsItself,
 
     /// Exactly once: each try is stamped with the newest log time.
     StampedAnew,

@@ -171,6 +171,16 @@ fn basic() -> Vec<Named> {
             }),
         },
         Named {
+            name: "follower-reads",
+            about: "the next leader writes, and the third node reads as the follower of either leader",
+            kind: Kind::Lease(follower_reads()),
+        },
+        Named {
+            name: "follower-reads-barrier",
+            about: "as follower-reads, but the first leader writes",
+            kind: Kind::Lease(lease::bounds::Bounds { proposals: [1, 0, 0], ..follower_reads() }),
+        },
+        Named {
             name: "lease-restart",
             about: "each node crashes once, and comes back within a lease that it granted or held",
             kind: Kind::Lease(lease::bounds::Bounds {
@@ -390,11 +400,23 @@ pub fn lease() -> lease::bounds::Bounds {
         proposals: [0, 1, 0],
         heartbeats: [1, 0, 0],
         reads: [0; 3],
+        follower_reads: [0; 3],
         crashes: [0; 3],
         timers: &[],
         transfers: 0,
         changes: FIXED,
         bug: None,
+    }
+}
+
+/// Node 2 is the next leader and writes, and node 3 reads. The only tick is as long as a lease.
+pub fn follower_reads() -> lease::bounds::Bounds {
+    lease::bounds::Bounds {
+        ticks: 1,
+        rates: [&[2 * SLOW], &[2 * FAST], &[2 * FAST]],
+        heartbeats: [0; 3],
+        follower_reads: [0, 0, 1],
+        ..lease()
     }
 }
 

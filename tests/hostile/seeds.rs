@@ -153,6 +153,7 @@ fn kv() -> Vec<Call> {
     };
     let keys = Some(v1::watch_request::Keys::Prefix(key()));
     let watch = v1::WatchRequest {
+        tracks_cursor: true,
         keys,
         cursor: Bytes::new(),
         with_state: true,

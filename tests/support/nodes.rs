@@ -42,7 +42,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Plan {
     /// Number of nodes.
     pub nodes: u32,
-    /// Number of groups of shards. Each has a replica on every node.
+    /// Number of groups of shards. Each has a replica on every node. With 0, the files name neither groups nor shards.
     pub groups: u16,
     /// Settings of all nodes, as command line flags of `kvserver`.
     pub settings: Vec<String>,
@@ -212,13 +212,14 @@ impl Nodes {
 
     /// Writes the configuration of a node that knows these nodes. `more` contains further lines.
     fn write_configuration(&self, node: &Node, entries: &[NodeEntry], more: &str) {
+        let groups = self.plan.groups;
+        let layout = if groups == 0 { String::new() } else { format!("shards = 16\ngroups = {groups}\n") };
         // Contains only what isn't the default, because released programs don't know all settings of today.
         let mut config = format!(
-            "node = {}\ndata_dir = {:?}\nshards = 16\ngroups = {}\n{more}[listen]\nclient = \"{}\"\npeer = \"{}\"\n\
+            "node = {}\ndata_dir = {:?}\n{layout}{more}[listen]\nclient = \"{}\"\npeer = \"{}\"\n\
              http = \"{}\"\n[faults]\nenabled = true\n",
             node.id,
             node.data(),
-            self.plan.groups,
             node.client(),
             format_args!("{}:{PEER_PORT}", node.ip),
             format_args!("{}:{HTTP_PORT}", node.ip),

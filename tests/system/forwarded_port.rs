@@ -72,6 +72,23 @@ fn commands_work_through_one_port() {
 }
 
 #[test]
+fn default_nodes_explain_the_wait_for_their_first_start_and_then_form_one_group() {
+    let mut nodes = Nodes::plan(Plan { groups: 0, ..Plan::new(3) });
+    nodes.start_node(1);
+    nodes.start_node(2);
+    until("the reason", TIMEOUT, || {
+        let output = kvctl_alone(&["-e", &nodes.endpoint(2), "--timeout", "1s", "put", "k", "v"]);
+        let message = String::from_utf8(output.stderr).unwrap();
+        (message.contains("waiting for the first start") && output.status.code() == Some(5)).then_some(())
+    });
+    nodes.start_node(3);
+    nodes.await_serving(TIMEOUT);
+    let routing = tests::work::runtime()
+        .block_on(async { tests::work::connect(nodes.endpoints()).await.routing().await });
+    assert_eq!((routing.shards, routing.groups.len()), (32, 1));
+}
+
+#[test]
 fn a_put_names_the_node_that_has_never_started() {
     let mut nodes = Nodes::plan(Plan::new(3));
     nodes.start_node(1);

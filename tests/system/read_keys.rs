@@ -74,8 +74,11 @@ async fn reads_end_and_see_whole_transfers_while_other_groups_keep_locking_their
     let keys = [0, 1, 2, 3].map(|number| key_of_group(&routing, 1, number));
     let mut transfers = JoinSet::new();
     for (group, pair) in (2..).zip(keys.chunks(2)) {
-        let txn =
-            Transaction::new().incr(key_of_group(&routing, group, 0), 1).incr(&pair[0], -1).incr(&pair[1], 1);
+        // The only condition selects the coordinator.
+        let txn = Transaction::new()
+            .when_absent(key_of_group(&routing, group, 0))
+            .incr(&pair[0], -1)
+            .incr(&pair[1], 1);
         assert!(client.transact(txn.clone()).await.unwrap().held);
         for (client, txn) in vec![(client.clone(), txn); 3] {
             transfers.spawn(async move {

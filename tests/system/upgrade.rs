@@ -224,7 +224,27 @@ fn a_released_cluster_is_upgraded_node_by_node_under_load() {
     nodes.await_agreement(&nodes.ids());
 }
 
-/// Both groups coordinate transfers between a few accounts, so replicas of both releases apply bundles.
+#[test]
+#[ignore = "upgrade: builds the previous release"]
+fn a_released_cluster_with_default_settings_keeps_its_shards_and_grows() {
+    let mut nodes = released_cluster(Plan { groups: 0, ..Plan::new(3) });
+    nodes.await_serving(TIMEOUT);
+    let runtime = runtime();
+    let load = Load { clients: 4, keys: 8, pause: Duration::from_millis(5), lost_percent: 0 };
+    let running = load.start(nodes.endpoints());
+    for id in nodes.ids() {
+        restart(&mut nodes, id, None);
+        runtime.block_on(call_each_node(&nodes.endpoints(), id));
+    }
+    let joiner = nodes.add_registered_node();
+    kvctl(&nodes.endpoints(), &["group", "join", "3", "2", "3", "4", "--wait"]);
+    runtime.block_on(call_each_node(&nodes.endpoints(), joiner));
+    running.finish().assert_right();
+    let routing = runtime.block_on(async { connect(vec![nodes.endpoint(joiner)]).await.routing().await });
+    assert_eq!((routing.shards, routing.groups.len()), (256, 3));
+}
+
+/// Transfers between a few accounts in both groups, so replicas of both releases apply bundles.
 #[test]
 #[ignore = "upgrade: builds the previous release"]
 fn a_released_cluster_is_upgraded_node_by_node_under_bank_transfers() {

@@ -57,6 +57,8 @@ impl Formats {
     pub const SUSPENSIONS: Formats = Formats(13);
     /// Adds transactions that lock ranges, and pins.
     pub const RANGES: Formats = Formats(13);
+    /// Nodes that read these formats also know the messages for reads at followers, and the queries for watches by group.
+    pub const GROUP_READS: Formats = Formats(13);
     /// The newest formats that the previous release can read. Every peer must read them, so they need no check. Equals
     /// [`Formats::NEWEST`] if this release adds none.
     pub const PREVIOUS: Formats = Formats::BACKLOG;

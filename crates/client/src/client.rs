@@ -29,7 +29,7 @@ use types::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use types::query::WatchedKeys;
 use types::range::KeyRange;
 use types::reader;
-use types::txn::{Txn, TxnReply, TxnResult};
+use types::txn::{Rotation, Txn, TxnReply, TxnResult};
 
 use self::groups::CallGroups;
 use crate::access::probe::{self, Probe};
@@ -617,21 +617,19 @@ impl Client {
         reply
     }
 
-    /// The home shard of a transaction is the shard of the first key that it names, and is chosen once. All
-    /// attempts therefore have the same bytes and use the same session entry, however many conflicts there
-    /// are.
     pub(crate) async fn run_op(&self, op: &Op<&[u8]>, deadline: Option<Instant>) -> Result<TxnReply, Error> {
         let Op::Txn(txn) = op else { return Err(call::unexpected()) };
         transaction::check(txn, self.shards())?;
-        let home = self.shard(txn.first_key().unwrap_or_default(), &[])?;
-        let reply = call::write_until(None, self.shared(), home, op, || deadline).await;
-        // A client that is never idle would leave one such reply in every shard.
-        if reply.as_ref().is_ok_and(Reply::is_large)
-            && !txn.is_read_only()
-            && !self.shared().with(|engine| engine.session.is_manual)
-        {
-            call::acknowledge_to(self.shared(), home).await;
-        }
+        let reply = match self.rotated(txn) {
+            Some((rotation, rotated)) => {
+                self.send_txn(&rotated, deadline).await.map(|reply| rotation.undo(reply)).transpose()
+            }
+            None => None,
+        };
+        let reply = match reply {
+            Some(reply) => reply,
+            None => self.send_txn(op, deadline).await,
+        };
         match reply {
             Ok(Reply::Txn(reply)) => Ok(*reply),
             Ok(Reply::TxnFailed { op, error }) => Err(transaction::failed(txn, op, error)),
@@ -640,6 +638,32 @@ impl Client {
             Err(error) if txn.is_read_only() => Err(Error { outcome: Outcome::NotExecuted, ..error }),
             Err(error) => Err(error),
         }
+    }
+
+    /// The home shard of a transaction is the shard of its first key. All attempts have the same bytes and use the same
+    /// session entry, however many conflicts there are.
+    async fn send_txn(&self, op: &Op<&[u8]>, deadline: Option<Instant>) -> Result<Reply, Error> {
+        let Op::Txn(txn) = op else { return Err(call::unexpected()) };
+        let home = self.shard(txn.first_key().unwrap_or_default(), &[])?;
+        let reply = call::write_until(None, self.shared(), home, op, || deadline).await?;
+        // A client that is never idle would leave one such reply in every shard.
+        if reply.is_large() && !txn.is_read_only() && !self.shared().with(|engine| engine.session.is_manual) {
+            call::acknowledge_to(self.shared(), home).await;
+        }
+        Ok(reply)
+    }
+
+    /// The transaction with a key of its lowest group first, if that changes it. A program that numbers its requests itself
+    /// may repeat one with another routing table, and must then send the same bytes (P9).
+    fn rotated(&self, txn: &Txn) -> Option<(Rotation, Op<&'static [u8]>)> {
+        let rotation = self.shared().with(|engine| {
+            let router = &engine.cluster.router;
+            let group_of = |key: &[u8]| Some(router.group(router.owner(shard_of(key, router.shards()))?).id);
+            (!engine.session.is_manual).then(|| Rotation::choose(txn, group_of))
+        })??;
+        let mut txn = Box::new(txn.clone());
+        rotation.apply(&mut txn);
+        Some((rotation, Op::Txn(txn)))
     }
 
     /// Reads the versions, the deadlines and further `parts` of several keys, with one query for each of their groups. It writes

@@ -183,7 +183,8 @@ impl Error {
 pub enum Outcome {
     /// It didn't, and never will.
     NotExecuted,
-    /// Unknown. A write may still take effect until the session's next write to the same shard.
+    /// Unknown. A write may still take effect until the session's next write to the same shard. For a transaction, that is
+    /// any one of its shards, so it may take a write to each.
     Unknown,
     /// The cluster ran it, but it changed nothing, like a `cas` that found another value.
     Executed,

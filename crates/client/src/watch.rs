@@ -1,6 +1,6 @@
 //! Watches: the changes of a key, or of all keys with a prefix, as they happen.
 //!
-//! A node sends the changes, and says with each response where the watch stands. If the connection breaks or the node
+//! A node sends the changes, and says now and then where the watch stands. In between, each change advances the position. If the connection breaks or the node
 //! is silent, the watch goes on from there with another node.
 
 use std::cmp::Reverse;
@@ -420,6 +420,7 @@ impl Watch {
             with_state: self.needs_state,
             previous: self.previous,
             max_response_bytes: u32::try_from(wire::MESSAGE_BYTES_MAX).unwrap_or(u32::MAX),
+            tracks_cursor: true,
         }
     }
 }

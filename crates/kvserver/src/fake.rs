@@ -81,7 +81,7 @@ impl Default for FakeNode {
 impl FakeNode {
     /// The parts of node 1 of 3, with 256 shards and 2 groups.
     pub(crate) fn parts(node: &Arc<FakeNode>, change: impl FnOnce(&mut Config)) -> Parts {
-        let mut config = Config::example();
+        let mut config = Config { shards: 256, groups: 2, ..Config::example() };
         change(&mut config);
         Parts::new(Env::default(), node.clone(), &config, Arc::default())
     }
@@ -141,6 +141,14 @@ impl FakeNode {
 impl Node for FakeNode {
     fn handle(&self) -> &Handle<Machine> {
         unreachable!("there is no real node behind this one")
+    }
+
+    fn reads_as_follower(&self, _: GroupId) -> bool {
+        false
+    }
+
+    fn knows_group_reads(&self) -> bool {
+        true
     }
 
     fn submit(&self, calls: &mut Vec<Numbered>, sink: &Arc<dyn Sink<Machine>>) {

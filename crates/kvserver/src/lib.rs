@@ -27,6 +27,7 @@ mod extensions;
 #[cfg(test)]
 mod fake;
 mod groups;
+mod layout;
 mod load;
 mod node;
 mod ops;
@@ -54,10 +55,8 @@ use daemon::reload::Triggers;
 pub use daemon::{config, exit};
 use futures_util::future::BoxFuture;
 use kvstore::genesis::{Genesis, GenesisError};
-use kvstore::limits::Limits;
 use kvstore::machine::Machine;
 use kvstore::routing;
-use paxos::ids::GroupId;
 use runtime::api::Handle;
 use runtime::env::Env;
 use runtime::hosting::GroupInit;
@@ -78,6 +77,7 @@ use crate::cluster::small_moves::SmallMoves;
 use crate::cluster::suspensions::GroupSuspender;
 use crate::extensions::{ChangelogTrimmer, ForwardedWaits};
 use crate::groups::duties::Duties;
+use crate::layout::Layout;
 use crate::node::paths::detour::Detours;
 use crate::ops::pages;
 use crate::ops::readiness::ReadinessProbe;
@@ -205,14 +205,13 @@ async fn start_node(
     .add_service(relayed.clone())
     .add_service(detours.clone())
     .add_service(waits.server());
-    let genesis = genesis(&config)?;
-    let empty = genesis.encode();
-    let waiting = genesis.awaiting_backup().encode();
-    // `awaits_backup` may be removed after the restore. But a node that has it must never serve an empty cluster.
-    let (wanted, other_genesis) = if config.awaits_backup { (waiting, None) } else { (empty, Some(waiting)) };
-    let options = NodeOptions { other_genesis, ..config.node_options(env.clone(), wanted) };
+    let layout = Layout::of(&config);
+    let genesis = layout.genesis()?.encode();
+    let options =
+        NodeOptions { genesis_check: Some(Arc::new(layout)), ..config.node_options(env.clone(), genesis) };
     let handle = runtime::node::start_with(options, machine, on_peer_port).await?;
-    let parts = Parts::new(env.clone(), Arc::new(handle.clone()), &config, starting.security.clone());
+    let created = layout::as_created(&config, handle.genesis().as_deref());
+    let parts = Parts::new(env.clone(), Arc::new(handle.clone()), &created, starting.security.clone());
     let saved = SavedRouting::new(handle.clone());
     let mut hosting = GroupHosting::new(
         parts.groups.clone(),
@@ -239,6 +238,7 @@ async fn start_node(
     if env.platform().is_none() {
         host.spawn(parts.gate.stamps.clone().run());
     }
+    host.spawn(layout::await_genesis(handle.clone(), parts.context.clone(), created));
     host.spawn(parts.expire_leftovers(detours));
     spawn_background_work(&mut host, parts, &config);
     host.spawn(hosting.run());
@@ -268,13 +268,6 @@ fn spawn_background_work(host: &mut Host, parts: Parts, config: &Config) {
     host.spawn(MemberChanges::new(groups).run());
 }
 
-/// Returns the configuration that the cluster replicates: the first assignment of the shards, and the limits
-/// of the groups' states.
-fn genesis(config: &Config) -> Result<Genesis, GenesisError> {
-    let groups: Vec<GroupId> = routing::groups(config.groups).collect();
-    Genesis::spread(Limits::default(), config.shards, &groups)
-}
-
 /// Returns the initial state of a group, from the cluster's Genesis.
 fn machine(birth: &GroupInit<'_>) -> Machine {
     match Genesis::decode(birth.config) {
@@ -296,31 +289,5 @@ impl Running {
     /// progress, transfers its leaderships, and syncs the log.
     pub async fn stop(self) {
         self.host.stop(self.handle.stop()).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use paxos::ids::Generation;
-
-    use super::*;
-
-    #[test]
-    fn genesis_and_routing_agree() {
-        let config = Config { shards: 100, groups: 3, ..Config::example() };
-        let genesis = genesis(&config).unwrap();
-        let decoded = Genesis::decode(&genesis.encode()).unwrap();
-        for (shard, owner) in (0..100).map(kvstore::command::ShardId).zip(decoded.owners()) {
-            assert_eq!(routing::group_of(shard, 100, 3), Some(*owner));
-        }
-        let config = genesis.encode();
-        let birth = |group| {
-            let generation = Generation(1);
-            let founders = &[][..];
-            machine(&GroupInit { group: GroupId(group), generation, config: &config, founders })
-        };
-        let served: Vec<_> = birth(2).store().unwrap().shards().collect();
-        assert_eq!(served, routing::shards_of(GroupId(2), 100, 3).collect::<Vec<_>>());
-        assert_eq!(birth(0).master().unwrap().shard_count(), 100);
     }
 }

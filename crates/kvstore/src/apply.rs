@@ -24,7 +24,7 @@ use crate::handoff::NotServing;
 use crate::legacy::Rules;
 use crate::limits::CHANGELOG_BYTES_MAX;
 use crate::prefetch::{prefetch_queries, prefetch_requests};
-use crate::query::{Answer, LARGE_BYTES, Query, ShardChanges, Source, Subject};
+use crate::query::{Answer, LARGE_BYTES, Query, Source, Subject};
 use crate::session::Head;
 use crate::store::Store;
 use crate::txn::{Parked, Step, TxnCommand, TxnDuty};
@@ -393,12 +393,13 @@ impl StateMachine for Store {
     /// moment.
     fn is_long(query: &Query) -> bool {
         match query {
-            Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } | Query::State { .. } => true,
+            Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } => true,
+            Query::State { .. } | Query::States { .. } => true,
             Query::InClusterSnapshot(..) | Query::Usage(_) | Query::Range(_) => true,
             Query::Changed(query) => matches!(query.subject, Subject::Count(..)),
             Query::QuotaCounters | Query::QuotaCountersAndRounds | Query::Accounts => false,
             Query::Mirror(query) => **query != MirrorQuery::Newest,
-            Query::Changes { .. } | Query::ClusterSnapshotCount => false,
+            Query::Changes { .. } | Query::SharedChanges { .. } | Query::ClusterSnapshotCount => false,
             Query::Get { .. }
             | Query::Ttl { .. }
             | Query::Keys(_)
@@ -445,11 +446,13 @@ impl StateMachine for Store {
             Query::Copies => Answer::Copies(self.copies()),
             Query::TxnDuties => Answer::TxnDuties(self.txn_duties()),
             Query::Txns => Answer::Txns(self.txns()),
-            Query::Changes { shards, keys, previous, keys_only } => match self.visible() {
-                Some(state) => extensions::read_changes(state, shards, keys, *previous, keys_only.as_ref()),
-                None => {
-                    Answer::Changes(shards.iter().map(|(shard, _)| (*shard, ShardChanges::Behind)).collect())
-                }
+            Query::Changes { shards, keys, previous, keys_only } => {
+                extensions::read_changes(self, shards, keys, *previous, keys_only.as_ref())
+            }
+            Query::SharedChanges { shards, filter } => extensions::read_shared_changes(self, shards, filter),
+            Query::States { shards, keys, after } => match self.visible() {
+                Some(state) => scan::states(state, shards, keys, after.as_deref()),
+                None => Answer::Awaiting { shard: shards.first().copied().unwrap_or(ShardId(0)) },
             },
             Query::State { shard, keys, after } => match self.visible() {
                 Some(state) => scan::state(state, *shard, keys, after.as_deref()),
@@ -624,7 +627,10 @@ impl StateMachine for Store {
             | Query::Txns
             | Query::Activity => false,
             // The pending writes of a transaction come as later changes.
-            Query::Changes { .. } | Query::State { .. } => false,
+            Query::Changes { .. }
+            | Query::SharedChanges { .. }
+            | Query::State { .. }
+            | Query::States { .. } => false,
             Query::ClusterSnapshotCount | Query::InClusterSnapshot(..) | Query::Mirror(_) => false,
             Query::QuotaCounters | Query::QuotaCountersAndRounds | Query::Usage(_) | Query::Accounts => false,
         }

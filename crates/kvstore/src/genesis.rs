@@ -20,7 +20,7 @@ use crate::store::Store;
 pub const GENESIS_VERSION: u16 = 3;
 /// Version of a genesis whose shards wait for a backup. It has the same fields.
 const AWAITS_BACKUP_VERSION: u16 = 4;
-/// Default number of shards in a cluster.
+/// Number of shards in the demo, and in tests that need many.
 pub const SHARDS_DEFAULT: u16 = 256;
 /// The initial settings of a cluster. They are the same on all nodes and never change.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]

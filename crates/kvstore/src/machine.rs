@@ -92,6 +92,20 @@ pub fn about_request(group: GroupId, request: &[u8]) -> Option<(RequestId, Forma
 }
 
 impl Query {
+    /// Whether a follower with the same slots gives the leader's answer. The time to live of a key depends on the leader's
+    /// clock, and replicas may differ in their pins and in their lists of removals.
+    pub fn is_for_followers(&self) -> bool {
+        match self {
+            Query::Store(query::Query::Range(range)) | Query::SizeLimited(query::Query::Range(range)) => {
+                !matches!(range.source, query::Source::Pin { .. })
+            }
+            Query::Store(query) | Query::SizeLimited(query) => {
+                matches!(query, query::Query::Get { .. } | query::Query::Scan { .. })
+            }
+            _ => false,
+        }
+    }
+
     /// Encodes the query for another node.
     pub fn encode(&self) -> Vec<u8> {
         match self {
@@ -198,6 +212,15 @@ impl StateMachine for Machine {
             }
             _ => false,
         }
+    }
+
+    /// A key that expires may be a lock. Its queue at the leader must notice the clients that poll it (P23).
+    fn is_for_leader(&self, query: &Query) -> bool {
+        let (Machine::Store(store), Query::Store(query) | Query::SizeLimited(query)) = (self, query) else {
+            return false;
+        };
+        let query::Query::Get { shard, key } = query else { return false };
+        matches!(crate::scan::ttl(store, *shard, key), query::Answer::Ttl(query::Ttl::In(_)))
     }
 
     fn withholds(&self, reply: &Reply) -> bool {

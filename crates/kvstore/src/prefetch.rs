@@ -35,6 +35,8 @@ pub(crate) fn prefetch_queries<'a>(store: &Store, queries: impl Iterator<Item = 
         Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } => None,
         Query::Range(_) | Query::Changed(_) => None,
         Query::Changes { .. }
+        | Query::SharedChanges { .. }
+        | Query::States { .. }
         | Query::State { .. }
         | Query::ClusterSnapshotCount
         | Query::Mirror(_)

@@ -18,7 +18,7 @@ use crate::key::{first_after, has_prefix};
 use crate::limits::KEY_BYTES_MAX;
 use crate::query::{
     Answer, Pair, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, SHORT_SCAN_BYTES_MAX, SHORT_SCAN_LOCKED_KEYS_MAX,
-    SHORT_SCAN_PAIRS_MAX, ShardCursor, ShardPage, Ttl, WatchedKeys,
+    SHORT_SCAN_PAIRS_MAX, ShardCursor, ShardPage, StatePage, Ttl, WatchedKeys,
 };
 use crate::shard::Shard;
 use crate::store::Store;
@@ -248,12 +248,43 @@ fn with_locks<'a, 'b>(shards: &'b [&'a Shard]) -> impl Iterator<Item = (usize, &
 
 /// The next pairs of one shard, with its revision.
 pub(crate) fn state(store: &Store, id: ShardId, keys: &WatchedKeys, after: Option<&[u8]>) -> Answer {
-    let shard = match store.shard(id) {
-        Ok(shard) => shard,
-        Err(not_serving) => return not_serving.answer(id),
-    };
-    let mut pairs = Vec::new();
+    match store.shard(id) {
+        Ok(shard) => {
+            let StatePage { revision, pairs, end } =
+                state_page(shard, keys, after, &mut Room::new(SCAN_PAIRS_MAX, false));
+            Answer::State { revision, pairs, end }
+        }
+        Err(not_serving) => not_serving.answer(id),
+    }
+}
+
+/// The next pairs of several shards, one after the other. They end before a shard that isn't served here.
+pub(crate) fn states(store: &Store, ids: &[ShardId], keys: &WatchedKeys, mut after: Option<&[u8]>) -> Answer {
+    if ids.is_empty() || ids.len() > usize::from(store.shard_count()) {
+        return Answer::Invalid;
+    }
     let mut room = Room::new(SCAN_PAIRS_MAX, false);
+    let mut pages = Vec::new();
+    for id in ids {
+        let page = match store.shard(*id) {
+            Ok(shard) => state_page(shard, keys, after.take(), &mut room),
+            Err(not_serving) if pages.is_empty() => return not_serving.answer(*id),
+            Err(_) => break,
+        };
+        let end = page.end;
+        // A reader continues after the last key of an incomplete page.
+        if end || !page.pairs.is_empty() {
+            pages.push(page);
+        }
+        if !end {
+            break;
+        }
+    }
+    Answer::States(pages)
+}
+
+fn state_page(shard: &Shard, keys: &WatchedKeys, after: Option<&[u8]>, room: &mut Room) -> StatePage {
+    let mut pairs = Vec::new();
     let mut end = true;
     for found in pairs_after(shard, keys.bytes(), after).take_while(|found| keys.contains(found.key)) {
         end = room.take(&found);
@@ -262,7 +293,7 @@ pub(crate) fn state(store: &Store, id: ShardId, keys: &WatchedKeys, after: Optio
         }
         pairs.push(found.to_pair(false));
     }
-    Answer::State { revision: shard.data().revision, pairs, end }
+    StatePage { revision: shard.data().revision, pairs, end }
 }
 
 /// The keys that transactions are about to change in the rest of a shard's scan, with their locks.

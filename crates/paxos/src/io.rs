@@ -8,13 +8,10 @@ use std::sync::Arc;
 use bincode::{Decode, Encode};
 
 use crate::ids::{Ballot, NodeId, Slot};
+pub use crate::message::ReadId;
 use crate::message::{Entry, Envelope, Message};
 use crate::mutants::Mutant;
 use crate::quorum::{DesiredMembers, Membership, NodeSet};
-
-/// Identifies a read, or a batch of reads. Assigned by the driver.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ReadId(pub u64);
 
 /// The timers of a replica. Setting a timer again replaces it, and the driver drops the expiry of a replaced
 /// timer.
@@ -72,6 +69,9 @@ pub enum Input<C> {
     Propose(C),
     /// A linearizable read, or a batch of them.
     Read(ReadId),
+    /// Like [`Input::Read`], for a follower, which asks its leader. The driver must never use the id again, not even after
+    /// a restart, because answers may come late (P7). If a message is lost, there is no reply.
+    FollowerRead(ReadId),
     /// A timer expired.
     Expired(Timer),
     /// The driver replaced the state with a snapshot that ends at this slot. The driver must reject snapshots

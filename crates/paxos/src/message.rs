@@ -76,6 +76,10 @@ impl<'de> BorrowDecode<'de, Bytes> for Payload {
     }
 }
 
+/// Identifies a read, or a batch of reads. Assigned by the driver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+pub struct ReadId(pub u64);
+
 /// The content of one slot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Entry<C> {
@@ -263,6 +267,22 @@ pub enum Message<C> {
     Transfer {
         /// The released ballot.
         ballot: Ballot,
+    },
+    /// A follower asks its leader which slots a read must see.
+    ReadIndex {
+        /// The leader's ballot. The sender had promised no higher one when the read had arrived.
+        ballot: Ballot,
+        /// The read.
+        id: ReadId,
+        /// The sender's `chosen_end`.
+        chosen_end: Slot,
+    },
+    /// Answer to [`Message::ReadIndex`].
+    ReadIndexResponse {
+        /// The read.
+        id: ReadId,
+        /// The read must see the slots below. `None` if only the leader can answer it.
+        needs: Option<Slot>,
     },
 }
 

@@ -10,6 +10,7 @@
 
 mod acceptor;
 mod candidate;
+mod follower_reads;
 mod inspection;
 mod leader;
 mod learner;
@@ -238,6 +239,7 @@ impl<C: Command> Replica<C> {
             Input::Receive(envelope) => self.on_receive(now, envelope, &mut out),
             Input::Propose(batch) => self.on_propose(batch, &mut out),
             Input::Read(id) => self.on_read(now, id, &mut out),
+            Input::FollowerRead(id) => self.on_follower_read(id, &mut out),
             Input::Expired(timer) => self.on_expired(now, timer, &mut out),
             Input::Installed(end, membership) => self.on_installed(end, membership, &mut out),
             Input::Transfer(to) => self.on_transfer_wanted(now, to, &mut out),
@@ -309,6 +311,10 @@ impl<C: Command> Replica<C> {
                 self.on_catch_up_response(from, slot, entries, chosen_end, compacted_end, out);
             }
             Message::Transfer { ballot } => self.on_transfer(ballot, out),
+            Message::ReadIndex { ballot, id, chosen_end } => {
+                self.on_read_index(now, from, ballot, id, chosen_end, out);
+            }
+            Message::ReadIndexResponse { id, needs } => Self::on_read_index_response(from, id, needs, out),
         }
     }
 

@@ -154,6 +154,7 @@ impl Topic {
             Message::PreVote { .. } | Message::PreVoteResponse { .. } => Topic::Other,
             Message::Prepare { .. } | Message::Promise { .. } => Topic::Other,
             Message::Preempted { .. } | Message::Transfer { .. } => Topic::Other,
+            Message::ReadIndex { .. } | Message::ReadIndexResponse { .. } => Topic::Read,
         }
     }
 
@@ -162,7 +163,7 @@ impl Topic {
         match input {
             Input::Receive(envelope) => Topic::of_message(&envelope.message),
             Input::Propose(_) => next_slot.map_or(Topic::Other, Topic::Slot),
-            Input::Read(_) => Topic::Read,
+            Input::Read(_) | Input::FollowerRead(_) => Topic::Read,
             Input::Expired(Timer::Heartbeat | Timer::CheckQuorum) => Topic::Heartbeat,
             Input::Expired(_) | Input::Start | Input::Installed(..) | Input::Transfer(_) => Topic::Other,
             Input::ChangeMembers(_) | Input::HoldBytes(_) | Input::Peers(_) => Topic::Other,
@@ -237,6 +238,13 @@ impl<C: Command> Writer<'_, C> {
                 (None, None, format!("from={from} [{}] {ends}", entries.join(" ")))
             }
             Message::Transfer { ballot } => (Some(ballot), None, String::new()),
+            Message::ReadIndex { ballot, id, chosen_end } => {
+                (Some(ballot), None, format!("r{} chosen_end={chosen_end}", id.0))
+            }
+            Message::ReadIndexResponse { id, needs } => {
+                let needs = needs.map_or("refused".to_string(), |needs| format!("needs={needs}"));
+                (None, None, format!("r{} {needs}", id.0))
+            }
         };
         let detail = Detail {
             kind: kind(message),
@@ -292,7 +300,7 @@ impl<C: Command> Writer<'_, C> {
                 more_requests: 0,
                 fields: Vec::new(),
             },
-            Input::Read(id) => Event::Read(*id),
+            Input::Read(id) | Input::FollowerRead(id) => Event::Read(*id),
             Input::Expired(timer) => Event::Expired(*timer),
             Input::Installed(end, _) => Event::Other(format!("installed snapshot at {end}")),
             Input::Transfer(Some(to)) => Event::Other(format!("transfer to {to}")),
@@ -413,6 +421,8 @@ pub fn kind<C>(message: &Message<C>) -> &'static str {
         Message::CatchUp { .. } => "CatchUp",
         Message::CatchUpResponse { .. } => "CatchUpResponse",
         Message::Transfer { .. } => "Transfer",
+        Message::ReadIndex { .. } => "ReadIndex",
+        Message::ReadIndexResponse { .. } => "ReadIndexResponse",
     }
 }
 

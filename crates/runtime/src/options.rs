@@ -1,12 +1,14 @@
 //! The options of a node.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use paxos::ids::{GroupId, NodeId};
 use paxos::limits::Limits;
 use paxos::rsm::formats::Formats;
 
 use crate::env::Env;
+use crate::genesis::Genesis;
 use crate::log::SPARES_MAX;
 
 /// A checkpoint is due when the live log reaches this fraction (1/n) of the state's size. A restart reads the
@@ -24,6 +26,12 @@ pub struct NodeAddress {
     pub id: NodeId,
     /// `host:port` of its peer port.
     pub peer: String,
+}
+
+/// Compares the settings of a node with those of its cluster.
+pub trait GenesisCheck: std::fmt::Debug + Send + Sync {
+    /// Returns the setting that contradicts Genesis, in words.
+    fn contradiction(&self, genesis: &Genesis) -> Option<String>;
 }
 
 /// All options of a node.
@@ -47,8 +55,8 @@ pub struct NodeOptions {
     /// Configuration of the state machines. It is part of Genesis, equal on all replicas, and can't be
     /// changed. A node that joins later uses the one in Genesis instead.
     pub genesis: Vec<u8>,
-    /// Another configuration with which the cluster may have been created, and which this node accepts, too.
-    pub other_genesis: Option<Vec<u8>>,
+    /// Decides whether a founder accepts the cluster's Genesis. Without it, `groups` and `genesis` must be the same.
+    pub genesis_check: Option<Arc<dyn GenesisCheck>>,
     /// Limits and timeouts of the replicas.
     pub limits: Limits,
     /// Limits of the node.

@@ -195,6 +195,8 @@ impl<C: Command> GroupChecker<C> {
             | Message::HeartbeatAck { .. }
             | Message::CatchUp { .. }
             | Message::CatchUpResponse { .. }
+            | Message::ReadIndex { .. }
+            | Message::ReadIndexResponse { .. }
             | Message::Transfer { .. } => {}
         }
         Ok(())

@@ -110,6 +110,7 @@ impl Language for Script {
                 propose(net, id, name, number(bytes)?)?;
             }
             ["read", id] => net.group.read(up(net, id)?)?,
+            ["read", id, "follower"] => net.group.read_at_follower(up(net, id)?)?,
             ["read", id, "lease"] => match net.group.read_lease(up(net, id)?)? {
                 Some(state) => lines.push(format!("{id} reads {} under its lease", state.summary())),
                 None => lines.push(format!("{id} holds no lease")),
@@ -452,8 +453,9 @@ fn ballot_of(message: &Message<Text>) -> Option<Ballot> {
         | Message::AlreadyChosen { ballot, .. }
         | Message::Heartbeat { ballot, .. }
         | Message::HeartbeatAck { ballot, .. }
+        | Message::ReadIndex { ballot, .. }
         | Message::Transfer { ballot } => Some(*ballot),
-        Message::CatchUp { .. } | Message::CatchUpResponse { .. } => None,
+        Message::ReadIndexResponse { .. } | Message::CatchUp { .. } | Message::CatchUpResponse { .. } => None,
     }
 }
 

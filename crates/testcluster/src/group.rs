@@ -334,7 +334,7 @@ impl<S: StateMachine> TestGroup<S> {
             founders: Vec::new(),
             groups: vec![GROUP],
             genesis: Vec::new(),
-            other_genesis: None,
+            genesis_check: None,
             limits: Limits::default(),
             bounds: Bounds::default(),
             formats: Formats::NEWEST,

@@ -12,7 +12,7 @@ use crate::key::{has_prefix, shard_of, shard_of_prefix};
 use crate::mirror::{MirrorAnswer, MirrorQuery};
 use crate::quota::{Accounts, Counters, GroupUsage, PendingWrite, Rounds};
 use crate::txn::{TxnDuty, TxnStatus};
-pub use crate::watch::{Change, ChangeKind, KeyFilter};
+pub use crate::watch::{Change, ChangeKind, KeyFilter, WatchFilter};
 
 pub use self::ranges::{
     ChangeQuery, Entry, PageEnd, PageOptions, PinAnswer, RangeAnswer, RangeQuery, Source, Subject,
@@ -26,7 +26,7 @@ pub const SCAN_BYTES_MAX: usize = 1 << 20;
 pub const SHORT_SCAN_PAIRS_MAX: u32 = 100;
 /// Maximum size of the keys and values in a short page, in bytes: that of the largest value that a get copies at once.
 pub const SHORT_SCAN_BYTES_MAX: usize = LARGE_BYTES;
-/// Maximum number of shards of a short scan, each of which costs a search. A cluster has this many by default.
+/// Maximum number of shards of a short scan, each of which costs a search.
 pub const SHORT_SCAN_SHARDS_MAX: usize = 256;
 /// Maximum size of a short scan's prefix and of each cursor, in bytes. A search compares them with many keys.
 pub const SHORT_SCAN_BOUND_BYTES_MAX: usize = 1024;
@@ -140,6 +140,22 @@ pub enum Query {
     Range(Box<RangeQuery>),
     /// Asks whether something has changed since it was read.
     Changed(Box<ChangeQuery>),
+    /// Like `Changes`, for all watchers on a node. The changes have no previous values.
+    SharedChanges {
+        /// The shards, each with the version after which to begin. `None` begins now.
+        shards: Vec<(ShardId, Option<u64>)>,
+        /// Only changes of these keys are returned.
+        filter: WatchFilter,
+    },
+    /// Like `State`, for as many of these shards as fit into one page.
+    States {
+        /// The shards.
+        shards: Vec<ShardId>,
+        /// Only these keys are returned.
+        keys: WatchedKeys,
+        /// The last key seen in the first shard.
+        after: Option<Vec<u8>>,
+    },
 }
 
 /// Whether an answer contains the values of its keys.
@@ -298,7 +314,7 @@ pub enum Answer {
         /// The keys that expire, each with the time that was left at the last batch of the group, in ms.
         ttls: Vec<(Vec<u8>, u64)>,
     },
-    /// To `Changes`, in the order of the request. Shards for which there was no room are left out.
+    /// To `Changes` and `SharedChanges`, in the order of the request. Shards for which there was no room are left out.
     Changes(Vec<(ShardId, ShardChanges)>),
     /// To `State`.
     State {
@@ -338,6 +354,19 @@ pub enum Answer {
     Pin(PinAnswer),
     /// To `Changed`: whether it may have changed.
     Changed(bool),
+    /// To `States`: the pages of its first shards, at least one. Only the last page may be incomplete.
+    States(Vec<StatePage>),
+}
+
+/// The next pairs of a shard, as in [`Answer::State`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct StatePage {
+    /// The revision of the shard: all changes through this version are in the pairs.
+    pub revision: u64,
+    /// The pairs, in key order.
+    pub pairs: Vec<Pair>,
+    /// Whether no watched key follows these pairs.
+    pub end: bool,
 }
 
 /// The result of reading several keys.

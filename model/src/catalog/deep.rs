@@ -10,7 +10,7 @@ use crate::bundle::bounds::{Faults, Situation};
 use crate::kind::Kind;
 use crate::replicas::bounds::Before::{Change, Deliver, Expired, Lose, Propose, Sync};
 use crate::replicas::bounds::Bounds;
-use crate::{bundle, catalog};
+use crate::{bundle, catalog, lease};
 
 /// The models of `check deep`.
 pub fn all() -> Vec<Named> {
@@ -34,6 +34,15 @@ pub fn all() -> Vec<Named> {
             name: "deep-groups",
             about: "transactions and bundles over three groups, while a shard moves",
             kind: Kind::Bundles(groups()),
+        },
+        Named {
+            name: "deep-follower-reads",
+            about: "as members-reads, but the third node reads, as the follower of either leader",
+            kind: Kind::Lease(lease::bounds::Bounds {
+                reads: [0; 3],
+                follower_reads: [0, 0, 1],
+                ..members::reads()
+            }),
         },
     ]
 }

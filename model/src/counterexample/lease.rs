@@ -57,6 +57,7 @@ fn act(
         }
         Event::Propose => recorder.propose(id),
         Event::Read => recorder.run(&format!("read {id}")),
+        Event::FollowerRead => recorder.run(&format!("read {id} follower")),
         Event::Transfer(to) => recorder.run(&format!("transfer {id} {to}")),
         Event::Change => {
             let desired = bounds.changes.request(id.0 as usize - 1, node.spent.changes);

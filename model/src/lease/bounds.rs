@@ -41,6 +41,8 @@ pub struct Bounds {
     pub heartbeats: [u8; REPLICAS],
     /// Maximum number of reads that arrive at each leader, to be answered after a round of heartbeats.
     pub reads: [u8; REPLICAS],
+    /// Maximum number of reads that arrive at each node while it follows.
+    pub follower_reads: [u8; REPLICAS],
     /// Maximum number of crashes of each node. It restarts at once.
     pub crashes: [u8; REPLICAS],
     /// Timers that may fire at any time, besides Election and Heartbeat.

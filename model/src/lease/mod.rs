@@ -7,7 +7,7 @@
 //! node is one that does nothing for a while, but its clock goes on.
 //!
 //! Reads need no events of their own: in each state, a node that holds a lease could answer one, so its
-//! answer is checked. Only rounds of heartbeats are events.
+//! answer is checked. Only rounds of heartbeats and the questions of followers are events.
 //!
 //! The driver is assumed to read the clock after the state, as `serve_by_lease` does. A pause between the two
 //! can only make it refuse a lease that was still valid. In `lease-reads`, the next leader is elected by
@@ -83,7 +83,7 @@ impl Lease {
         let Some((node, effects)) = effect.as_deref() else { return Ok(()) };
         next.nodes[at] = node.clone();
         next.network = self.networks.send(&next.network, &effects.sent);
-        if *event == Event::Read {
+        if matches!(event, Event::Read | Event::FollowerRead) {
             next.reads[at] = Some(next.acked);
         }
         if let (Some(needs), Some(acked)) = (effects.needs, next.reads[at]) {
@@ -200,6 +200,7 @@ impl World for Lease {
             Event::Transfer(to) => trace::input(&Input::<u8>::Transfer(Some(*to))),
             Event::Propose => "propose".to_string(),
             Event::Read => "read".to_string(),
+            Event::FollowerRead => "read, as a follower".to_string(),
             Event::Change => "is asked for other members".to_string(),
             Event::Crash => "crash, restart".to_string(),
             Event::Tick(units) => format!("the clock advances by {units}"),
@@ -231,6 +232,8 @@ fn is_lost(state: &State, sent: &Envelope<u8>) -> bool {
         Message::PreVote { .. }
         | Message::PreVoteResponse { .. }
         | Message::Preempted { .. }
+        | Message::ReadIndex { .. }
+        | Message::ReadIndexResponse { .. }
         | Message::Transfer { .. } => false,
         Message::AlreadyChosen { .. } | Message::CatchUp { .. } | Message::CatchUpResponse { .. } => true,
     }

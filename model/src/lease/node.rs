@@ -35,6 +35,8 @@ pub enum Event {
     Propose,
     /// A read arrives that is to be answered after a round.
     Read,
+    /// A read arrives at a follower, which asks its leader.
+    FollowerRead,
     /// The operator wants another leader.
     Transfer(NodeId),
     /// The leader is asked for other members. All of them have just answered it.
@@ -132,6 +134,9 @@ impl Node {
         if leads && self.spent.reads < bounds.reads[index] && !self.reads {
             events.push(Event::Read);
         }
+        if self.replica.can_ask_leader() && self.spent.reads < bounds.follower_reads[index] && !self.reads {
+            events.push(Event::FollowerRead);
+        }
         if leads && index == 0 && self.spent.transfers < bounds.transfers {
             events.push(Event::Transfer(NodeId(2)));
         }
@@ -177,6 +182,11 @@ impl Node {
                     node.chosen_before = node.replica.chosen_end();
                 }
                 Input::Read(ReadId(u64::from(node.spent.reads)))
+            }
+            Event::FollowerRead => {
+                node.spent.reads += 1;
+                node.reads = true;
+                Input::FollowerRead(ReadId(u64::from(node.spent.reads)))
             }
             Event::Transfer(to) => {
                 node.spent.transfers += 1;
@@ -265,7 +275,12 @@ impl Node {
     }
 
     fn take_replies(&mut self, bounds: &Bounds, out: &Output<u8>, effects: &mut Effects) {
-        for reply in &out.replies {
+        let is_awaited = |id: &ReadId| {
+            self.reads
+                && (id.0 == u64::from(self.spent.reads) || bounds.bug == Some(Bug::EarlierAnswerCounts))
+        };
+        let is_late = |reply: &&Reply<u8>| matches!(reply, Reply::ReadAt { id, .. } | Reply::ReadRefused { id, .. } if !is_awaited(id));
+        for reply in Vec::from_iter(out.replies.iter().filter(|reply| !is_late(reply))) {
             match reply {
                 Reply::ReadAt { needs, .. } => {
                     let unbarred = bounds.bug == Some(Bug::NoBarrier);
@@ -297,6 +312,15 @@ fn inject_bugs(bug: Option<Bug>, input: &Input<u8>, message: &mut Message<u8>) {
     match (bug, &mut *message, input) {
         (Some(Bug::AlwaysReleased), Message::Prepare { released, .. }, _) => {
             *released = Some(Ballot { round: 1, node: NodeId(1) });
+        }
+        (
+            Some(Bug::FollowerTrustsItself),
+            Message::ReadIndexResponse { needs, .. },
+            Input::Receive(received),
+        ) => {
+            if let Message::ReadIndex { chosen_end, .. } = received.message {
+                *needs = Some(chosen_end);
+            }
         }
         (Some(Bug::RefusalRenews), Message::Preempted { .. }, Input::Receive(received)) => {
             if let Message::Heartbeat { ballot, chosen_end, round, sent_at, .. } = received.message {

@@ -48,7 +48,7 @@ pub(super) fn all(bounds: &Bounds) -> Vec<P> {
             |_, state| state.frozen.is_some() && first_leads(state),
         ));
     }
-    if bounds.reads.iter().any(|reads| *reads > 0) {
+    if bounds.reads.iter().chain(&bounds.follower_reads).any(|reads| *reads > 0) {
         all.push(P::sometimes("a read is answered after a round", |_, state| {
             state.nodes.iter().any(|node| node.answered)
         }));

@@ -101,6 +101,8 @@ impl Facts {
                 | Message::HeartbeatAck { .. }
                 | Message::CatchUp { .. }
                 | Message::CatchUpResponse { .. }
+                | Message::ReadIndex { .. }
+                | Message::ReadIndexResponse { .. }
                 | Message::Transfer { .. } => {}
             }
         }

@@ -83,6 +83,18 @@ fn a_read_before_the_barrier_misses_acknowledged_writes() {
 }
 
 #[test]
+fn a_follower_must_ask_anew_for_each_read() {
+    let bounds = Bounds { ticks: 0, proposals: [1, 0, 0], follower_reads: [0, 0, 2], ..worst() };
+    found(Kind::Lease, &with(bounds, Bug::EarlierAnswerCounts), P7_ROUND);
+}
+
+#[test]
+fn a_follower_may_not_know_of_an_acknowledged_write() {
+    let bounds = Bounds { ticks: 0, proposals: [1, 0, 0], follower_reads: [0, 0, 1], ..worst() };
+    found(Kind::Lease, &with(bounds, Bug::FollowerTrustsItself), P7_ROUND);
+}
+
+#[test]
 fn a_follower_that_times_out_early_elects_beside_a_lease() {
     found(Kind::Lease, &with(worst(), Bug::ImpatientFollower), ONE_LEASE);
 }

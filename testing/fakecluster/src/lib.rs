@@ -466,6 +466,8 @@ impl World {
             | Query::Usage(_)
             | Query::Accounts
             | Query::Changes { .. }
+            | Query::SharedChanges { .. }
+            | Query::States { .. }
             | Query::State { .. }
             | Query::ClusterSnapshotCount
             | Query::InClusterSnapshot(..) => {

@@ -9,7 +9,7 @@ use kvstore::mirror::Side;
 pub enum Refusal {
     #[error("source and target are the same cluster")]
     SameCluster,
-    #[error("source has {0} shards, and target has {1}")]
+    #[error("source has {0} shards, and target has {1}; create the target with shards = {0}")]
     ShardCounts(usize, usize),
     #[error("source and target have different replicated limits")]
     Limits,

@@ -71,6 +71,10 @@ fn no_answer(shared: &Shared) -> Error {
         if let Some(why) = cluster.rejection().filter(|_| cluster.connected().is_empty()) {
             return Error::not_executed(ErrorKind::NotAuthenticated, why);
         }
+        if cluster.id.is_none() && !cluster.connected().is_empty() {
+            let message = "waiting for the first start of all nodes; `kvctl status` shows which are missing";
+            return Error::not_executed(ErrorKind::NoLeader, message);
+        }
         let silence = || format!("no node answered at {}", engine.options.endpoints.join(", "));
         let message = cluster.why_turned_away().map_or_else(silence, str::to_owned);
         Error::not_executed(ErrorKind::Unavailable, message)

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use client::{Client, Error, ErrorKind, Tls, Watch, WatchOptions, WatchedKeys};
+use client::{Client, Error, ErrorKind, Tls, Watch, WatchCursor, WatchOptions, WatchedKeys};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::StreamExt;
 use tonic::Status;
@@ -132,4 +132,16 @@ async fn a_new_watch_shares_the_connection_of_a_slow_watch() {
     drop(open(&client).await.unwrap());
     let [first, _slow, _reopened, new] = nodes.calls().try_into().unwrap();
     assert_eq!(new.connection, first.connection);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cache_gives_up_on_a_node_that_answers_but_sends_no_keys() {
+    let nodes = WatchNodes::new(|_| {
+        let progress = std::iter::repeat_with(|| Ok(response(&[], WatchCursor::start().to_bytes())));
+        Ok(Box::pin(tokio_stream::iter(progress).throttle(SECOND)))
+    });
+    let client = nodes.client().await;
+    let began = Instant::now();
+    assert_eq!(client.cache("").await.unwrap_err().kind, ErrorKind::Timeout);
+    assert_eq!(began.elapsed().as_secs(), TIMEOUT.as_secs() + 10);
 }

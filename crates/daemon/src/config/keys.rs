@@ -155,8 +155,8 @@ const S: u64 = 1_000_000;
 pub const KEYS: &[Key<Config>] = &[
     key!("node", Count, 1, ANY_NODE, node, "Id of this node; one of `[[nodes]]`. Never reuse an id: a wiped node comes back under a new one."),
     key!("data_dir", Path, 0, 0, data_dir, "Data directory of this node; created if missing."),
-    key!("shards", Count, 1, SHARDS_MAX as u64, shards, "Number of shards in the cluster. Fixed at its first start, and the same on every node."),
-    key!("groups", Count, 1, GROUPS_MAX as u64, groups, "Number of groups at the cluster's first start, at most one per shard. The same on every node."),
+    key!("shards", Count, 0, SHARDS_MAX as u64, shards, "Number of shards in the cluster, fixed at its first start. `0` means as created: a new cluster gets 32, or eight for each group if that is more."),
+    key!("groups", Count, 0, GROUPS_MAX as u64, groups, "Number of groups at the cluster's first start, at most one per shard. `0` means as created: a new cluster gets one."),
     key!("awaits_backup", Flag, 0, 0, awaits_backup, "Whether a new cluster serves nothing until `kvctl backup restore` has loaded a backup. Set it on every node before the first start. It may be removed afterwards."),
     key!("joins", Flag, 0, 0, joins, "Whether this node joins an existing cluster. `[[nodes]]` then lists this node and the members of the shardmaster, usually the cluster's first nodes. The node learns the others by itself."),
     key!("spread_leaders", Flag, 0, 0, spread_leaders, "Whether the cluster spreads the leaders of groups evenly over the nodes by itself. The same on every node."),

@@ -33,6 +33,11 @@ use crate::config::keys::{KEYS, NODE_KEYS};
 use crate::config::layers::{Layers, Origin};
 use crate::config::program::Program;
 
+/// Number of shards of a new cluster, and the minimum for each of its groups. A listing searches every shard, and few
+/// shards spread unevenly.
+const SHARDS_DEFAULT: u16 = 32;
+const SHARDS_PER_GROUP: u16 = 8;
+
 /// An invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{origin}: {}{reason}", with_colon(key))]
@@ -62,9 +67,9 @@ pub struct Config {
     pub node: u32,
     /// Data directory of this node.
     pub data_dir: PathBuf,
-    /// Number of shards in the cluster.
+    /// Number of shards in the cluster; 0 for as many as it was created with.
     pub shards: u16,
-    /// Number of groups at the cluster's first start.
+    /// Number of groups at the cluster's first start; 0 for as many as it was created with.
     pub groups: u16,
     /// Whether the shards of a new cluster wait until a backup is restored.
     pub awaits_backup: bool,
@@ -162,8 +167,8 @@ impl Default for Config {
         Config {
             node: 0,
             data_dir: PathBuf::new(),
-            shards: 256,
-            groups: 2,
+            shards: 0,
+            groups: 0,
             awaits_backup: false,
             joins: false,
             holds_upgrade: false,
@@ -231,7 +236,7 @@ impl Config {
                 return fail(key.name, reason);
             }
         }
-        if self.groups > self.shards {
+        if self.first_groups() > self.first_shards() {
             return fail("groups", format!("{} groups can't share {} shards", self.groups, self.shards));
         }
         if !self.consul.address.is_empty() && self.cluster_name.is_empty() {
@@ -409,9 +414,9 @@ impl Config {
             listen_peer: self.listen.peer.clone(),
             nodes: nodes.collect(),
             founders,
-            groups: (0..=u32::from(self.groups)).map(GroupId).collect(),
+            groups: (0..=u32::from(self.first_groups())).map(GroupId).collect(),
             genesis,
-            other_genesis: None,
+            genesis_check: None,
             limits,
             bounds,
             formats: Formats::NEWEST,
@@ -420,6 +425,19 @@ impl Config {
             holds_upgrade: self.holds_upgrade
                 || (env.platform().is_none() && hold::is_wanted(program) == Ok(true)),
             env,
+        }
+    }
+
+    /// The number of groups with which this node would create a cluster.
+    pub fn first_groups(&self) -> u16 {
+        self.groups.max(1)
+    }
+
+    /// The number of shards with which this node would create a cluster.
+    pub fn first_shards(&self) -> u16 {
+        match self.shards {
+            0 => SHARDS_DEFAULT.max(self.first_groups().saturating_mul(SHARDS_PER_GROUP)),
+            shards => shards,
         }
     }
 

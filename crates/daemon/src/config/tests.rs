@@ -40,7 +40,8 @@ fn section(lines: &str) -> String {
 #[test]
 fn a_minimal_file_gets_defaults_and_listens_where_others_look() {
     let config = read(MINIMAL).unwrap();
-    assert_eq!(config.shards, 256);
+    assert_eq!((config.first_groups(), config.first_shards()), (1, 32));
+    assert_eq!([4, 5, 64].map(|groups| Config { groups, ..config.clone() }.first_shards()), [32, 40, 512]);
     assert_eq!(config.bounds, Bounds::default());
     assert_eq!(config.limits, Limits::default());
     assert_eq!(config.listen.client, "127.0.0.1:7101");
@@ -189,9 +190,8 @@ fn a_file_may_have_been_saved_by_an_editor_of_windows() {
 
 #[test]
 fn a_value_outside_its_bounds_is_refused() {
-    assert_eq!(refusal(&with("shards = 0")), "node.toml: shards: 0 is outside 1 to 4096");
-    assert_eq!(refusal(&with("shards = 4097")), "node.toml: shards: 4097 is outside 1 to 4096");
-    assert_eq!(refusal(&with("groups = 65")), "node.toml: groups: 65 is outside 1 to 64");
+    assert_eq!(refusal(&with("shards = 4097")), "node.toml: shards: 4097 is outside 0 to 4096");
+    assert_eq!(refusal(&with("groups = 65")), "node.toml: groups: 65 is outside 0 to 64");
     assert_eq!(
         refusal(&section("[limits]\nbatch = \"1GiB\"")),
         "node.toml: limits.batch: 1GiB is outside 1KiB to 32MiB"

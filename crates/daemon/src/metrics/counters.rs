@@ -28,7 +28,7 @@ pub fn histogram(times: &runtime::histogram::Histogram) -> Histogram {
 fn counters<'a>(
     node: &'a Counters,
     ports: &'a PortContext,
-) -> [(&'static str, &'static str, &'a AtomicU64); 21] {
+) -> [(&'static str, &'static str, &'a AtomicU64); 22] {
     let closed = &ports.closed;
     let audit = &ports.security.audit;
     [
@@ -39,6 +39,11 @@ fn counters<'a>(
         ("applied", "Log slots applied by replicas on this node", &node.applied),
         ("lease_reads", "Reads answered under a lease", &node.lease_reads),
         ("quorum_reads", "Reads confirmed by a round of heartbeats", &node.quorum_reads),
+        (
+            "follower_reads",
+            "Reads answered by a follower, after a question to its leader",
+            &node.follower_reads,
+        ),
         (
             "stale_reads",
             "Stale reads, including the node's own reads of the cluster's state",

@@ -1,5 +1,5 @@
 //! Forwards a client's unary call to the leader of its group, on whichever node that is, and retries until
-//! there is an answer.
+//! there is an answer. A follower on this node gets the first try at a read.
 //!
 //! Each try sends the same bytes, so a write is executed only once (P9): the shard recognises retries by
 //! their session. A node doesn't forward calls that another node has forwarded, so calls can't go in circles.
@@ -37,6 +37,7 @@ use crate::extensions::not_primary;
 use crate::groups::client::GroupClient;
 use crate::node::context::{NodeContext, cluster_bytes};
 use crate::stats::calls::Operation;
+use crate::stats::cost::Cost;
 use crate::stats::lock_call::LockCall;
 use crate::stats::spans::CallSpan;
 
@@ -301,6 +302,9 @@ impl Forwarder {
         let here = self.context.directory.node;
         let call = &admitted.call;
         let began = Instant::now();
+        if let Some(answer) = self.read_as_follower(to, admitted, budget).await {
+            return Ok(answer);
+        }
         let mut node = self.first_node(to, call);
         // The position in the search among the group's members, once it has begun.
         let mut turn = None;
@@ -328,7 +332,7 @@ impl Forwarder {
 
             // Try once. Each try sends the same bytes, so the shard recognises a repeated write (P9).
             let tried = if node == here {
-                self.try_here(group, admitted, budget).await
+                self.try_here(group, call.clone(), admitted.cost, budget).await
             } else {
                 self.try_at(node, group, admitted, time_limit, budget)
                     .await
@@ -416,6 +420,40 @@ impl Forwarder {
         }
     }
 
+    /// Lets a follower on this node answer a read. Returns `None` if the leader must do that.
+    async fn read_as_follower(
+        &self,
+        to: Destination,
+        admitted: &Admitted,
+        budget: &CallBudget,
+    ) -> Option<GroupAnswer> {
+        let Call::Read { query, consistency: ReadConsistency::Quorum | ReadConsistency::Lease } =
+            &admitted.call
+        else {
+            return None;
+        };
+        // The check of a lock's holder must not wait for two nodes in turn.
+        if admitted.cost.lock.is_some() || !query.is_for_followers() {
+            return None;
+        }
+        let group = self.group_of(to).filter(|group| self.context.node.reads_as_follower(*group))?;
+        let call = Call::Read { query: query.clone(), consistency: ReadConsistency::Follower };
+        match self.try_here(group, call, admitted.cost, budget).await {
+            Tried::Answered(answer) if !answer.is_elsewhere() => {
+                admitted.about.count(&self.groups.stats.follower_loads);
+                Some(answer)
+            }
+            Tried::Answered(_) | Tried::Refused(_) | Tried::Silent => None,
+        }
+    }
+
+    fn group_of(&self, to: Destination) -> Option<GroupId> {
+        match to {
+            Destination::Shard(shard) => self.context.directory.group_of(shard),
+            Destination::Group(group) => Some(group),
+        }
+    }
+
     /// Lets the directory learn from an answer that refuses a shard. Returns whether it names a new owner.
     fn update_owner(&self, group: GroupId, to: Destination, tried: &Tried) -> bool {
         let Tried::Answered(answer) = tried else { return false };
@@ -451,11 +489,7 @@ impl Forwarder {
 
     /// A call begins at the known leader. Otherwise the replica here would have to redirect it.
     fn first_node(&self, to: Destination, call: &Call<Machine>) -> NodeId {
-        let group = match to {
-            Destination::Shard(shard) => self.context.directory.group_of(shard),
-            Destination::Group(group) => Some(group),
-        };
-        let leader = match group {
+        let leader = match self.group_of(to) {
             // A former member would answer stale reads with the same old data forever.
             Some(group) if !self.context.has_replica(group) => self
                 .groups
@@ -531,11 +565,11 @@ impl Forwarder {
         nodes.get(*turn % nodes.len().max(1)).copied().unwrap_or(here)
     }
 
-    async fn try_here(&self, group: GroupId, admitted: &Admitted, budget: &CallBudget) -> Tried {
+    async fn try_here(&self, group: GroupId, call: Call<Machine>, cost: Cost, budget: &CallBudget) -> Tried {
         // A replica of an earlier group with this id would answer with the same old data forever.
         let is_outdated =
             || self.context.node.generation(group).is_some() && !self.context.has_replica(group);
-        if is_stale_read(&admitted.call) && is_outdated() {
+        if is_stale_read(&call) && is_outdated() {
             return Tried::Refused(refusal_of(&Rejected::UnknownGroup));
         }
         // A client thread first decodes the other calls that have arrived. The node's thread then takes them in one turn.
@@ -544,7 +578,7 @@ impl Forwarder {
         }
         let answer = tokio::select! {
             biased;
-            answer = timeout_at(budget.until, self.executor.execute(group, admitted.call.clone(), admitted.cost)) => answer,
+            answer = timeout_at(budget.until, self.executor.execute(group, call, cost)) => answer,
             () = self.context.lifecycle.reached(Phase::Closed) => return Tried::Silent,
         };
         self.tried(group, answer.ok().flatten())
@@ -680,7 +714,7 @@ fn on_the_wire(admitted: &Admitted, group: GroupId) -> v1::Call {
                 query => query.encode(),
             };
             let consistency = match consistency {
-                ReadConsistency::Quorum => v1::Consistency::Linearizable,
+                ReadConsistency::Quorum | ReadConsistency::Follower => v1::Consistency::Linearizable,
                 ReadConsistency::Lease => v1::Consistency::Lease,
                 ReadConsistency::Stale => v1::Consistency::Stale,
             };

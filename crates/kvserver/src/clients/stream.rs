@@ -548,6 +548,7 @@ fn size_of_answer(answer: &Answer) -> usize {
         | Answer::Ttl(_)
         | Answer::Changes(_)
         | Answer::State { .. }
+        | Answer::States(_)
         | Answer::ClusterSnapshotCount(_)
         | Answer::Mirror(_)
         | Answer::QuotaCounters(_)

@@ -17,7 +17,7 @@ use daemon::ports::access::{caller_of, restricted_caller};
 use daemon::ports::backlog::{BacklogPermit, Unfinished};
 use daemon::ports::connections::Connection;
 use daemon::refusal::{
-    Rejected, refusal_of, status, status_denied, status_invalid, status_of, status_of_timeout,
+    Rejected, refusal, refusal_of, status, status_denied, status_invalid, status_of, status_of_timeout,
 };
 use kvstore::command::{BusyReason, Op, Refusal, Reply, Request as Write, ShardId};
 use kvstore::key::shard_of;
@@ -25,12 +25,12 @@ use kvstore::machine;
 use kvstore::query::{Answer, LARGE_BYTES, Query, Ttl};
 use kvstore::reader;
 use kvstore::routing::SHARDS_MAX;
-use kvstore::txn::{Conflict, Txn, TxnReply};
+use kvstore::txn::{Conflict, Rotation, Txn, TxnReply};
 use paxos::codec;
 use paxos::ids::{ClientId, LogTime, Sequence};
 use paxos::mutants::{self, Mutant};
 use rand::RngExt;
-use runtime::api::{CallResult, ReadConsistency};
+use runtime::api::{CallResult, FIRST_START, ReadConsistency};
 use security::policy::Right;
 use shardmaster::ids::Owner;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -157,6 +157,11 @@ impl Unary {
     }
 
     fn rejected(&self, rejected: &Rejected) -> Status {
+        let NodeContext { directory, node, .. } = &*self.context;
+        let founds = || node.cluster().is_none() && directory.founders.contains(&directory.node);
+        if matches!(rejected, Rejected::UnknownGroup) && founds() {
+            return status_of(&refusal(v1::Code::NoLeader, FIRST_START, v1::Outcome::NotExecuted));
+        }
         status_of(&refusal_of(rejected))
     }
 
@@ -247,6 +252,44 @@ impl Unary {
         self.write_admitted(head, op, session, budget).await
     }
 
+    /// Lets the lowest group coordinate a transaction. Returns `None` if the transaction must run as it is.
+    async fn write_rotated(
+        &self,
+        head: &Head,
+        op: &Op,
+        budget: &mut CallBudget,
+    ) -> Result<Option<Reply>, Status> {
+        let Op::Txn(txn) = op else { return Ok(None) };
+        let group_of = |key: &[u8]| self.context.directory.group_of(self.shard_of(key).ok()?);
+        let Some(rotation) = Rotation::choose(txn, group_of) else { return Ok(None) };
+        let mut txn = txn.clone();
+        rotation.apply(&mut txn);
+        let shard = self.shard_of(txn.first_key().unwrap_or_default())?;
+        Ok(rotation.undo(self.write_in_own_session(head, shard, Op::Txn(txn), budget).await?))
+    }
+
+    async fn write_in_own_session(
+        &self,
+        head: &Head,
+        shard: ShardId,
+        op: Op,
+        budget: &mut CallBudget,
+    ) -> Result<Reply, Status> {
+        // The request counts as unanswered until this is dropped.
+        let ticket: PendingRequest = self
+            .sessions
+            .next(shard)
+            .ok_or_else(|| head.end_without_session(self.rejected(&Rejected::Busy)))?;
+        let is_stored = !matches!(&op, Op::Txn(txn) if txn.is_read_only());
+        let request = ticket.request(shard, self.context.log_time(), op);
+        let reply = self.execute_in_time(request, budget).await?;
+        drop(ticket);
+        if is_stored && reply.is_large() {
+            self.acknowledge(shard, head.budget()).await;
+        }
+        Ok(reply)
+    }
+
     /// Executes a write whose call has a place and the rights.
     async fn write_admitted(
         &self,
@@ -273,19 +316,13 @@ impl Unary {
                 budget.in_a_session();
                 self.write_in(session, shard, op, &mut budget).await?
             }
-            None => {
-                // The request counts as unanswered until this is dropped.
-                let ticket: PendingRequest =
-                    self.sessions.next(shard).ok_or_else(|| refuse(self.rejected(&Rejected::Busy)))?;
-                let is_stored = !matches!(&op, Op::Txn(txn) if txn.is_read_only());
-                let request = ticket.request(shard, self.context.log_time(), op);
-                let reply = self.execute_in_time(request, &mut budget).await?;
-                drop(ticket);
-                if is_stored && reply.is_large() {
-                    self.acknowledge(shard, head.budget()).await;
-                }
+            // A caller with a session may repeat the call at any node, which must find the same home shard (P9).
+            None if matches!(op, Op::Txn(_))
+                && let Some(reply) = Box::pin(self.write_rotated(head, &op, &mut budget)).await? =>
+            {
                 reply
             }
+            None => self.write_in_own_session(head, shard, op, &mut budget).await?,
         };
         // Every other reply becomes an error status.
         match reply {

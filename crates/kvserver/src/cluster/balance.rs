@@ -39,6 +39,8 @@ pub(crate) struct Balancer {
 struct State {
     /// Operation counters of the last round, by node and shard.
     counted: BTreeMap<(NodeId, u32), Counted>,
+    /// The same for the reads that followers have answered, with their last rates.
+    follower_reads: BTreeMap<(NodeId, u32), (Counted, u64)>,
     /// Operations per second, by shard.
     rates: BTreeMap<u32, u64>,
     /// The last change, or the reason why there was none.
@@ -193,6 +195,16 @@ impl Balancer {
                 let ops_per_s = before.map_or(0, |before| rate(&before, operations, now, known));
                 state.rates.insert(copy.shard, ops_per_s);
                 loads.insert(copy.shard, ShardLoad { shard: ShardId(shard), ops_per_s, bytes: copy.bytes });
+            }
+        }
+        for (node, load) in &gathered.loads {
+            for v1::ShardCalls { shard, reads, .. } in &load.follower_reads {
+                let before = state.follower_reads.get(&(*node, *shard));
+                let reads_per_s = before.map_or(0, |(before, known)| rate(before, *reads, now, *known));
+                state
+                    .follower_reads
+                    .insert((*node, *shard), (Counted { at: now, operations: *reads }, reads_per_s));
+                loads.entry(*shard).and_modify(|load| load.ops_per_s += reads_per_s);
             }
         }
         loads.into_values().collect()

@@ -14,7 +14,7 @@ use kvstore::machine;
 use kvstore::query::{Answer, Query};
 use paxos::ids::GroupId;
 use runtime::api::Health;
-use shardmaster::ids::SHARDMASTER;
+use shardmaster::ids::{SHARDMASTER, ShardId};
 use tokio::time::Instant;
 use wire::v1;
 
@@ -97,7 +97,16 @@ impl LoadReporter {
             p99_us: self.stats.latencies.p99_us(),
             client_calls: Some(self.stats.traffic.client_calls()),
             copy_rates: self.copy_speeds.rates(&context.led()),
+            follower_reads: self.follower_reads(),
         })
+    }
+
+    fn follower_reads(&self) -> Vec<v1::ShardCalls> {
+        let of_shard = |shard| {
+            let reads = self.stats.follower_loads.of(ShardId(shard))?.reads.load(Ordering::Relaxed);
+            (reads > 0).then_some(v1::ShardCalls { shard: shard.into(), reads, writes: 0 })
+        };
+        (0..self.context.directory.shards()).filter_map(of_shard).collect()
     }
 
     fn load_of(&self, group: GroupId, copy: &CopyStatus) -> v1::CopyLoad {

@@ -188,8 +188,8 @@ impl Directory {
             (NodeId(entry.id), at)
         };
         let nodes = config.nodes.iter().map(node);
-        let table = if config.joins {
-            // Only the shardmaster knows the shards of an existing cluster.
+        let table = if config.joins || config.shards == 0 || config.groups == 0 {
+            // Genesis or the shardmaster will name the shards.
             Table::configured(0, 0, nodes)
         } else {
             Table::configured(config.shards, config.groups, nodes)

@@ -72,6 +72,16 @@ pub(crate) trait Node: Send + Sync {
         self.handle().may_supply(group)
     }
 
+    /// Like [`Handle::reads_as_follower`].
+    fn reads_as_follower(&self, group: GroupId) -> bool {
+        self.handle().reads_as_follower(group)
+    }
+
+    /// Like [`Handle::knows_group_reads`].
+    fn knows_group_reads(&self) -> bool {
+        self.handle().knows_group_reads()
+    }
+
     /// Returns the cluster's id, once it is known.
     fn cluster(&self) -> Option<u128> {
         self.handle().genesis().map(|genesis| genesis.cluster)

@@ -87,7 +87,7 @@ mod tests {
 
     fn readiness(joins: bool, change: impl FnOnce(&FakeNode, &NodeContext)) -> Readiness {
         let node = Arc::new(FakeNode::default());
-        let config = Config { groups: 2, joins, ..Config::example() };
+        let config = Config { shards: 256, groups: 2, joins, ..Config::example() };
         let context = Parts::new(Env::default(), node.clone(), &config, Arc::default()).context;
         change(&node, &context);
         let status = run(context.status());

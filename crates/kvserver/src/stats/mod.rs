@@ -25,6 +25,8 @@ pub(crate) struct Stats {
     pub(crate) spans: Spans,
     pub(crate) outcomes: Outcomes,
     pub(crate) loads: Loads,
+    /// The reads that this node has answered as a follower.
+    pub(crate) follower_loads: Loads,
     pub(crate) latencies: Latencies,
     pub(crate) usage: UsageStats,
 }

@@ -23,7 +23,7 @@ pub(crate) use expiry::{
 // A watched shard records its writes in a changelog.
 pub(crate) use watch::{
     begin as begin_changelogs, changes as read_changes, free_memory as shrink_changelogs,
-    spans as changelog_spans, trim as trim_changelogs,
+    shared_changes as read_shared_changes, spans as changelog_spans, trim as trim_changelogs,
 };
 
 // A cluster snapshot is the state of all groups at one moment. Replies wait while it is taken.

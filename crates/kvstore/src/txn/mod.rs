@@ -46,7 +46,7 @@ mod table;
 
 pub use types::txn::{
     Access, AsClause, Branch, Clause, Compare, Condition, Expiry, ExpiryChange, FirstCondition, InvalidTxn,
-    LockedRange, Predicate, Relation, Txn, TxnError, TxnOp, TxnReply, TxnResult,
+    LockedRange, Predicate, Relation, Rotation, Txn, TxnError, TxnOp, TxnReply, TxnResult,
 };
 pub use types::txn::{
     Age, Attempt, Changes, Conflict, Decision, PreparedVote, TxnAnswer, TxnCommand, TxnDuty, TxnState,

@@ -384,18 +384,21 @@ impl<C: Command> Replica<C> {
     }
 
     pub(super) fn send_heartbeats(&self, now: MonotonicTime, out: &mut Output<C>) {
-        let Some(leader) = self.leader() else { return };
-        let sent_at = self.limits().leases.then_some(now);
         for to in self.others() {
-            let message = Message::Heartbeat {
-                ballot: leader.ballot,
-                chosen_end: self.chosen_end,
-                keep_end: self.keep_end,
-                round: leader.round,
-                sent_at,
-            };
-            out.send(self.node(), to, message);
+            self.send_heartbeat(now, to, out);
         }
+    }
+
+    pub(super) fn send_heartbeat(&self, now: MonotonicTime, to: NodeId, out: &mut Output<C>) {
+        let Some(leader) = self.leader() else { return };
+        let message = Message::Heartbeat {
+            ballot: leader.ballot,
+            chosen_end: self.chosen_end,
+            keep_end: self.keep_end,
+            round: leader.round,
+            sent_at: self.limits().leases.then_some(now),
+        };
+        out.send(self.node(), to, message);
     }
 
     pub(super) fn on_heartbeat_ack(&mut self, from: NodeId, ballot: Ballot, ack: Ack, out: &mut Output<C>) {

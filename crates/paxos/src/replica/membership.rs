@@ -46,6 +46,7 @@ impl<C: Command> Replica<C> {
             | Message::Transfer { .. } => true,
             // A node that is to leave the group may have promised a higher ballot, see `leave`.
             Message::Preempted { .. } => true,
+            Message::ReadIndex { .. } | Message::ReadIndexResponse { .. } => false,
             // Only the votes and promises of voters count.
             Message::PreVoteResponse { .. }
             | Message::Promise { .. }

@@ -74,6 +74,11 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
         false
     }
 
+    /// Whether a follower leaves this query to its leader, although it could answer it.
+    fn is_for_leader(&self, _query: &Self::Query) -> bool {
+        false
+    }
+
     /// Whether this reply must not be sent yet. The leader keeps it, and asks again after each batch.
     fn withholds(&self, _reply: &Self::Reply) -> bool {
         false

@@ -230,7 +230,8 @@ impl<S: StateMachine> Node<S> {
         let is_for_repair = || match call {
             Call::Write { request, .. } => hosted.machine.machine().is_request_for_repair(request),
             Call::Read { query, consistency } => {
-                *consistency != ReadConsistency::Quorum && S::is_query_for_repair(query)
+                matches!(consistency, ReadConsistency::Lease | ReadConsistency::Stale)
+                    && S::is_query_for_repair(query)
             }
         };
         if hosted.standing != Standing::Trusted && is_for_repair() {

@@ -14,6 +14,7 @@ use rand::Rng;
 use crate::env::Env;
 use crate::node::api::{CallResult, LeaderChanges, Refused, RefusedReason};
 use crate::node::calls::caller::Caller;
+use crate::node::calls::follower_reads::FollowerReads;
 use crate::node::calls::lease::Lease;
 use crate::node::calls::queue::QueuedBatch;
 use crate::node::calls::reads::{PendingRead, ReadHandler, Reads};
@@ -37,6 +38,7 @@ pub(crate) struct GroupReplica<S: StateMachine> {
     pub(crate) positions: LogPositions,
     pub(crate) writes: Writes<S>,
     pub(crate) reads: Reads<S>,
+    pub(crate) follower_reads: FollowerReads<S>,
     pub(crate) lease: Lease,
     pub(crate) overload: Overload,
     pub(crate) catch_up: CatchUp,
@@ -100,6 +102,7 @@ impl<S: StateMachine> GroupReplica<S> {
             timers: Timers::default(),
             positions: LogPositions { durable_end, ..LogPositions::default() },
             reads: Reads::default(),
+            follower_reads: FollowerReads::default(),
             lease: Lease::default(),
             overload: Overload::default(),
             catch_up: CatchUp::default(),
@@ -304,6 +307,9 @@ impl<S: StateMachine> GroupReplica<S> {
     /// Rejects all waiting callers, because nothing will be chosen or applied here any more.
     pub(crate) fn dismiss(&mut self, reason: RefusedReason) {
         self.refuse_all(reason, None);
+        for read in self.follower_reads.take_all() {
+            read.caller.refuse(Refused::not_executed(reason, None), self.machine.log_time());
+        }
         self.reads.refuse_begun(Refused::not_executed(reason, None), self.machine.log_time());
     }
 

@@ -81,6 +81,8 @@ fn formats_of(message: &Message<Payload>) -> Formats {
         | Message::Heartbeat { .. }
         | Message::HeartbeatAck { .. }
         | Message::CatchUp { .. }
+        | Message::ReadIndex { .. }
+        | Message::ReadIndexResponse { .. }
         | Message::Transfer { .. } => None,
     };
     newest.unwrap_or_default()

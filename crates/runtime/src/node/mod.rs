@@ -32,6 +32,7 @@ pub(crate) mod disputes;
 mod divergence;
 mod fetching;
 mod flow_control;
+mod following;
 mod group_lifecycle;
 mod group_replica;
 mod links;
@@ -219,7 +220,8 @@ impl<S: StateMachine> Node<S> {
         let wakes = self.hosted.iter().filter_map(|h| h.wakes_at()).map(|at| at.max(soon));
         let pauses = self.hosted.iter().filter_map(|h| h.overload.next_due(h.writes.queue.len()));
         let wakes = wakes.filter(|_| self.may_wake());
-        let due = timers.chain(pauses).chain(wakes).chain(self.urgent_comparison(now)).min();
+        let questions = self.hosted.iter().filter_map(|h| h.follower_reads.deadline());
+        let due = timers.chain(questions).chain(pauses).chain(wakes).chain(self.urgent_comparison(now)).min();
         let idle = if self.stopping.is_some() { STOPPING_IDLE_US } else { IDLE_US };
         self.env().until(due.map_or(idle, |due| due.0.saturating_sub(now.0).min(idle)))
     }
@@ -476,6 +478,7 @@ impl<S: StateMachine> Node<S> {
     fn serve_confirmed(&mut self, index: usize) {
         let blocked_max = self.options.bounds.queue_requests;
         self.hosted[index].read_handler().serve_confirmed(blocked_max, &self.shared.counters.quorum_reads);
+        self.serve_follower_reads(index);
     }
 
     fn on_reply(&mut self, index: usize, reply: Reply<Payload>) {
@@ -483,9 +486,13 @@ impl<S: StateMachine> Node<S> {
             Reply::ReadAt { id, needs } => {
                 // A majority has confirmed the leader. The reads wait only for the slots below `needs` now (P7).
                 self.hosted[index].read_handler().end_round(id, needs);
+                self.on_leader_answer(index, id, Some(needs));
                 self.serve_confirmed(index);
             }
-            Reply::ReadRefused { id, leader } => self.hosted[index].read_handler().refuse_round(id, leader),
+            Reply::ReadRefused { id, leader } => {
+                self.hosted[index].read_handler().refuse_round(id, leader);
+                self.on_leader_answer(index, id, None);
+            }
             // The node proposes only if the replica can propose.
             Reply::NotProposed { .. } => unreachable!("proposed although it can't"),
             Reply::TransferRefused { leader } => {
@@ -644,6 +651,9 @@ impl<S: StateMachine> Node<S> {
         // A leader that only prepares again still takes calls, which wait in its queues.
         let leads =
             self.hosted[index].replica.leading().is_some() || self.hosted[index].was_leading.is_some();
+        if !leads && let Call::Read { query, consistency: ReadConsistency::Follower } = call {
+            return self.take_follower_read(index, PendingRead { query, caller }, now);
+        }
         // Any replica may answer a stale read. All other calls need the leader.
         if !leads && !matches!(call, Call::Read { consistency: ReadConsistency::Stale, .. }) {
             return self.refuse(index, &caller, RefusedReason::NotLeader);
@@ -670,7 +680,7 @@ impl<S: StateMachine> Node<S> {
                     Err(read) => self.queue_read(index, read),
                 }
             }
-            Call::Read { query, consistency: ReadConsistency::Quorum } => {
+            Call::Read { query, consistency: ReadConsistency::Quorum | ReadConsistency::Follower } => {
                 self.queue_read(index, PendingRead { query, caller });
             }
             Call::Write { id, request, sent_at, flags } => {
@@ -716,6 +726,7 @@ impl<S: StateMachine> Node<S> {
             if let Some(id) = self.hosted[index].begin_round() {
                 self.step(index, Input::Read(id));
             }
+            self.ask_leader(index);
         }
     }
 
@@ -738,12 +749,16 @@ impl<S: StateMachine> Node<S> {
     }
 
     fn publish_leaders(&mut self) {
-        let leaders = self.hosted.iter().map(|hosted| PublishedReplica {
+        let knows_group_reads = self.links.blocker_of(Formats::GROUP_READS).is_none();
+        self.shared.knows_group_reads.store(knows_group_reads, Ordering::Relaxed);
+        let now = self.env().now();
+        let leaders = self.hosted.iter().enumerate().map(|(index, hosted)| PublishedReplica {
             instance: hosted.instance,
             leader: hosted.replica.leader_hint(),
             is_outvoted: self.is_outvoted(hosted),
             is_disputed: hosted.standing == Standing::Disputed,
             may_supply: self.may_be_copied(hosted, None),
+            reads_as_follower: self.reads_as_follower(index, now),
         });
         let mut published = self.shared.leaders.lock();
         if !leaders.clone().eq(published.iter().copied()) {

@@ -59,12 +59,8 @@ pub enum StartError {
     #[error("{0}")]
     Options(String),
     /// The cluster was created with other options.
-    #[error(
-        "the configured shards and groups aren't those that the cluster was created with, or it was created without \
-         awaits_backup or by another program; it was created with groups = {}",
-        .0.groups.len().saturating_sub(1)
-    )]
-    OtherGenesis(Box<Genesis>),
+    #[error("{0}")]
+    OtherGenesis(String),
     /// The data directory is in use, belongs to another node, or is damaged.
     #[error(transparent)]
     Identity(#[from] IdentityError),
@@ -192,6 +188,7 @@ async fn open<S: StateMachine>(
         identity: (options.node, identity.incarnation()),
         genesis: Default::default(),
         faults: Default::default(),
+        knows_group_reads: Default::default(),
         network: network.clone(),
     });
     let handle = Handle { inbox: inbox.clone(), task_queue: Arc::default(), shared: shared.clone() };
@@ -380,12 +377,12 @@ impl<S: StateMachine> Node<S> {
     }
 
     fn check_options(&self, genesis: &Genesis) -> Result<(), StartError> {
-        let is_accepted = genesis.config == self.options.genesis
-            || Some(&genesis.config) == self.options.other_genesis.as_ref();
-        if genesis.groups != self.options.groups || !is_accepted {
-            return Err(StartError::OtherGenesis(Box::new(genesis.clone())));
-        }
-        Ok(())
+        let contradiction = match &self.options.genesis_check {
+            Some(check) => check.contradiction(genesis),
+            None => (genesis.groups != self.options.groups || genesis.config != self.options.genesis)
+                .then(|| "the cluster was created with other settings, or by another program".to_string()),
+        };
+        contradiction.map_or(Ok(()), |why| Err(StartError::OtherGenesis(why)))
     }
 
     /// Checks that each initial voter has an address in the configuration, unless it isn't a member of any group

@@ -466,6 +466,8 @@ pub(crate) fn durable_votes_in(message: &Message<Payload>) -> Option<DurableVote
         | Message::HeartbeatAck { .. }
         | Message::CatchUp { .. }
         | Message::CatchUpResponse { .. }
+        | Message::ReadIndex { .. }
+        | Message::ReadIndexResponse { .. }
         | Message::Transfer { .. } => None,
     }
 }

@@ -134,7 +134,7 @@ impl Cluster {
             founders: founders.iter().copied().map(NodeId).collect(),
             // Nodes that join later use the configuration in Genesis and ignore these options.
             groups: if id <= FOUNDERS { GROUPS.to_vec() } else { Vec::new() },
-            other_genesis: None,
+            genesis_check: None,
             genesis: if id <= FOUNDERS { b"config".to_vec() } else { Vec::new() },
             limits: self.limits.clone(),
             bounds: self.bounds.clone(),

@@ -5,7 +5,7 @@ use paxos::ids::{NodeId, Slot};
 use paxos::io::{Input, ReadId};
 
 use super::Group;
-use crate::command::State;
+use crate::command::{State, Text};
 use crate::violation::Violation;
 
 /// A pending read.
@@ -25,11 +25,23 @@ impl Group {
     /// # Errors
     /// The first violated property.
     pub fn read(&mut self, node: NodeId) -> Result<(), Violation> {
+        self.begin_read(node, Input::Read)
+    }
+
+    /// Starts a read at a follower, which asks its leader.
+    ///
+    /// # Errors
+    /// The first violated property.
+    pub fn read_at_follower(&mut self, node: NodeId) -> Result<(), Violation> {
+        self.begin_read(node, Input::FollowerRead)
+    }
+
+    fn begin_read(&mut self, node: NodeId, input: fn(ReadId) -> Input<Text>) -> Result<(), Violation> {
         self.reads_begun += 1;
         let id = ReadId(self.reads_begun);
         let reading = Reading { node, floor: self.checker.acknowledged_end(), needs: None };
         self.reads.insert(id, reading);
-        self.step(node, Input::Read(id))
+        self.step(node, input(id))
     }
 
     /// Reads under the lease, if the node has a valid one. Reads the state before it checks the clock.

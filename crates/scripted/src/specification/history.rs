@@ -110,6 +110,8 @@ impl<C: Command> History<C> {
             | Message::AlreadyChosen { .. }
             | Message::HeartbeatAck { .. }
             | Message::CatchUp { .. }
+            | Message::ReadIndex { .. }
+            | Message::ReadIndexResponse { .. }
             | Message::Transfer { .. } => {}
         }
     }

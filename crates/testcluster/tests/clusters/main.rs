@@ -6,6 +6,7 @@ mod caches;
 mod client_links;
 mod elections;
 mod every_method;
+mod followers;
 mod live;
 mod modes;
 mod overload;

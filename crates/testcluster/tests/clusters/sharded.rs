@@ -15,11 +15,11 @@ use crate::placement::{await_members, members, work_until};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The duration of each message.
-const HOP: Duration = Duration::from_millis(1);
+pub(crate) const HOP: Duration = Duration::from_millis(1);
 /// The node without a replica.
 const OUTSIDER: u32 = 10;
 
-fn simulated() -> Builder {
+pub(crate) fn simulated() -> Builder {
     TestCluster::builder().mode(Mode::Sim).seed(1).delay(HOP, HOP)
 }
 
@@ -27,12 +27,12 @@ async fn start() -> TestCluster {
     simulated().nodes(9).groups(3).spares(1).start().await.unwrap()
 }
 
-async fn channel(cluster: &TestCluster, node: u32) -> Authorized {
-    let channel = cluster.access().channel(&cluster.endpoints()[node as usize - 1], SECOND).await;
+pub(crate) async fn channel(cluster: &TestCluster, node: u32) -> Authorized {
+    let channel = cluster.access().channel(&cluster.endpoints()[node as usize - 1], 10 * SECOND).await;
     cluster.access().authorize(channel.unwrap())
 }
 
-async fn key_in(client: &Client, group: u32) -> String {
+pub(crate) async fn key_in(client: &Client, group: u32) -> String {
     let routing = client.routing().await;
     let is_in_group = |key: &String| routing.locate(key.as_bytes()).unwrap().group.0 == group;
     (0..1000).map(|number| format!("key{number}")).find(is_in_group).unwrap()
@@ -90,7 +90,7 @@ impl Watch {
 }
 
 /// The duration of a get on a connection that is in use.
-async fn time_of_get(cluster: &TestCluster, node: u32, key: &str) -> Duration {
+pub(crate) async fn time_of_get(cluster: &TestCluster, node: u32, key: &str) -> Duration {
     let mut node = KvClient::new(channel(cluster, node).await);
     let request = v1::GetRequest { key: key.to_owned().into(), ..Default::default() };
     node.get(request.clone()).await.unwrap();
@@ -120,7 +120,11 @@ async fn gets_and_watches_are_prompt_at_any_node() {
     let key = key_in(&client, 2).await;
     let leader = cluster.wait().leader(2).await.unwrap();
     let follower = if leader == 4 { 5 } else { 4 };
-    assert!(time_of_get(&cluster, OUTSIDER, &key).await <= time_of_get(&cluster, follower, &key).await + HOP);
+    // The only further cost is one call to the leader.
+    assert_eq!(
+        time_of_get(&cluster, OUTSIDER, &key).await,
+        time_of_get(&cluster, leader, &key).await + 3 * HOP
+    );
     for node in [leader, follower, OUTSIDER] {
         let mut watch = Watch::begin(&cluster, node, Keys::Key(key.clone().into())).await;
         let delay = watch.longest_delay(&client, &key, 8).await;
@@ -134,7 +138,7 @@ async fn gets_and_watches_are_prompt_at_any_node() {
 async fn watching_nodes(cluster: &TestCluster) -> [(u32, Duration); 3] {
     let leader = cluster.wait().leader(2).await.unwrap();
     let follower = if leader == 4 { 5 } else { 4 };
-    [(leader, Duration::ZERO), (follower, HOP), (OUTSIDER, 5 * HOP)]
+    [(leader, Duration::ZERO), (follower, HOP), (OUTSIDER, HOP)]
 }
 
 #[tokio::test]

@@ -3,8 +3,10 @@
 mod evaluate;
 mod language;
 mod messages;
+mod rotation;
 mod seeded;
 
 pub use evaluate::*;
 pub use language::*;
 pub use messages::*;
+pub use rotation::Rotation;

@@ -105,7 +105,8 @@ impl Cursor {
     }
 
     fn encode_with(&self, checksum: Option<u64>) -> Vec<u8> {
-        let mut entries = Vec::from_iter(self.versions.clone());
+        let mut entries = Vec::with_capacity(self.versions.len() + 3);
+        entries.extend(self.versions.iter().map(|(shard, version)| (*shard, *version)));
         entries.extend(self.keys.map(|hash| (KEYS, hash)));
         if let Some(checksum) = checksum {
             entries.extend([(CHECKSUM, checksum), (CHECKSUM, NO_CHECKSUM)]);

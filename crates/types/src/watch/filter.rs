@@ -6,6 +6,9 @@ use std::sync::Arc;
 use bincode::{Decode, Encode};
 use xxhash_rust::xxh3::xxh3_64;
 
+/// Number of bytes of a prefix that a filter compares.
+const PREFIX_BYTES_MAX: usize = u64::BITS as usize - 1;
+
 /// A short hash of a key. Changelogs keep one for each change.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Fingerprint(u16);
@@ -43,6 +46,41 @@ impl KeyFilter {
     }
 }
 
+/// The keys and prefixes of all watchers on a node. It may also contain other keys. Clones are cheap.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct WatchFilter {
+    /// The keys, and the prefixes up to [`PREFIX_BYTES_MAX`].
+    hashes: KeyFilter,
+    /// Bit n is set if a prefix has n bytes.
+    prefix_lengths: u64,
+}
+
+impl WatchFilter {
+    /// A filter that contains these keys, and all keys with these prefixes.
+    pub fn of<'a>(
+        keys: impl Iterator<Item = &'a [u8]>,
+        prefixes: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> WatchFilter {
+        let prefixes = prefixes.map(|prefix| &prefix[..prefix.len().min(PREFIX_BYTES_MAX)]);
+        let prefix_lengths = prefixes.clone().fold(0, |lengths, prefix| lengths | 1 << prefix.len());
+        WatchFilter { hashes: KeyFilter::of(keys.chain(prefixes)), prefix_lengths }
+    }
+
+    /// Whether a key may be watched.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        let has = |bytes: &[u8]| self.hashes.contains(Fingerprint::of(bytes));
+        let longest = self.prefix_lengths.checked_ilog2().map_or(0, |length| length as usize);
+        let mut lengths =
+            (0..=key.len().min(longest)).filter(|length| self.prefix_lengths >> length & 1 == 1);
+        lengths.any(|length| has(&key[..length])) || has(key)
+    }
+
+    /// The same filter for fingerprints, unless a prefix is watched.
+    pub fn of_fingerprints(&self) -> Option<&KeyFilter> {
+        (self.prefix_lengths == 0).then_some(&self.hashes)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -58,5 +96,18 @@ mod tests {
         assert_eq!(count(&filter, watched), watched.len());
         assert!(count(&filter, others) < others.len() / 40);
         assert_eq!(count(&KeyFilter::default(), &keys), keys.len());
+    }
+
+    #[test]
+    fn a_filter_contains_the_keys_with_its_prefixes_of_any_length() {
+        let long = "p".repeat(200);
+        let of = |prefixes: &[&str]| {
+            WatchFilter::of([&b"key"[..]].into_iter(), prefixes.iter().map(|it| it.as_bytes()))
+        };
+        let keys = ["key", "key2", "a", "a/", "a/1", &long, ""];
+        let contained = |filter: WatchFilter| keys.map(|key| u8::from(filter.contains(key.as_bytes())));
+        assert_eq!(contained(of(&[])), [1, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(contained(of(&["a/", &long[..150]])), [1, 0, 0, 1, 1, 1, 0]);
+        assert_eq!(contained(of(&[""])), [1; 7]);
     }
 }

@@ -5,4 +5,4 @@ pub mod cursor;
 mod filter;
 
 pub use change::{Change, ChangeKind};
-pub use filter::{Fingerprint, KeyFilter};
+pub use filter::{Fingerprint, KeyFilter, WatchFilter};

@@ -157,7 +157,7 @@ message!(ForwardManyRequest, 16_384, [1 => ForwardedCall]);
 message!(ForwardManyResponse, usize::MAX, [1 => ForwardedAnswer]);
 message!(ForwardedAnswer, usize::MAX, [2 => GroupAnswer]);
 message!(LoadRequest, 16_384, []);
-message!(LoadResponse, usize::MAX, [1 => CopyLoad, 2 => GroupHealth, 4 => NodeHealth, 6 => CopyRate]);
+message!(LoadResponse, usize::MAX, [1 => CopyLoad, 2 => GroupHealth, 4 => NodeHealth, 6 => CopyRate, 7 => ShardCalls]);
 message!(NodeHealth, usize::MAX, []);
 message!(CopyLoad, usize::MAX, []);
 message!(GroupHealth, usize::MAX, []);

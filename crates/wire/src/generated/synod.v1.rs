@@ -629,6 +629,9 @@ pub struct WatchRequest {
     /// Maximum size of a response, by default 4 MiB. A larger event comes in pieces, see LARGE.
     #[prost(uint32, tag = "6")]
     pub max_response_bytes: u32,
+    /// For the Rust client, which advances its cursor by each change. Responses with changes may then have no cursor.
+    #[prost(bool, tag = "7")]
+    pub tracks_cursor: bool,
     /// By default all keys.
     #[prost(oneof = "watch_request::Keys", tags = "1, 2")]
     pub keys: ::core::option::Option<watch_request::Keys>,
@@ -2106,6 +2109,9 @@ pub struct LoadResponse {
     /// of the groups that this node leads
     #[prost(message, repeated, tag = "6")]
     pub copy_rates: ::prost::alloc::vec::Vec<CopyRate>,
+    /// the reads that this node has answered as a follower, since its start
+    #[prost(message, repeated, tag = "7")]
+    pub follower_reads: ::prost::alloc::vec::Vec<ShardCalls>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeHealth {

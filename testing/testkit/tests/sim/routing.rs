@@ -99,11 +99,12 @@ async fn restarted_nodes_scan_a_tag_without_the_shardmaster_and_the_other_group(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_without_the_group_keeps_pace_with_a_follower_while_another_is_silent() -> Result<()> {
+async fn a_node_without_the_group_keeps_its_pace_while_a_follower_is_silent() -> Result<()> {
     let cluster = start().await?;
     let leader = cluster.wait().leader(2).await?;
+    time_gets(&cluster, EMPTY_NODE, 1).await?;
+    let usual = time_gets(&cluster, EMPTY_NODE, 20).await?;
     for follower in MEMBERS.into_iter().filter(|node| *node != leader) {
-        let usual = time_gets(&cluster, follower, 20).await?;
         cluster.restart(EMPTY_NODE).await?;
         let pause = cluster.pause(follower).await?;
         let _may_meet_the_follower = timeout(SECOND / 2, time_gets(&cluster, EMPTY_NODE, 1)).await;

@@ -651,20 +651,22 @@ class ReleaseScanResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class WatchRequest(_message.Message):
-    __slots__ = ("key", "prefix", "cursor", "with_state", "previous", "max_response_bytes")
+    __slots__ = ("key", "prefix", "cursor", "with_state", "previous", "max_response_bytes", "tracks_cursor")
     KEY_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
     WITH_STATE_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
     MAX_RESPONSE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    TRACKS_CURSOR_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     prefix: bytes
     cursor: bytes
     with_state: bool
     previous: bool
     max_response_bytes: int
-    def __init__(self, key: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., cursor: _Optional[bytes] = ..., with_state: bool = ..., previous: bool = ..., max_response_bytes: _Optional[int] = ...) -> None: ...
+    tracks_cursor: bool
+    def __init__(self, key: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., cursor: _Optional[bytes] = ..., with_state: bool = ..., previous: bool = ..., max_response_bytes: _Optional[int] = ..., tracks_cursor: bool = ...) -> None: ...
 
 class WatchResponse(_message.Message):
     __slots__ = ("events", "cursor", "piece", "nodes", "cluster", "max_response_bytes")
@@ -1960,20 +1962,22 @@ class LoadRequest(_message.Message):
     def __init__(self, cluster: _Optional[bytes] = ..., unsaved: _Optional[_Iterable[int]] = ..., **kwargs) -> None: ...
 
 class LoadResponse(_message.Message):
-    __slots__ = ("copies", "groups", "p99_us", "node", "client_calls", "copy_rates")
+    __slots__ = ("copies", "groups", "p99_us", "node", "client_calls", "copy_rates", "follower_reads")
     COPIES_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
     P99_US_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     CLIENT_CALLS_FIELD_NUMBER: _ClassVar[int]
     COPY_RATES_FIELD_NUMBER: _ClassVar[int]
+    FOLLOWER_READS_FIELD_NUMBER: _ClassVar[int]
     copies: _containers.RepeatedCompositeFieldContainer[CopyLoad]
     groups: _containers.RepeatedCompositeFieldContainer[GroupHealth]
     p99_us: int
     node: NodeHealth
     client_calls: int
     copy_rates: _containers.RepeatedCompositeFieldContainer[CopyRate]
-    def __init__(self, copies: _Optional[_Iterable[_Union[CopyLoad, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[GroupHealth, _Mapping]]] = ..., p99_us: _Optional[int] = ..., node: _Optional[_Union[NodeHealth, _Mapping]] = ..., client_calls: _Optional[int] = ..., copy_rates: _Optional[_Iterable[_Union[CopyRate, _Mapping]]] = ...) -> None: ...
+    follower_reads: _containers.RepeatedCompositeFieldContainer[ShardCalls]
+    def __init__(self, copies: _Optional[_Iterable[_Union[CopyLoad, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[GroupHealth, _Mapping]]] = ..., p99_us: _Optional[int] = ..., node: _Optional[_Union[NodeHealth, _Mapping]] = ..., client_calls: _Optional[int] = ..., copy_rates: _Optional[_Iterable[_Union[CopyRate, _Mapping]]] = ..., follower_reads: _Optional[_Iterable[_Union[ShardCalls, _Mapping]]] = ...) -> None: ...
 
 class NodeHealth(_message.Message):
     __slots__ = ("incarnation", "stopped", "zone", "room_bytes", "hears", "waiting")

@@ -97,7 +97,7 @@ impl Transfers {
                 sample(random, group.len(), count).into_iter().map(|at| key(&self.prefix, group[at])),
             );
         }
-        // The group of the first key coordinates.
+        // Money flows in both directions.
         picked.shuffle(random);
         picked
     }

@@ -145,8 +145,19 @@ impl Limiter {
             flags.lane += LOCK_LANES;
             flags.rate_limited = false;
         }
-        // A follower only redirects the call, so that the leader charges it.
-        if group.leads || matches!(call, Call::Read { consistency: ReadConsistency::Stale, .. }) {
+        // A rate holds for the whole group, so only the leader answers the reads that it limits.
+        if let Call::Read { consistency: consistency @ ReadConsistency::Follower, .. } = call
+            && payment.tenants.iter().any(|(meter, _)| meter.buckets[usize::from(false)].is_some())
+        {
+            *consistency = ReadConsistency::Quorum;
+        }
+        // A follower redirects all other calls, so that the leader charges them.
+        if group.leads
+            || matches!(
+                call,
+                Call::Read { consistency: ReadConsistency::Stale | ReadConsistency::Follower, .. }
+            )
+        {
             payment.pay(cost.lock)?;
         }
         Ok(Some(payment))

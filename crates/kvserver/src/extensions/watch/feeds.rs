@@ -1,9 +1,10 @@
 //! Notifies the watchers on this node of the shards that have changes for them.
 //!
-//! One task for each group reads the watched keys that have changed: each change once, however many clients watch.
-//! It finds the watchers of a key by the key and by its prefixes, and only *marks* the shard for them. Each
-//! watcher then reads the changes itself, from the version up to which it has seen them. So the node keeps nothing
-//! for a client that reads slowly, and a change can't be lost between a client's old and new position (P11).
+//! One task for each group reads the changes of watched keys: each change once, however many clients watch. It finds the
+//! watchers of a key by the key and by its prefixes, *marks* the shard for them, and keeps the newest changes. A watcher
+//! that had seen everything before takes these *shared* changes. Any other reads the changes itself, from the version up
+//! to which it has seen them. So the node keeps nothing for a client that reads slowly, and a change can't be lost between
+//! a client's old and new position (P11).
 //!
 //! The changes come from the replicas on this node, whether they lead or not: whatever they have applied is chosen.
 //! The leaders of other groups get a [long poll](super::long_poll). No group waits for another.
@@ -12,6 +13,7 @@ mod follower;
 mod subscription;
 #[cfg(test)]
 mod tests;
+mod waking;
 mod watchers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +23,7 @@ use std::time::Duration;
 use daemon::refusal::{disputed, refusal, status_of};
 use kvstore::command::ShardId;
 use kvstore::machine;
-use kvstore::query::{Answer, KeyFilter, Query, ShardChanges, WatchedKeys};
+use kvstore::query::{Answer, CHANGES_BYTES_MAX, Change, Query, ShardChanges, WatchFilter, WatchedKeys};
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
 use shardmaster::ids::{GroupRef, Owner};
@@ -35,13 +37,14 @@ use crate::node::context::NodeContext;
 use crate::node::directory::{NodeEntry, Table};
 use follower::Follower;
 pub(crate) use subscription::{Found, Subscription};
-use watchers::{Marks, Watchers};
+use watchers::{Mark, Marks, Watchers};
 
 /// Maximum number of watchers on a node.
 pub(crate) const WATCHERS_MAX: usize = 16_384;
-/// Long waits for changes end on a grid with this spacing. Quiet watchers then get their progress messages together,
-/// and those on one connection share a system call.
-const WAKE_GRID: Duration = Duration::from_millis(500);
+/// When the shared changes take more bytes, they are dropped before the next ones are added.
+const SHARED_BYTES_MAX: usize = CHANGES_BYTES_MAX;
+/// Memory that a shared change takes besides its key and value, in bytes.
+const CHANGE_OVERHEAD: usize = 128;
 /// How often leaders are checked, and how often a leader of a release without long polls is asked for changes.
 pub(crate) const TICK: Duration = Duration::from_millis(200);
 /// Time after which the command to watch a shard is repeated while it has watchers. Its effect lasts more than twice
@@ -70,10 +73,12 @@ pub(crate) struct Feeds {
     pub(crate) context: Arc<NodeContext>,
     groups: Arc<GroupClient>,
     state: Mutex<State>,
-    /// The origin of [`WAKE_GRID`].
+    /// The origin of [`waking::GRID`].
     created: Instant,
     /// Notified when the watched shards or their owners have changed.
     rerouted: Notify,
+    /// Notified when watchers must be woken, and when the first one comes.
+    queued: Notify,
 }
 
 #[derive(Default)]
@@ -89,6 +94,8 @@ struct State {
     reads: u64,
     /// Number of changes in the watched shards so far.
     changes: u64,
+    /// Size of the shared changes, in bytes.
+    shared_bytes: usize,
     /// When each group on this node was first seen without a leader.
     leaderless: BTreeMap<GroupId, Instant>,
     /// Since when groups without a replica on this node haven't answered.
@@ -114,13 +121,15 @@ struct GroupFeed {
     changed: Arc<Notify>,
 }
 
-/// A read of the changed keys in some shards.
+/// A read of the changes in some shards, for all watchers.
 struct KeysRead {
     group: GroupId,
     number: u64,
     /// The shards, with the versions after which to read.
     shards: Vec<(ShardId, Option<u64>)>,
-    filter: KeyFilter,
+    filter: WatchFilter,
+    /// False while the leader may have the previous release, which tells only the keys.
+    has_values: bool,
 }
 
 /// A shard with watchers.
@@ -131,6 +140,9 @@ struct Feed {
     seen: Option<u64>,
     /// The changes after `seen` are no longer kept, so all watchers must look for themselves.
     has_gap: bool,
+    /// The changes after `shared_after` that were read for watchers, in order.
+    shared: Vec<Change>,
+    shared_after: u64,
     previous: bool,
     /// The watchers that came after the last read of changed keys began. Its filter may have left out their keys.
     newcomers: Vec<Arc<Marks>>,
@@ -161,7 +173,7 @@ impl Feed {
 
 impl State {
     /// Begins a read of the changed keys in a group.
-    fn begin_read(&mut self, owner: GroupRef) -> KeysRead {
+    fn begin_read(&mut self, owner: GroupRef, has_values: bool) -> KeysRead {
         self.reads += 1;
         let mut shards = Vec::new();
         for shard in self.groups.get(&owner).iter().flat_map(|group| &group.shards) {
@@ -172,7 +184,24 @@ impl State {
                 shards.push((*shard, (!feed.has_gap).then_some(seen)));
             }
         }
-        KeysRead { group: owner.group, number: self.reads, shards, filter: self.watchers.filter() }
+        KeysRead {
+            group: owner.group,
+            number: self.reads,
+            shards,
+            filter: self.watchers.filter(),
+            has_values,
+        }
+    }
+
+    /// Drops all shared changes if they take too much memory. A watcher that still lacks them reads them itself.
+    fn limit_shared(&mut self) {
+        if self.shared_bytes > SHARED_BYTES_MAX {
+            self.shared_bytes = 0;
+            for feed in self.shards.values_mut() {
+                feed.shared = Vec::new();
+                feed.shared_after = feed.seen.unwrap_or(0);
+            }
+        }
     }
 }
 
@@ -184,13 +213,8 @@ impl Feeds {
             state: Mutex::default(),
             created: Instant::now(),
             rerouted: Notify::new(),
+            queued: Notify::new(),
         })
-    }
-
-    /// Returns the end of a wait that begins now. A long wait is cut short to end on the grid.
-    fn deadline(&self, now: Instant, wait: Duration) -> Instant {
-        let past_grid = (now + wait - self.created).as_nanos() % WAKE_GRID.as_nanos();
-        if wait > WAKE_GRID { now + wait - Duration::from_nanos(past_grid as u64) } else { now + wait }
     }
 
     /// The number of all watchers, and at most `max` watched prefixes and keys with their numbers of watchers.
@@ -212,6 +236,7 @@ impl Feeds {
     pub(crate) async fn run(self: Arc<Feeds>) {
         tokio::select! {
             biased;
+            () = self.wake_watchers() => {}
             () = self.follow_owners() => {}
             () = self.find_lagging() => {}
         }
@@ -275,7 +300,8 @@ impl Feeds {
                 });
                 *lagging = behind.map(|(group, ..)| group).collect();
                 if !lagging.is_empty() {
-                    watchers.wake_all();
+                    watchers.queue_all();
+                    self.queued.notify_one();
                 }
                 shards.keys().map(|shard| (*shard, None)).collect()
             };
@@ -304,7 +330,8 @@ impl Feeds {
             if nodes != state.nodes {
                 state.nodes = nodes;
                 state.node_changes += 1;
-                state.watchers.wake_all();
+                state.watchers.queue_all();
+                self.queued.notify_one();
             }
         }
         state.nodes.clone()
@@ -332,6 +359,7 @@ impl Feeds {
     /// Marks shards for the watchers of the keys that a read has found. Returns whether there are no more of them.
     fn mark(&self, read: &KeysRead, by_shard: Vec<(ShardId, ShardChanges)>) -> bool {
         let state = &mut *self.state.lock();
+        state.limit_shared();
         let mut is_complete = by_shard.len() == read.shards.len();
         for (shard, shard_changes) in by_shard {
             // A later read has forgotten the watchers whose keys the filter of this one lacks (P11).
@@ -343,20 +371,28 @@ impl Feeds {
             feed.served_by = (!is_refused).then_some(read.group);
             feed.refused_since = is_refused.then(|| feed.refused_since.unwrap_or_else(Instant::now));
             match shard_changes {
-                ShardChanges::Changes { through, changes, more } => {
+                ShardChanges::Changes { through, mut changes, more } => {
                     feed.seen = Some(through.max(before));
                     is_complete &= !more;
                     state.changes = state.changes.wrapping_add(through.saturating_sub(before));
+                    let unread = Mark { after: before, is_shared: false };
                     if through > before {
                         for marks in &feed.newcomers {
-                            marks.mark(shard, before);
+                            marks.add(shard, unread, &mut state.watchers.queue);
                         }
                     }
                     if std::mem::take(&mut feed.has_gap) {
-                        state.watchers.mark_all(shard, before)
-                    } else {
-                        for change in &changes {
-                            state.watchers.mark(shard, before, &change.key);
+                        state.watchers.mark_all(shard, unread);
+                    } else if !changes.is_empty() {
+                        state.watchers.mark(
+                            shard,
+                            Mark { is_shared: read.has_values, ..unread },
+                            &mut changes,
+                        );
+                        if read.has_values {
+                            state.shared_bytes +=
+                                changes.iter().map(|it| it.bytes() + CHANGE_OVERHEAD).sum::<usize>();
+                            feed.shared.append(&mut changes);
                         }
                     }
                 }
@@ -371,6 +407,9 @@ impl Feeds {
                 ShardChanges::Behind => {}
                 ShardChanges::Elsewhere(owner) => self.note_owner(shard, read.group, owner),
             }
+        }
+        if !state.watchers.queue.is_empty() {
+            self.queued.notify_one();
         }
         is_complete
     }
@@ -396,7 +435,8 @@ impl Feeds {
         let is_due = woken.is_none_or(|woken| now - woken >= LEADERLESS / 2);
         if is_due && (!unserved.is_empty() || leaderless.values().chain(silent.values()).any(is_long)) {
             *woken = Some(now);
-            watchers.wake_all();
+            watchers.queue_all();
+            self.queued.notify_one();
         }
     }
 

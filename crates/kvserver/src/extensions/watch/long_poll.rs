@@ -33,7 +33,7 @@ pub(crate) async fn await_changes(context: &NodeContext, call: &v1::GroupCall) {
 }
 
 async fn await_news(context: &NodeContext, group: GroupId, query: &Query) {
-    let Query::Changes { shards, .. } = query else { return };
+    let (Query::Changes { shards, .. } | Query::SharedChanges { shards, .. }) = query else { return };
     let mut updates = context.node.updates();
     let mut pause = Duration::ZERO;
     while context.leader_of(group) == Some(context.directory.node) {

@@ -4,7 +4,7 @@
 //! the client can go on from there, on any node (P11).
 //!
 //! If changes are missing after the client's position, or if it wants to begin with everything that exists, it gets
-//! the pairs of each shard, page by page. A page is older than the next one. So the changes of the shard follow from
+//! the pairs of each shard, page by page. A page may cover many shards of a group, and is older than the next one. So the changes of the shard follow from
 //! the *oldest* page on, except for those that the page of their key already contained. When all shards have caught
 //! up with their newest page, the client gets the event `SYNCED`.
 //!
@@ -16,8 +16,9 @@ pub(super) mod feeds;
 pub(super) mod long_poll;
 mod outbox;
 mod positions;
+mod resync;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -31,10 +32,10 @@ use daemon::refusal::{Rejected, refusal, refusal_of, status, status_invalid, sta
 use kvstore::command::ShardId;
 use kvstore::cursor::Cursor;
 use kvstore::limits::KEY_BYTES_MAX;
-use kvstore::query::{Answer, Change, ChangeKind, LARGE_BYTES, Pair, WatchedKeys};
-use kvstore::resync::Pages;
+use kvstore::query::{Change, ChangeKind, LARGE_BYTES, Pair, StatePage, WatchedKeys};
 use outbox::Outbox;
 use positions::{Locator, Positions};
+use resync::Resync;
 use security::policy::Right;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -47,14 +48,14 @@ use crate::clients::large::connection_of;
 use crate::extensions::mirror::read_role_at_leader;
 use crate::extensions::mirror::role::not_primary;
 use crate::extensions::roles::require;
-use crate::extensions::watch::feeds::{Feeds, Found, STUCK, Subscription, WATCHERS_MAX};
+use crate::extensions::watch::feeds::{Feeds, Found, STUCK, Subscription, WATCHERS_MAX, no_leader};
 use crate::node::context::cluster_bytes;
 
 /// Maximum time between two responses.
 const PROGRESS: Duration = Duration::from_secs(5);
 /// How often changes may be missing again before the client has received everything that exists.
 const GAPS_MAX: u32 = 8;
-/// Pause before a page is read again, and how long that is tried.
+/// Longest pause before a page is read again, and how long that is tried.
 const RETRY: Duration = Duration::from_millis(20);
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before the position of a client is compared with that of the leaders.
@@ -100,7 +101,7 @@ pub(crate) fn begin(
     let connection = connection_of(&request);
     let limit = requested_limit(request.get_ref().max_response_bytes).unwrap_or(RESPONSE_BYTES);
     let (_, extensions, request) = request.into_parts();
-    let v1::WatchRequest { keys, cursor, with_state, previous, max_response_bytes } = request;
+    let v1::WatchRequest { keys, cursor, with_state, previous, max_response_bytes, tracks_cursor } = request;
     let keys = keys_of(keys)?;
     require(&extensions, Right::Read(keys.bytes()), "watch")?;
     let from = cursor_of(&cursor, &keys)?;
@@ -126,7 +127,7 @@ pub(crate) fn begin(
             format!("this node already has {WATCHERS_MAX} watches, its limit: end some, or use another node");
         status_of(&refusal(v1::Code::Busy, &message, v1::Outcome::NotExecuted))
     })?;
-    let watcher = Watcher {
+    let mut watcher = Watcher {
         backlog: backlog.clone(),
         connection,
         subscription,
@@ -134,6 +135,8 @@ pub(crate) fn begin(
         position_check: Box::pin(pending()),
         resync: None,
         gaps: 0,
+        tracks_cursor,
+        last_cursor: None,
     };
     let first =
         v1::WatchResponse { cluster: cluster_bytes(Some(cluster)), max_response_bytes, ..Default::default() };
@@ -226,18 +229,10 @@ struct Watcher {
     resync: Option<Resync>,
     /// How often changes were missing since the client last knew everything.
     gaps: u32,
-}
-
-/// The remaining work of a resync.
-struct Resync {
-    /// Shards whose pairs haven't been sent, or not all of them.
-    unread: VecDeque<ShardId>,
-    /// The last key that was sent of the first of them.
-    after: Option<Vec<u8>>,
-    /// The pages that were sent of each shard that hasn't caught up with them.
-    pages: BTreeMap<ShardId, Pages>,
-    /// Whether the other shards were looked at since the last one was read.
-    has_looked: bool,
+    /// Whether the client advances its cursor by the events.
+    tracks_cursor: bool,
+    /// When the client last got a position, and the cluster that it named.
+    last_cursor: Option<(Instant, u128)>,
 }
 
 impl Watcher {
@@ -269,7 +264,8 @@ impl Watcher {
                 }
                 // A removed node ends the watch only after a response that names the remaining nodes.
                 membership = self.subscription.feeds.check_membership();
-                outbox.push(events, self.cursor(), self.subscription.feeds.nodes());
+                let cursor = self.cursor_after(&events);
+                outbox.push(events, cursor, self.subscription.feeds.nodes());
             }
             if let Some(connection) = &self.connection {
                 connection.used();
@@ -325,9 +321,8 @@ impl Watcher {
 
     async fn next(&mut self) -> Events {
         let wait = match &mut self.resync {
-            Some(resync) if !resync.unread.is_empty() => {
-                let is_between_shards = resync.after.is_none();
-                if !is_between_shards || std::mem::replace(&mut resync.has_looked, true) {
+            Some(resync) if resync.has_unread() => {
+                if !resync.begins_with_changes() {
                     return self.read_page().await;
                 }
                 Duration::ZERO
@@ -355,12 +350,8 @@ impl Watcher {
         let mut events = Vec::new();
         for (shard, found) in found {
             let Found::Changes(changes) = found else { continue };
-            let resync = self.resync.as_ref();
-            if resync.is_some_and(|resync| resync.unread.contains(&shard)) {
-                continue;
-            }
-            let pages = resync.and_then(|resync| resync.pages.get(&shard));
-            let is_new = |change: &Change| pages.is_none_or(|pages| pages.is_newer(change));
+            let is_new =
+                |change: &Change| self.resync.as_ref().is_none_or(|resync| resync.needs(shard, change));
             events.extend(changes.into_iter().filter(is_new).map(event_of));
         }
         self.end_resync(&mut events);
@@ -375,75 +366,84 @@ impl Watcher {
             let message = "the keys change faster than this client reads them";
             return Err(status(Code::ResourceExhausted, message, "TOO_SLOW", v1::Outcome::NotExecuted));
         }
-        let shards: VecDeque<ShardId> = self.subscription.shards().collect();
         // All shards must record their changes before the first page is read. Earlier changes are in the pages.
-        let positions = self.locator().locate(shards.iter().copied().collect()).await?;
+        let positions = self.locator().locate(self.subscription.shards().collect()).await?;
         for (shard, version) in positions.complete()? {
             self.subscription.begin_at(shard, version);
         }
-        let after = None;
-        let pages = BTreeMap::new();
-        let has_looked = true;
-        self.resync = Some(Resync { unread: shards, after, pages, has_looked });
+        self.resync = Some(Resync::of(self.subscription.shards()));
         Ok(vec![marker(v1::WatchKind::Resync)])
     }
 
-    /// Reads the next page of the first unread shard.
+    /// Reads the next page of the unread shards.
     async fn read_page(&mut self) -> Events {
         let Some(resync) = &mut self.resync else { return Ok(Vec::new()) };
-        let Some(shard) = resync.unread.front().copied() else { return Ok(Vec::new()) };
+        let (shards, after) = resync.next_shards();
         let began = Instant::now();
-        let (revision, pairs, end) = loop {
+        let pages = loop {
+            let mut pages = self.subscription.pages(shards.clone(), after.clone()).await;
             // A replica that lags, or has just joined without a state, may have a page from before the watch began.
             // The changelog doesn't reach back to it.
-            if let Some(Answer::State { revision, pairs, end }) =
-                self.subscription.state(shard, resync.after.clone()).await
-                && Some(revision) >= self.subscription.seen_of(shard)
-            {
-                break (revision, pairs, end);
+            let is_current = |(shard, page): &&(ShardId, StatePage)| {
+                Some(page.revision) >= self.subscription.seen_of(*shard)
+            };
+            pages.truncate(pages.iter().take_while(is_current).count());
+            if !pages.is_empty() {
+                break pages;
             }
             if began.elapsed() >= PAGE_TIMEOUT {
-                let message = format!("{shard} can't be read here");
-                return Err(status_of(&refusal(v1::Code::NoLeader, &message, v1::Outcome::NotExecuted)));
+                return Err(no_leader(&format!("{} can't be read here", shards[0])));
             }
-            sleep(RETRY).await;
+            sleep(began.elapsed().clamp(Duration::from_millis(1), RETRY)).await;
         };
-        let last_key = pairs.last().map(|pair| pair.key.clone()).or(resync.after.take()).unwrap_or_default();
-        let pages = resync.pages.entry(shard).or_default();
-        pages.add(last_key.clone(), revision);
-        if end {
-            self.subscription.begin_at(shard, pages.changes_after());
-            resync.unread.pop_front();
-            resync.after = None;
-            resync.has_looked = false;
-        } else {
-            resync.after = Some(last_key);
+        let mut events = Vec::new();
+        for (shard, page) in pages {
+            if let Some(version) = resync.add(shard, &page) {
+                self.subscription.begin_at(shard, version);
+            }
+            events.extend(page.pairs.into_iter().map(event_of_pair));
         }
-        Ok(pairs.into_iter().map(event_of_pair).collect())
+        self.end_resync(&mut events);
+        Ok(events)
     }
 
     /// Ends the resync when all shards have caught up with their pages.
     fn end_resync(&mut self, events: &mut Vec<v1::WatchEvent>) {
         let Some(resync) = &mut self.resync else { return };
-        let subscription = &self.subscription;
-        resync.pages.retain(|shard, pages| {
-            let has_caught_up = subscription.seen_of(*shard) >= Some(pages.synced_at());
-            resync.unread.contains(shard) || !has_caught_up
-        });
-        if resync.unread.is_empty() && resync.pages.is_empty() {
+        self.subscription.skip_other_changes();
+        if resync.is_complete(|shard| self.subscription.seen_of(shard)) {
             events.push(marker(v1::WatchKind::Synced));
             self.resync = None;
             self.gaps = 0;
         }
     }
 
+    /// The cursor for a response with these events. `None` if the client can compute it: then only its position in quiet
+    /// shards is older, by up to twice [`PROGRESS`].
+    fn cursor_after(&mut self, events: &[v1::WatchEvent]) -> Option<Cursor> {
+        let is_recent =
+            |(at, cluster): (Instant, u128)| at.elapsed() < PROGRESS && cluster == self.cursor_cluster();
+        if self.resync.is_some() {
+            self.last_cursor = None;
+        } else if self.tracks_cursor && !events.is_empty() && self.last_cursor.is_some_and(is_recent) {
+            return None;
+        } else {
+            self.last_cursor = Some((Instant::now(), self.cursor_cluster()));
+        }
+        Some(self.cursor())
+    }
+
     /// The position after all events that were returned.
-    fn cursor(&self) -> Cursor {
+    fn cursor(&mut self) -> Cursor {
         if self.resync.is_some() {
             return Cursor::resync();
         }
-        let cluster = self.subscription.feeds.context.mirror_role.pair().unwrap_or(self.cluster);
-        Cursor::new(cluster, self.subscription.seen()).for_keys(&self.subscription.keys)
+        self.subscription.skip_other_changes();
+        Cursor::new(self.cursor_cluster(), self.subscription.seen()).for_keys(&self.subscription.keys)
+    }
+
+    fn cursor_cluster(&self) -> u128 {
+        self.subscription.feeds.context.mirror_role.pair().unwrap_or(self.cluster)
     }
 }
 
@@ -454,12 +454,12 @@ fn marker(kind: v1::WatchKind) -> v1::WatchEvent {
 fn event_of(change: Change) -> v1::WatchEvent {
     let Change { key, version, kind, previous } = change;
     let (kind, value) = match kind {
-        ChangeKind::Put(value) => (v1::WatchKind::Put, Bytes::copy_from_slice(&value)),
+        ChangeKind::Put(value) => (v1::WatchKind::Put, Bytes::from_owner(value)),
         ChangeKind::Deleted => (v1::WatchKind::Deleted, Bytes::new()),
         ChangeKind::Expired => (v1::WatchKind::Expired, Bytes::new()),
     };
     let previous =
-        previous.map(|(version, value)| v1::WatchPrevious { value: Bytes::copy_from_slice(&value), version });
+        previous.map(|(version, value)| v1::WatchPrevious { value: Bytes::from_owner(value), version });
     v1::WatchEvent { kind: kind.into(), key: key.into(), value, version, previous }
 }
 

@@ -22,6 +22,7 @@ pub(crate) struct Outbox {
     open: v1::WatchResponse,
     /// The position after the last event that was added.
     cursor: Cursor,
+    has_cursors: bool,
     /// The addresses that the client has received.
     nodes: Arc<[String]>,
     shards: u16,
@@ -31,17 +32,27 @@ pub(crate) struct Outbox {
 impl Outbox {
     /// Creates the outbox of a client that stands at `cursor`. The first response gets the fields of `first`.
     pub(crate) fn new(first: v1::WatchResponse, cursor: Cursor, shards: u16, limit: usize) -> Outbox {
-        Outbox { responses: VecDeque::new(), open: first, cursor, nodes: Arc::default(), shards, limit }
+        Outbox {
+            responses: VecDeque::new(),
+            open: first,
+            cursor,
+            has_cursors: true,
+            nodes: Arc::default(),
+            shards,
+            limit,
+        }
     }
 
-    /// Adds at least one response, with these events. `after` is the position after all of them.
-    pub(crate) fn push(&mut self, events: Vec<v1::WatchEvent>, after: Cursor, nodes: Arc<[String]>) {
+    /// Adds at least one response, with these events. `after` is the position after all of them. Without it, the
+    /// responses have no cursors.
+    pub(crate) fn push(&mut self, events: Vec<v1::WatchEvent>, after: Option<Cursor>, nodes: Arc<[String]>) {
         if nodes != self.nodes {
             self.open.nodes = nodes.to_vec();
             self.nodes = nodes;
         }
+        self.has_cursors = after.is_some();
         // Versions only grow, so no cursor before the last one is longer.
-        let cursor = Bytes::from(after.encode());
+        let cursor = Bytes::from(after.as_ref().map(Cursor::encode).unwrap_or_default());
         let room = self.limit - cursor.len() - CURSOR_OVERHEAD;
         let mut bytes = message_bytes(&self.open);
         for mut event in events {
@@ -56,7 +67,9 @@ impl Outbox {
             self.advance(&event);
             self.open.events.push(event);
         }
-        self.cursor = after;
+        if let Some(after) = after {
+            self.cursor = after;
+        }
         self.responses.push_back(v1::WatchResponse { cursor, ..std::mem::take(&mut self.open) });
     }
 
@@ -83,7 +96,7 @@ impl Outbox {
     }
 
     fn seal(&mut self) {
-        let cursor = self.cursor.encode().into();
+        let cursor = if self.has_cursors { self.cursor.encode().into() } else { Bytes::new() };
         self.responses.push_back(v1::WatchResponse { cursor, ..std::mem::take(&mut self.open) });
     }
 
@@ -114,7 +127,7 @@ mod tests {
 
     fn responses(events: Vec<v1::WatchEvent>, limit: usize) -> Vec<v1::WatchResponse> {
         let mut outbox = Outbox::new(v1::WatchResponse::default(), at(0), 1, limit);
-        outbox.push(events, at(99), ["node:1".to_string()].into());
+        outbox.push(events, Some(at(99)), ["node:1".to_string()].into());
         std::iter::from_fn(|| outbox.pop()).collect()
     }
 

@@ -109,18 +109,25 @@ impl Locator {
         let mut pause = RETRY_MIN;
         let mut versions = BTreeMap::new();
         let mut settled = BTreeSet::new();
+        let mut may_hurry = true;
         loop {
+            let mut has_recorded = false;
             for (owner, shards) in self.feeds.by_owner(shards.clone(), |shard| *shard) {
                 if settled.insert(owner) {
                     self.await_transactions(owner).await?;
                 }
                 if let Some(unwatched) = self.read_versions(owner, shards, &mut versions).await? {
                     self.feeds.begin_recording(unwatched).await;
+                    has_recorded = true;
                 }
             }
             shards.retain(|shard| !versions.contains_key(shard));
             if shards.is_empty() {
                 return Ok(versions);
+            }
+            // The leader has applied the command, so the first repetition needs no pause.
+            if has_recorded && std::mem::take(&mut may_hurry) {
+                continue;
             }
             sleep(pause).await;
             pause = (pause * 2).min(RETRY_MAX);

@@ -368,7 +368,7 @@ async fn a_resync_takes_no_page_from_before_the_watch_began() {
     let respond = world.node.respond.lock().take().unwrap();
     let empty = Mutex::new(Some(empty));
     *world.node.respond.lock() = Some(Box::new(move |numbered| match &numbered.1 {
-        Call::Read { query: machine::Query::Large(query @ Query::State { .. }), .. }
+        Call::Read { query: machine::Query::Large(query @ Query::States { .. }), .. }
             if let Some(empty) = empty.lock().take() =>
         {
             CallResult::Found(machine::Answer::Store(empty[&numbered.0].query(query)))
@@ -512,4 +512,66 @@ async fn a_removed_node_names_the_other_nodes_and_ends_its_watches() {
         begin(&world.feeds, &world.backlog, tonic::Request::new(prefix(""))).err().unwrap().code(),
         Code::Unavailable
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_small_state_takes_one_page_for_each_group_and_no_pause() {
+    let mut world = World::new();
+    (0..10).for_each(|n| world.put(&format!("k{n}"), "v"));
+    let began = Instant::now();
+    let mut responses = world.watch(v1::WatchRequest { with_state: true, ..prefix("k") }).await;
+    let mut known = Known::default();
+    for _ in ["RESYNC", "group 1", "its changes", "group 2"] {
+        known.take(next(&mut responses).await);
+    }
+    assert_eq!((known.is_synced, known.keys.len(), began.elapsed()), (true, 10, Duration::ZERO));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_tracks_its_cursor_gets_it_only_now_and_then() {
+    let mut world = World::new();
+    let mut responses = world.watch(v1::WatchRequest { tracks_cursor: true, ..prefix("k") }).await;
+    assert!(!next(&mut responses).await.cursor.is_empty());
+    let mut cursors = Vec::new();
+    for second in 1..=12 {
+        sleep(Duration::from_secs(1)).await;
+        world.put("other", "");
+        world.put("k", "");
+        let response = next(&mut responses).await;
+        assert_eq!(response.events.len(), 1);
+        let position = Cursor::decode(&response.cursor).map(|it| it.versions[&shard_of(b"other", SHARDS)]);
+        cursors.extend(position.map(|version| (second, version)));
+    }
+    assert_eq!(cursors, [(5, 5), (10, 10)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shard_that_fills_every_answer_does_not_starve_the_others() {
+    let mut world = World::new();
+    let [busy, quiet] = [0, 1].map(|shard| {
+        (0..).map(|n| format!("k{n}")).find(|key| shard_of(key.as_bytes(), SHARDS) == ShardId(shard)).unwrap()
+    });
+    let of_key = |key: &str| v1::WatchRequest {
+        keys: Some(v1::watch_request::Keys::Key(key.to_string().into())),
+        ..Default::default()
+    };
+    let mut watches = [world.watch(of_key(&busy)).await, world.watch(of_key(&quiet)).await];
+    for responses in &mut watches {
+        next(responses).await;
+    }
+    sleep(Duration::from_secs(1)).await;
+    let reads = Arc::new(Mutex::new(0));
+    let (respond, counter) = (world.node.respond.lock().take().unwrap(), reads.clone());
+    *world.node.respond.lock() = Some(Box::new(move |numbered| {
+        let is_shared = matches!(
+            numbered.1,
+            Call::Read { query: machine::Query::Store(Query::SharedChanges { .. }), .. }
+        );
+        *counter.lock() += u32::from(is_shared);
+        respond(numbered)
+    }));
+    (0..20).for_each(|_| world.put(&busy, &"x".repeat(600_000)));
+    world.put(&quiet, "v");
+    assert_eq!(next(&mut watches[1]).await.events.len(), 1);
+    assert!(*reads.lock() < 10, "{}", reads.lock());
 }

@@ -15,7 +15,9 @@ use shardmaster::ids::ShardId;
 use crate::extensions::watch::changelog::Changelog;
 use crate::handoff::{NotServing, ShardState};
 use crate::limits::{CHANGELOG_BYTES_MAX, CHANGELOG_KEEP_MS};
-use crate::query::{Answer, CHANGES_BYTES_MAX, Change, ChangeKind, KeyFilter, ShardChanges, WatchedKeys};
+use crate::query::{
+    Answer, CHANGES_BYTES_MAX, Change, ChangeKind, KeyFilter, ShardChanges, WatchFilter, WatchedKeys,
+};
 use crate::shard::Shard;
 use crate::store::Store;
 
@@ -76,8 +78,7 @@ pub(crate) fn spans(store: &Store) -> Vec<(ShardId, Range<u64>)> {
     changelogs.map(|(id, it)| (id, it.floor()..it.end())).filter(|(_, span)| !span.is_empty()).collect()
 }
 
-/// The changes of several shards, each after its version. If there isn't room for all of them, later shards are cut
-/// off or left out.
+/// Answers [`Query::Changes`](crate::query::Query::Changes).
 pub(crate) fn changes(
     store: &Store,
     shards: &[(ShardId, Option<u64>)],
@@ -85,10 +86,57 @@ pub(crate) fn changes(
     previous: bool,
     keys_only: Option<&KeyFilter>,
 ) -> Answer {
+    let form = if keys_only.is_some() { Form::Key } else { Form::Whole };
+    read(
+        store,
+        shards,
+        previous,
+        &Selection { fingerprints: keys_only, has_key: &|key| keys.contains(key), form },
+    )
+}
+
+/// Answers [`Query::SharedChanges`](crate::query::Query::SharedChanges).
+pub(crate) fn shared_changes(
+    store: &Store,
+    shards: &[(ShardId, Option<u64>)],
+    filter: &WatchFilter,
+) -> Answer {
+    let has_key = &|key: &[u8]| filter.contains(key);
+    let selection =
+        Selection { fingerprints: filter.of_fingerprints(), has_key, form: Form::WithoutPrevious };
+    read(store, shards, false, &selection)
+}
+
+/// The changes that a read returns.
+struct Selection<'a> {
+    /// Rules out most other changes without reading their keys.
+    fingerprints: Option<&'a KeyFilter>,
+    has_key: &'a dyn Fn(&[u8]) -> bool,
+    form: Form,
+}
+
+/// The parts of a change that a read returns.
+enum Form {
+    Key,
+    WithoutPrevious,
+    Whole,
+}
+
+/// The visible changes of several shards, each after its version. If there isn't room for all of them, later shards are
+/// cut off or left out.
+fn read(
+    store: &Store,
+    shards: &[(ShardId, Option<u64>)],
+    previous: bool,
+    selection: &Selection<'_>,
+) -> Answer {
+    let Some(store) = store.visible() else {
+        return Answer::Changes(shards.iter().map(|(shard, _)| (*shard, ShardChanges::Behind)).collect());
+    };
     if shards.len() > usize::from(store.shard_count()) {
         return Answer::Invalid;
     }
-    if keys_only.is_some() {
+    if selection.fingerprints.is_some() {
         // A filtered read visits all watched shards and finds little in each, so cache misses would dominate it.
         let changelogs = || shards.iter().filter_map(|(id, _)| store.changelog(*id));
         changelogs().for_each(Changelog::prefetch);
@@ -99,7 +147,7 @@ pub(crate) fn changes(
     for (id, after) in shards {
         let result = match store.shard(*id) {
             Ok(shard) => changes_of(shard, *after, previous, |version| {
-                let mut found = Found { keys, keys_only, changes: Vec::new(), through: version, room };
+                let mut found = Found { selection, changes: Vec::new(), through: version, room };
                 found.read(shard);
                 room = found.room;
                 if mutants::is_on(Mutant::ThroughTooFar) {
@@ -141,8 +189,7 @@ fn changes_of(
 
 /// The changes of a shard that were found so far.
 struct Found<'a> {
-    keys: &'a WatchedKeys,
-    keys_only: Option<&'a KeyFilter>,
+    selection: &'a Selection<'a>,
     changes: Vec<Change>,
     through: u64,
     /// The space left in the answer, in bytes. `None` if it is full.
@@ -152,18 +199,19 @@ struct Found<'a> {
 impl Found<'_> {
     fn read(&mut self, shard: &Shard) {
         let Some(changelog) = &shard.data().changelog else { return };
-        for (version, recorded) in changelog.changes_after(self.through, self.keys_only) {
-            if !self.keys.contains(recorded.key()) {
+        for (version, recorded) in changelog.changes_after(self.through, self.selection.fingerprints) {
+            if !(self.selection.has_key)(recorded.key()) {
                 continue;
             }
-            let change = match self.keys_only {
-                Some(_) => Change {
+            let change = match self.selection.form {
+                Form::Key => Change {
                     key: recorded.key().to_vec(),
                     version,
                     kind: ChangeKind::Deleted,
                     previous: None,
                 },
-                None => recorded.to_change(version),
+                Form::WithoutPrevious => Change { previous: None, ..recorded.to_change(version) },
+                Form::Whole => recorded.to_change(version),
             };
             if !self.take_room(change.bytes()) {
                 self.through = version - 1;

@@ -144,6 +144,11 @@ fn fuzz_queries() {
             previous: true,
             keys_only: None,
         },
+        Query::States { shards: vec![shard], keys: WatchedKeys::Key(key.clone()), after: None },
+        Query::SharedChanges {
+            shards: vec![(shard, Some(0))],
+            filter: kvstore::query::WatchFilter::of([&key[..]].into_iter(), [&key[..]].into_iter()),
+        },
         Query::State { shard, keys: WatchedKeys::Key(key.clone()), after: None },
     ];
     let entries = ClusterSnapshotQuery::Entries {

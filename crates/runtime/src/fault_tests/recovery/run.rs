@@ -360,7 +360,7 @@ fn options(setup: Setup, machine: &Machine) -> NodeOptions {
         founders: Vec::new(),
         groups: setup.groups().collect(),
         genesis: Vec::new(),
-        other_genesis: None,
+        genesis_check: None,
         limits: limits(setup.keep_bytes),
         bounds: Bounds { segment_bytes, checkpoint_log_bytes, spool_bytes, ..Bounds::default() },
         formats: Formats::NEWEST,

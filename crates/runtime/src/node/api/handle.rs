@@ -1,6 +1,7 @@
 //! The [`Handle`] with which other threads use a node.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use paxos::ids::{Generation, GroupId, Incarnation, NodeId, Slot};
@@ -68,7 +69,14 @@ pub(crate) struct Shared {
     pub(crate) identity: (NodeId, Incarnation),
     pub(crate) genesis: ordered_watch::Sender<Option<Arc<Genesis>>>,
     pub(crate) faults: Mutex<LinkFaults>,
+    pub(crate) knows_group_reads: AtomicBool,
     pub(crate) network: Arc<Network>,
+}
+
+impl Shared {
+    pub(crate) fn knows_group_reads(&self) -> bool {
+        self.knows_group_reads.load(Ordering::Relaxed)
+    }
 }
 
 /// The facts about a replica that handles read without a call.
@@ -79,6 +87,7 @@ pub(crate) struct PublishedReplica {
     pub(crate) is_outvoted: bool,
     pub(crate) is_disputed: bool,
     pub(crate) may_supply: bool,
+    pub(crate) reads_as_follower: bool,
 }
 
 impl<S: StateMachine> Clone for Handle<S> {
@@ -167,6 +176,17 @@ impl<S: StateMachine> Handle<S> {
     /// first comparison of a state that was just loaded.
     pub fn may_supply(&self, group: GroupId) -> bool {
         self.shared.leaders.lock().iter().any(|it| it.instance.0 == group && it.may_supply)
+    }
+
+    /// Whether the group's replica on this node follows, and takes reads with
+    /// [`ReadConsistency::Follower`](super::ReadConsistency::Follower).
+    pub fn reads_as_follower(&self, group: GroupId) -> bool {
+        self.shared.leaders.lock().iter().any(|it| it.instance.0 == group && it.reads_as_follower)
+    }
+
+    /// Whether all nodes read [`Formats::GROUP_READS`](paxos::rsm::formats::Formats::GROUP_READS), and no hold forbids them.
+    pub fn knows_group_reads(&self) -> bool {
+        self.shared.knows_group_reads()
     }
 
     /// Notifies when a state on this node, a group's known leader, or the result of [`Handle::may_supply`] has changed.

@@ -85,7 +85,8 @@ impl<S: StateMachine> Inbox<S> {
         let mut reads = waiting.iter().enumerate().filter(|(_, submitted)| match submitted.call {
             Call::Read { consistency: ReadConsistency::Lease | ReadConsistency::Stale, .. } => true,
             // One round of heartbeats confirms all waiting reads.
-            Call::Read { consistency: ReadConsistency::Quorum, .. } | Call::Write { .. } => false,
+            Call::Read { consistency: ReadConsistency::Quorum | ReadConsistency::Follower, .. }
+            | Call::Write { .. } => false,
         });
         let Some((next, _)) = reads.nth(READS_PER_TURN) else { return std::mem::take(waiting) };
         self.wake.notify_one();

@@ -97,6 +97,9 @@ pub enum ReadConsistency {
     /// Linearizable. Covered by the leader's lease, or confirmed by a round of heartbeats if the leader has
     /// no valid lease.
     Lease,
+    /// Linearizable. A follower asks its leader which slots the read must see, or refuses it as if it needed the leader.
+    /// The answer must depend only on replicated state, and not on the leader's clock. At a leader, this is `Quorum`.
+    Follower,
     /// Not linearizable. Reads the current state of this node.
     Stale,
 }

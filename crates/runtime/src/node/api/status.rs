@@ -257,6 +257,8 @@ pub struct Counters {
     pub lease_reads: AtomicU64,
     /// Reads confirmed by a round of heartbeats.
     pub quorum_reads: AtomicU64,
+    /// Reads answered as a follower, after a question to the leader.
+    pub follower_reads: AtomicU64,
     /// Reads answered without linearizability.
     pub stale_reads: AtomicU64,
     /// Calls refused.

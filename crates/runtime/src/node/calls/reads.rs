@@ -30,7 +30,7 @@ use crate::node::clock::Clock;
 
 /// Maximum number of rounds of heartbeats in progress. With a second round, a new read needn't wait for the end of the
 /// first. More rounds would only split the same reads over more messages.
-const ROUNDS_MAX: usize = 2;
+pub(super) const ROUNDS_MAX: usize = 2;
 /// Maximum number of long queries that the node's thread tries itself, among the reads that become ready together. A round
 /// may confirm thousands of scans, which must not delay heartbeats and writes.
 pub(crate) const SHORT_TRIES_MAX: usize = 128;
@@ -208,6 +208,22 @@ impl<S: StateMachine> ReadHandler<'_, S> {
                 read.caller.refuse(Refused::not_executed(RefusedReason::Busy, None), self.machine.log_time());
             }
         }
+    }
+
+    /// Answers confirmed reads at a follower, and returns their number. The leader gets those that meet a lock.
+    pub(crate) fn serve_at_follower(&self, reads: Vec<PendingRead<S>>) -> u64 {
+        let mut tries_left = SHORT_TRIES_MAX;
+        let mut answered = 0;
+        for read in reads {
+            if self.machine.is_blocked(&read.query, false) {
+                let refused = Refused::not_executed(RefusedReason::NotLeader, self.replica.leader_hint());
+                read.caller.refuse(refused, self.machine.log_time());
+            } else {
+                answered += 1;
+                self.answer_one_of_many(read, &mut tries_left);
+            }
+        }
+        answered
     }
 
     /// Answers the blocked reads whose locks a batch has released. Returns their number.

@@ -39,6 +39,9 @@ pub(super) fn detail(message: &Message<Text>) -> String {
             count => format!("the chosen entries of slots {} to {}", from.0, from.0 + count - 1),
         },
         Message::Transfer { ballot } => format!("hands over the leadership of {ballot}"),
+        Message::ReadIndex { .. } => "which slots must my read see?".to_string(),
+        Message::ReadIndexResponse { needs: Some(needs), .. } => format!("those below slot {}", needs.0),
+        Message::ReadIndexResponse { needs: None, .. } => "only the leader can answer".to_string(),
     }
 }
 

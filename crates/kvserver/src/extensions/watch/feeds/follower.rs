@@ -29,6 +29,8 @@ pub(super) struct Follower {
     /// Whether the last poll was abandoned. The next read then doesn't wait and isn't abandoned, so that watchers who
     /// come and go can't keep all answers away.
     was_interrupted: bool,
+    /// After each answer without room for all changes, the next shard comes first. So a busy one doesn't fill all answers.
+    full_answers: usize,
 }
 
 /// What must happen before the next read.
@@ -73,7 +75,7 @@ impl Pacer {
 
 impl Follower {
     pub(super) fn new(feeds: Arc<Feeds>, owner: GroupRef, changed: Arc<Notify>) -> Follower {
-        Follower { feeds, owner, changed, was_interrupted: false }
+        Follower { feeds, owner, changed, was_interrupted: false, full_answers: 0 }
     }
 
     /// Runs until the group has no watched shards, or the node stops.
@@ -118,13 +120,16 @@ impl Follower {
         self.feeds.state.lock().changes
     }
 
-    /// Reads the keys that have changed since the last call, and marks their shards.
+    /// Reads the changes since the last call, and marks their shards.
     async fn read_changed_keys(&mut self) -> Next {
-        let read = self.feeds.state.lock().begin_read(self.owner);
+        let is_here = self.feeds.is_here(self.owner);
+        let has_values = self.feeds.context.node.knows_group_reads();
+        let mut read = self.feeds.state.lock().begin_read(self.owner, has_values);
         if read.shards.is_empty() {
             return Next::Tick;
         }
-        let is_here = self.feeds.is_here(self.owner);
+        let first = self.full_answers % read.shards.len();
+        read.shards.rotate_left(first);
         let may_wait = !std::mem::take(&mut self.was_interrupted);
         let answer = if is_here || !may_wait {
             self.feeds.read(self.owner, query_of(&read), false).await
@@ -143,6 +148,7 @@ impl Follower {
         let Some(Answer::Changes(by_shard)) = answer else { return Next::Tick };
         let polls_again = !may_wait || has_progress(&read.shards, &by_shard);
         if !self.feeds.mark(&read, by_shard) {
+            self.full_answers += 1;
             Next::Now
         } else if is_here {
             Next::Update
@@ -155,11 +161,15 @@ impl Follower {
 }
 
 fn query_of(read: &KeysRead) -> Query {
+    let shards = read.shards.clone();
+    if read.has_values {
+        return Query::SharedChanges { shards, filter: read.filter.clone() };
+    }
     Query::Changes {
-        shards: read.shards.clone(),
+        shards,
         keys: WatchedKeys::Prefix(Vec::new()),
         previous: false,
-        keys_only: Some(read.filter.clone()),
+        keys_only: Some(read.filter.of_fingerprints().cloned().unwrap_or_default()),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Reads the changes for one watcher, in the shards that are marked for it.
+//! Takes or reads the changes for one watcher, in the shards that are marked for it.
 //!
 //! The watcher reads one group after another, which bounds its memory. But a read that takes long goes on in the
 //! background, so that a silent group doesn't delay the changes of the others.
@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvstore::command::ShardId;
-use kvstore::query::{Answer, CHANGES_BYTES_MAX, Change, Query, ShardChanges, WatchedKeys};
+use kvstore::query::{Answer, CHANGES_BYTES_MAX, Change, Query, ShardChanges, StatePage, WatchedKeys};
 use paxos::ids::GroupId;
 use shardmaster::ids::GroupRef;
 use tokio::sync::oneshot::{self, error::TryRecvError};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Status;
 
+use super::waking::GRID;
 use super::watchers::Marks;
 use super::{Feeds, LEADERLESS, RETRY_MAX, RETRY_MIN, STUCK, WATCHERS_MAX, no_leader};
 
@@ -60,6 +61,8 @@ pub(crate) struct Subscription {
     pub(crate) previous: bool,
     marks: Arc<Marks>,
     pub(super) places: BTreeMap<ShardId, Place>,
+    /// False only if no place is due. It saves a walk over all shards for each event.
+    may_be_due: bool,
     /// Number of reads so far. Each one begins with another shard, so that a busy one doesn't fill all answers.
     turn: usize,
     began: Instant,
@@ -106,6 +109,9 @@ impl Subscription {
             return None;
         }
         let marks = Arc::<Marks>::default();
+        if state.watchers.count == 0 {
+            feeds.queued.notify_one();
+        }
         state.watchers.count += 1;
         state.watchers.of(&keys).push(marks.clone());
         let mut places = BTreeMap::new();
@@ -126,6 +132,7 @@ impl Subscription {
             previous,
             marks,
             places,
+            may_be_due: true,
             turn: 0,
             began: Instant::now(),
             overdue: BTreeMap::new(),
@@ -147,23 +154,31 @@ impl Subscription {
         let mut until = None;
         let mut pause = RETRY_MIN;
         loop {
-            self.take_marks();
-            if !self.places.values().any(Place::is_due) {
+            let shared = self.take_marks();
+            if !self.may_be_due {
                 self.stuck_since = None;
                 self.overdue.clear();
                 self.failed.clear();
+            }
+            if !shared.is_empty() {
+                return Ok(shared);
+            }
+            if !self.may_be_due {
                 let now = Instant::now();
-                let left = until
-                    .get_or_insert_with(|| self.feeds.deadline(now, wait))
-                    .saturating_duration_since(now);
-                if left.is_zero() || self.has_new_nodes() {
+                let until = *until.get_or_insert_with(|| self.feeds.deadline(now, wait));
+                if until <= now || self.has_new_nodes() {
                     return Ok(Vec::new());
                 }
                 // Every stream gets some time, so that changes of the other groups arrive if no node knows a leader.
                 if self.began.elapsed() >= LEADERLESS {
                     self.check_leaders()?;
                 }
-                let _in_time = timeout(left, self.marks.woken.notified()).await;
+                if wait > GRID {
+                    *self.marks.due_at.lock() = Some(until);
+                    self.marks.woken.notified().await;
+                } else {
+                    let _in_time = timeout_at(until, self.marks.woken.notified()).await;
+                }
                 pause = RETRY_MIN;
                 continue;
             }
@@ -228,6 +243,7 @@ impl Subscription {
         if let Some(place) = self.places.get_mut(&shard) {
             place.seen = Some(version);
             place.is_behind = true;
+            self.may_be_due = true;
         }
         self.stuck_since = None;
     }
@@ -236,19 +252,33 @@ impl Subscription {
         self.places.keys().copied()
     }
 
-    /// Reads a page of a shard's pairs.
-    pub(crate) async fn state(&self, shard: ShardId, after: Option<Vec<u8>>) -> Option<Answer> {
-        let (owner, _) = self.feeds.by_owner(vec![shard], |shard| *shard).pop_first()?;
-        let answer =
-            self.feeds.read(owner, Query::State { shard, keys: self.keys.clone(), after }, true).await;
-        match &answer {
-            Some(Answer::WrongGroup { owner: named, .. }) => {
-                self.feeds.note_owner(shard, owner.group, *named)
+    /// Reads a page of the pairs in the first of these shards, and in others of its group. Returns no page if that fails.
+    pub(crate) async fn pages(
+        &self,
+        shards: Vec<ShardId>,
+        after: Option<Vec<u8>>,
+    ) -> Vec<(ShardId, StatePage)> {
+        let Some(shard) = shards.first().copied() else { return Vec::new() };
+        let mut by_owner = self.feeds.by_owner(shards, |shard| *shard).into_iter();
+        let Some((owner, shards)) = by_owner.find(|(_, shards)| shards[0] == shard) else {
+            return Vec::new();
+        };
+        let keys = self.keys.clone();
+        let query = if self.feeds.context.node.knows_group_reads() {
+            Query::States { shards: shards.clone(), keys, after }
+        } else {
+            Query::State { shard, keys, after }
+        };
+        match self.feeds.read(owner, query, true).await {
+            Some(Answer::States(pages)) => return shards.into_iter().zip(pages).collect(),
+            Some(Answer::State { revision, pairs, end }) => {
+                return vec![(shard, StatePage { revision, pairs, end })];
             }
+            Some(Answer::WrongGroup { owner: named, .. }) => self.feeds.note_owner(shard, owner.group, named),
             Some(Answer::Awaiting { .. }) => self.feeds.note_owner(shard, owner.group, None),
             Some(_) | None => {}
         }
-        answer
+        Vec::new()
     }
 
     /// Fails if one of the groups has had no leader for a while, hasn't answered, or lags on this node. Also fails if
@@ -278,23 +308,45 @@ impl Subscription {
         }
     }
 
-    /// Finds out which shards have to be read.
-    pub(super) fn take_marks(&mut self) {
+    /// Takes the shared changes that are marked for this watcher, and finds out which shards it has to read itself.
+    pub(super) fn take_marks(&mut self) -> Vec<(ShardId, Found)> {
+        self.may_be_due = self.may_be_due && self.places.values().any(Place::is_due);
+        // Shared changes have no previous values. And a steady stream of them must not keep a due shard waiting.
+        let may_share = !self.previous && !self.may_be_due;
         let state = self.feeds.state.lock();
-        let mut marked = std::mem::take(&mut *self.marks.shards.lock());
-        for (shard, place) in &mut self.places {
-            let Some(feed) = state.shards.get(shard) else { continue };
-            match marked.remove(shard) {
-                Some(after) => {
-                    if !place.is_behind {
-                        place.seen = place.seen.max(Some(after));
-                    }
-                    place.needs = place.needs.max(feed.seen);
-                    place.is_behind = true;
-                }
-                // Nothing up to there concerns this watcher.
-                None if !place.is_behind => place.seen = place.seen.max(feed.seen),
-                None => {}
+        let mut found = Vec::new();
+        for (shard, mark) in std::mem::take(&mut *self.marks.shards.lock()) {
+            let (Some(place), Some(feed)) = (self.places.get_mut(&shard), state.shards.get(&shard)) else {
+                continue;
+            };
+            place.needs = place.needs.max(feed.seen);
+            if place.is_behind {
+                continue;
+            }
+            let seen = place.seen.unwrap_or(0).max(mark.after);
+            // The shared changes must begin at or before the watcher's position (P11).
+            if may_share && mark.is_shared && feed.shared_after <= seen {
+                let new = &feed.shared[feed.shared.partition_point(|change| change.version <= seen)..];
+                let own: Vec<Change> = new.iter().filter(|it| self.keys.contains(&it.key)).cloned().collect();
+                found.extend((!own.is_empty()).then_some((shard, Found::Changes(own))));
+                place.seen = feed.seen.max(Some(seen));
+            } else {
+                *place = Place { seen: Some(seen), is_behind: true, ..*place };
+                self.may_be_due = true;
+            }
+        }
+        found
+    }
+
+    /// Moves on in the shards whose changes don't concern this watcher.
+    pub(crate) fn skip_other_changes(&mut self) {
+        let Some(first) = self.places.keys().next().copied() else { return };
+        let state = self.feeds.state.lock();
+        let marked = self.marks.shards.lock();
+        for ((shard, place), (same, feed)) in self.places.iter_mut().zip(state.shards.range(first..)) {
+            assert_eq!(shard, same, "a watcher has one shard or all, and each has a feed");
+            if !place.is_behind && !marked.contains_key(shard) {
+                place.seen = place.seen.max(feed.seen);
             }
         }
     }
@@ -446,6 +498,7 @@ impl Subscription {
                 let needs = *place.needs.get_or_insert(*feed.seen.get_or_insert(through));
                 place.seen = place.seen.max(Some(through));
                 place.is_behind = more || through < needs;
+                self.may_be_due |= place.is_behind;
                 if place.is_behind && !more && changes.is_empty() {
                     // This replica lags behind one that was read before. Reading it again at once would spin.
                     return Err(ShardChanges::Behind);

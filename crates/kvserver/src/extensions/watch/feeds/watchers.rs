@@ -1,14 +1,14 @@
-//! Finds the watchers of a changed key, and marks its shard for them.
+//! Finds the watchers of a changed key, marks its shard for them, and keeps the queue of those that must be woken.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use kvstore::command::ShardId;
-use kvstore::query::{KeyFilter, WatchedKeys};
+use kvstore::query::{Change, WatchFilter, WatchedKeys};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 /// All watchers, by what they watch.
 #[derive(Default)]
@@ -19,22 +19,38 @@ pub(super) struct Watchers {
     /// By the length of the prefix, then by the prefix.
     pub(super) by_prefix: BTreeMap<usize, BTreeMap<Vec<u8>, Vec<Arc<Marks>>>>,
     /// A filter for all watched keys. `None` if the watchers have changed since it was made.
-    filter: Option<KeyFilter>,
+    filter: Option<WatchFilter>,
+    /// The watchers that must be woken.
+    pub(super) queue: VecDeque<Arc<Marks>>,
 }
 
-/// The shards with changes that a watcher hasn't read, each with a version up to which nothing concerns it.
+/// The news for one watcher.
 #[derive(Default)]
 pub(super) struct Marks {
-    pub(super) shards: Mutex<BTreeMap<ShardId, u64>>,
+    /// The shards with changes that the watcher hasn't taken. It takes all marks before it waits.
+    pub(super) shards: Mutex<BTreeMap<ShardId, Mark>>,
+    /// The end of the watcher's long wait.
+    pub(super) due_at: Mutex<Option<Instant>>,
     pub(super) woken: Notify,
 }
 
+/// Says that a shard has changes for a watcher.
+#[derive(Clone, Copy)]
+pub(super) struct Mark {
+    /// Nothing up to this version concerns the watcher.
+    pub(super) after: u64,
+    /// Whether the node has read all these changes for the watcher, with their values.
+    pub(super) is_shared: bool,
+}
+
 impl Marks {
-    pub(super) fn mark(&self, shard: ShardId, after: u64) {
-        if let Entry::Vacant(entry) = self.shards.lock().entry(shard) {
-            entry.insert(after);
-            self.woken.notify_one();
+    /// Adds a mark. The first one puts the watcher into the queue.
+    pub(super) fn add(self: &Arc<Marks>, shard: ShardId, mark: Mark, queue: &mut VecDeque<Arc<Marks>>) {
+        let shards = &mut *self.shards.lock();
+        if shards.is_empty() {
+            queue.push_back(self.clone());
         }
+        shards.entry(shard).or_insert(mark).is_shared &= mark.is_shared;
     }
 }
 
@@ -68,37 +84,52 @@ impl Watchers {
         }
     }
 
-    pub(super) fn filter(&mut self) -> KeyFilter {
-        let make = || {
-            if self.by_prefix.is_empty() {
-                KeyFilter::of(self.by_key.keys().map(Vec::as_slice))
-            } else {
-                KeyFilter::default()
-            }
-        };
+    pub(super) fn filter(&mut self) -> WatchFilter {
+        let prefixes = self.by_prefix.values().flat_map(BTreeMap::keys).map(Vec::as_slice);
+        let make = || WatchFilter::of(self.by_key.keys().map(Vec::as_slice), prefixes);
         self.filter.get_or_insert_with(make).clone()
     }
 
-    /// Marks a shard for the watchers of a key.
-    pub(super) fn mark(&self, shard: ShardId, after: u64, key: &[u8]) {
+    /// The lists of the watchers of a key.
+    fn lists_of<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a Vec<Arc<Marks>>> {
         let prefixes =
             self.by_prefix.iter().filter_map(|(length, prefixes)| prefixes.get(key.get(..*length)?));
-        let watchers = self.by_key.get(key).into_iter().chain(prefixes).flatten();
-        for marks in watchers {
-            marks.mark(shard, after);
-        }
+        self.by_key.get(key).into_iter().chain(prefixes)
     }
 
-    pub(super) fn mark_all(&self, shard: ShardId, after: u64) {
-        for marks in self.all() {
-            marks.mark(shard, after);
-        }
+    /// Marks a shard for the watchers of these changes, and drops the changes that have none.
+    pub(super) fn mark(&mut self, shard: ShardId, mark: Mark, changes: &mut Vec<Change>) {
+        let mut queue = std::mem::take(&mut self.queue);
+        // Many changes for many watchers would otherwise take the product of their numbers.
+        let mut marked = HashSet::<_, BuildHasherDefault<DefaultHasher>>::default();
+        changes.retain(|change| {
+            let mut is_watched = false;
+            for list in self.lists_of(&change.key) {
+                is_watched = true;
+                if list.len() == 1 || marked.insert(list.as_ptr()) {
+                    list.iter().for_each(|marks| marks.add(shard, mark, &mut queue));
+                }
+            }
+            is_watched
+        });
+        self.queue = queue;
     }
 
-    pub(super) fn wake_all(&self) {
-        for marks in self.all() {
-            marks.woken.notify_one();
-        }
+    pub(super) fn mark_all(&mut self, shard: ShardId, mark: Mark) {
+        let mut queue = std::mem::take(&mut self.queue);
+        self.all().for_each(|marks| marks.add(shard, mark, &mut queue));
+        self.queue = queue;
+    }
+
+    pub(super) fn queue_all(&mut self) {
+        self.queue = self.all().cloned().collect();
+    }
+
+    /// Queues the watchers whose long wait is over.
+    pub(super) fn queue_due(&mut self, now: Instant) {
+        let is_due = |marks: &&Arc<Marks>| marks.due_at.lock().take_if(|at| *at <= now).is_some();
+        let due: Vec<_> = self.all().filter(is_due).cloned().collect();
+        self.queue.extend(due);
     }
 
     fn all(&self) -> impl Iterator<Item = &Arc<Marks>> {
