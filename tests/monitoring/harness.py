@@ -121,6 +121,7 @@ class Site:
             cluster_name = "prod"
             zone = "{ZONES[node]}"
             shards = 16
+            groups = 2
             joins = {str(node > 3).lower()}
             timing = {{ check_quorum = "2s", lease = "2s", transfer = "2s", election_min = "2s", election_max = "3s" }}
             {settings.replace("NODE", f"n{node}")}

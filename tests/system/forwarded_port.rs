@@ -81,6 +81,11 @@ fn default_nodes_explain_the_wait_for_their_first_start_and_then_form_one_group(
         let message = String::from_utf8(output.stderr).unwrap();
         (message.contains("waiting for the first start") && output.status.code() == Some(5)).then_some(())
     });
+    let status = kvctl_alone(&["-e", &nodes.endpoint(2), "status"]);
+    assert!(
+        String::from_utf8(status.stdout).unwrap().contains(&nodes.endpoint(3)),
+        "the missing node has a row"
+    );
     nodes.start_node(3);
     nodes.await_serving(TIMEOUT);
     let routing = tests::work::runtime()

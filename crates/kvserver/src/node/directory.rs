@@ -188,9 +188,12 @@ impl Directory {
             (NodeId(entry.id), at)
         };
         let nodes = config.nodes.iter().map(node);
-        let table = if config.joins || config.shards == 0 || config.groups == 0 {
-            // Genesis or the shardmaster will name the shards.
+        let table = if config.joins {
+            // Only the shardmaster knows the shards of an existing cluster.
             Table::configured(0, 0, nodes)
+        } else if config.shards == 0 || config.groups == 0 {
+            // Genesis will name the shards. Until then, the first group shows operators who the founders are.
+            Table::configured(0, 1, nodes)
         } else {
             Table::configured(config.shards, config.groups, nodes)
         };
