@@ -27,7 +27,8 @@ async fn get(cluster: &TestCluster, node: u32) -> Result<String, tonic::Status> 
     Ok(String::from_utf8(response.into_inner().value.into()).unwrap())
 }
 
-/// The messages that a get waits for. A simulated call takes three, and a question or a round of heartbeats two.
+/// The messages that a get waits for. The call, a question and a round of heartbeats take two each, and a
+/// forwarded call four.
 async fn hops(cluster: &TestCluster, node: u32, key: &str) -> u128 {
     time_of_get(cluster, node, key).await.as_micros() / HOP.as_micros()
 }
@@ -37,7 +38,7 @@ async fn a_follower_of_three_saves_a_call_unless_the_key_may_be_a_lock() -> Test
     let (cluster, _, follower) = start(3).await;
     cluster.client().await?.put_for("lock", "", 100 * SECOND).await?;
     sleep(SECOND).await;
-    assert_eq!([hops(&cluster, follower, "k").await, hops(&cluster, follower, "lock").await], [5, 8]);
+    assert_eq!([hops(&cluster, follower, "k").await, hops(&cluster, follower, "lock").await], [4, 8]);
     let (cluster, _, follower) = start(5).await;
     assert_eq!(hops(&cluster, follower, "k").await, 8);
     Ok(())
@@ -68,7 +69,7 @@ async fn p7_a_follower_without_its_leader_answers_nothing_from_its_own_state() -
     assert_eq!(get(&cluster, follower).await?, "1", "the third node passes the call on");
     cut.heal().await?;
     sleep(30 * SECOND).await;
-    assert_eq!(hops(&cluster, follower, "k").await, 5);
+    assert_eq!(hops(&cluster, follower, "k").await, 4);
     let _alone = cluster.isolate(follower).await?;
     db.put("k", "2").await?;
     assert!(get(&cluster, follower).await.is_err());

@@ -123,7 +123,7 @@ async fn gets_and_watches_are_prompt_at_any_node() {
     // The only further cost is one call to the leader.
     assert_eq!(
         time_of_get(&cluster, OUTSIDER, &key).await,
-        time_of_get(&cluster, leader, &key).await + 3 * HOP
+        time_of_get(&cluster, leader, &key).await + 4 * HOP
     );
     for node in [leader, follower, OUTSIDER] {
         let mut watch = Watch::begin(&cluster, node, Keys::Key(key.clone().into())).await;

@@ -191,16 +191,15 @@ fn may_have(plan: &Plan, feature: Feature) -> bool {
     }
 }
 
-/// Drawn plans have at most 16 shards, so that their few keys meet.
+/// Drawn plans have at most 16 shards, so that their few keys meet. New clusters have 32, and older ones 256.
 #[test]
 #[ignore = "slow: simulates several clusters"]
 fn clusters_with_the_default_number_of_shards_run_without_a_violation() {
-    for mut plan in drawn(|plan| {
+    let plans = drawn(|plan| {
         !plan.is_light() && plan.resources.state_limit().is_none() && !plan.has_large_transactions
-    })
-    .take(8)
-    {
-        plan.shape.shards = Config::default().shards;
+    });
+    for (mut plan, shards) in plans.zip([Config::default().first_shards(), 256].repeat(4)) {
+        plan.shape.shards = shards;
         assert_right(&format!("{}, with shards={} in its plan", plan.seed, plan.shape.shards), &plan);
     }
 }
