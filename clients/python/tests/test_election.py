@@ -35,7 +35,7 @@ def test_retry_stands_for_election_again_but_gives_up_on_a_lost_lock(other: Clie
 def test_a_leader_passes_on_the_loss_of_another_lock(other: Client, key: bytes) -> None:
     lost = other.lock(key + b"other", ttl=TTL_S)
     other.delete(key + b"other")
-    with pytest.raises(synod.LockLostError, match="other.* is lost") as raised:
+    with pytest.raises(synod.LockLostError, match=r"other.* is lost") as raised:
         other.lead(key, "me", lambda _: lost.run(lambda tx: tx.get(key)), ttl=TTL_S)
     assert raised.value.outcome is synod.Outcome.NOT_EXECUTED
     lost.release()
