@@ -43,7 +43,7 @@ def test_a_leader_passes_on_the_loss_of_another_lock(other: Client, key: bytes) 
 
 def test_the_blocking_retry_refuses_a_coroutine() -> None:
     with pytest.raises(TypeError, match="aio"):
-        synod.retry(lambda: asyncio.sleep(0))
+        _ = synod.retry(lambda: asyncio.sleep(0))
 
 
 def test_retry_of_asyncio_ends_at_the_first_final_error() -> None:

@@ -51,6 +51,8 @@ def interface(gateway, endpoints):
     client = gateway.connect()
     assert client("SET a x") == "OK"
     assert isinstance(client("INCR a"), Error)
+    # The keys are counted in the background.
+    until(lambda: b"db0:" in client("INFO"))
     commands = client("COMMAND", "INFO", *client("COMMAND LIST"))
     wrong = [["--nonsense"], ["--memory", "1MiB"], ["--listen", "0.0.0.0:0", "--tls-cert", os.devnull]]
     facts = {
