@@ -231,7 +231,7 @@ struct Watcher {
     gaps: u32,
     /// Whether the client advances its cursor by the events.
     tracks_cursor: bool,
-    /// When the client last got a position, and the cluster that it named.
+    /// The time and the cluster id of the last cursor that was sent.
     last_cursor: Option<(Instant, u128)>,
 }
 
