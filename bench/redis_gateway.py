@@ -27,7 +27,7 @@ sys.path.extend(
 from redis_jobs import bullmq, rq
 
 from resp import Connection
-from servers import HOST, start_gateway, start_valkey
+from servers import HOST, reserve_port, start_gateway, start_valkey
 from support import until
 from synod.testing import Cluster
 
@@ -64,10 +64,9 @@ def synod(root: str, groups: int) -> Iterator[int]:
 
 @contextmanager
 def valkey() -> Iterator[int]:
-    with socket.create_server((HOST, 0)) as free:
-        port = free.getsockname()[1]
     durable = ("--appendonly", "yes", "--appendfsync", "always")
     with ExitStack() as stack:
+        port = stack.enter_context(reserve_port())
         primary = stack.enter_context(start_valkey(*durable, "--port", str(port), "--repl-diskless-sync-delay", "0"))
         for _ in range(2):
             stack.enter_context(start_valkey(*durable, "--replicaof", HOST, str(port)))

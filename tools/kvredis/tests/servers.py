@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from http.client import HTTPConnection
+from pathlib import Path
 
 from mirrors import KVMIRROR
 from resp import Connection
@@ -66,15 +67,24 @@ def start_gateway(endpoints: list[str], *arguments: str, **options: object) -> I
 
 
 @contextmanager
+def reserve_port() -> Iterator[int]:
+    """A server may listen at this port, but the system gives it to nobody who asks for a free one."""
+    with socket.socket() as reservation:
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reservation.bind((HOST, 0))
+        yield reservation.getsockname()[1]
+
+
+@contextmanager
 def start_valkey(*arguments: str) -> Iterator[Connection]:
     """It listens only on a Unix socket, unless the arguments name a port."""
     with tempfile.TemporaryDirectory() as directory, socket.socket(socket.AF_UNIX) as stream:
-        path = f"{directory}/socket"
+        path, log = f"{directory}/socket", Path(directory, "log")
         command = ["valkey-server", "--bind", HOST, "--port", "0", "--unixsocket", path, "--save", "", *arguments]
-        with subprocess.Popen(command, cwd=directory, stdout=subprocess.DEVNULL, start_new_session=True) as process:
+        with subprocess.Popen([*command, "--logfile", log], cwd=directory, start_new_session=True) as process:
             try:
                 until(lambda: process.poll() is not None or stream.connect_ex(path) == 0)
-                assert process.poll() is None, "Valkey didn't start"
+                assert process.poll() is None, f"Valkey didn't start:\n{log.read_text()}"
                 yield Connection(stream)
             finally:
                 # A child may be writing to the directory.

@@ -4,7 +4,6 @@ import json
 import os
 import re
 import signal
-import socket
 import subprocess
 import time
 from pathlib import Path
@@ -12,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from resp import Error
-from servers import ENV, HOST, KVREDIS, PATIENT, start_gateway, start_valkey
+from servers import ENV, HOST, KVREDIS, PATIENT, reserve_port, start_gateway, start_valkey
 from support import until
 from test_demo import connect
 
@@ -53,11 +52,6 @@ ODD_KEYS = [
 ]
 
 
-def free_port():
-    with socket.create_server((HOST, 0)) as probe:
-        return probe.getsockname()[1]
-
-
 def url(server):
     return f"redis://{HOST}:{server.port}"
 
@@ -82,7 +76,7 @@ def copy(*arguments, code=0, **variables):
 @pytest.fixture
 def new_valkey(stack):
     def start(*flags):
-        port = free_port()
+        port = stack.enter_context(reserve_port())
         valkey = stack.enter_context(start_valkey("--port", str(port), "--enable-debug-command", "local", *flags))
         valkey.port = port
         return valkey

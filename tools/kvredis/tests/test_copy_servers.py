@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from resp import Connection, Error
-from servers import ENV, HOST, Gateway, start_valkey
+from servers import ENV, HOST, Gateway, reserve_port, start_valkey
 from support import until
-from test_copy import command, copy, free_port
+from test_copy import command, copy
 
 HIDDEN_INFO = ("--user", "default", "on", "nopass", "~*", "&*", "+@all", "-info")
 MEGABYTE = bytes(1_000_000)
@@ -21,8 +21,8 @@ class Valkey:
     """A server that can restart on its port, without its data."""
 
     def __init__(self, stack: ExitStack, *flags: str) -> None:
+        self.port = stack.enter_context(reserve_port())
         self.stack = stack.enter_context(ExitStack())
-        self.port = free_port()
         self.flags = ("--port", str(self.port), "--repl-diskless-sync-delay", "0", "--enable-debug-command", "local")
         self.flags += ("--repl-ping-replica-period", "1", *flags)
         self.url = f"redis://{HOST}:{self.port}"
@@ -247,8 +247,8 @@ def test_databases_above_15_count_on_both_sides(valkey: Start, flags: tuple[str,
     assert copy(source.url, target.url, "--compare", code=9)[0] == {"extra": "extra"}
 
 
-def test_each_node_of_a_cluster_answers_for_its_own_slots(valkey: Start) -> None:
-    buses = [str(free_port()) for _ in range(3)]
+def test_each_node_of_a_cluster_answers_for_its_own_slots(stack: ExitStack, valkey: Start) -> None:
+    buses = [str(stack.enter_context(reserve_port())) for _ in range(3)]
     first, second, replica = (valkey("--cluster-enabled", "yes", "--cluster-port", bus) for bus in buses)
     target = valkey()
     first.run("CLUSTER ADDSLOTSRANGE 0 8000")
@@ -287,9 +287,9 @@ def certify(directory: Path, name: str, *options: str | Path) -> Path:
 
 
 def serve_tls(valkey: Start, certificate: Path, *flags: str) -> str:
-    port = str(free_port())
     files = ["--tls-cert-file", str(certificate), "--tls-key-file", str(certificate.with_suffix(".key"))]
-    valkey("--tls-port", port, *files, *(flags or ["--tls-auth-clients", "no"])).run("SET a 1")
+    with reserve_port() as port:
+        valkey("--tls-port", str(port), *files, *(flags or ["--tls-auth-clients", "no"])).run("SET a 1")
     return f"rediss://{HOST}:{port}"
 
 
@@ -316,7 +316,7 @@ def test_a_certificate_of_an_authority_needs_the_right_name(valkey: Start, tmp_p
     refusal(target.url, target.url, "--from-server-name", "old.example", code=2)
 
 
-def test_a_given_certificate_must_not_have_expired(valkey: Start, tmp_path: Path) -> None:
+def test_a_given_certificate_must_not_have_expired(stack: ExitStack, valkey: Start, tmp_path: Path) -> None:
     own = certify(tmp_path, "own")
     target = valkey()
     # Valkey refuses to load an expired certificate, so another program presents it.
@@ -326,7 +326,7 @@ def test_a_given_certificate_must_not_have_expired(valkey: Start, tmp_path: Path
     subprocess.run(sign, capture_output=True, check=True)
     signed = time.time()
     until(lambda: time.time() > signed + 1)
-    address = f"{HOST}:{free_port()}"
+    address = f"{HOST}:{stack.enter_context(reserve_port())}"
     serve = ["openssl", "s_server", "-accept", address, "-cert", expired, "-key", key, "-www"]
     with subprocess.Popen(serve, stdout=subprocess.PIPE) as server:
         try:

@@ -9,7 +9,6 @@ consumer groups run only with STREAMS=1, because they need PHP and would lengthe
 
 import os
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -20,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from servers import HOST, start_gateway, start_valkey
+from servers import HOST, reserve_port, start_gateway, start_valkey
 from support import TIMEOUT_S, until
 
 pytestmark = pytest.mark.slow
@@ -159,8 +158,7 @@ class Valkey:
     """A primary with an asynchronous replica, which takes over its port."""
 
     def __init__(self, stack):
-        with socket.create_server((HOST, 0)) as probe:
-            self.port = probe.getsockname()[1]
+        self.port = stack.enter_context(reserve_port())
         self.ports = [self.port] * 2
         self.start = lambda *flags: stack.enter_context(start_valkey("--repl-diskless-sync-delay", "0", *flags))
         self.primary = self.start("--port", str(self.port))
