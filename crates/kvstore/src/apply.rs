@@ -413,6 +413,7 @@ impl StateMachine for Store {
     fn query_if_short(&self, query: &Query) -> Option<Answer> {
         match query {
             Query::Range(range) if query.may_be_short_scan() => read_range::read_if_short(self, range),
+            Query::States { shards, keys, after: None } => scan::states_if_short(self, shards, keys),
             _ => scan::scan_if_short(self, query),
         }
     }

@@ -17,8 +17,9 @@ use crate::btree::{Value, first_keys};
 use crate::key::{first_after, has_prefix};
 use crate::limits::KEY_BYTES_MAX;
 use crate::query::{
-    Answer, Pair, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, SHORT_SCAN_BYTES_MAX, SHORT_SCAN_LOCKED_KEYS_MAX,
-    SHORT_SCAN_PAIRS_MAX, ShardCursor, ShardPage, StatePage, Ttl, WatchedKeys,
+    Answer, Pair, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, SHORT_SCAN_BOUND_BYTES_MAX, SHORT_SCAN_BYTES_MAX,
+    SHORT_SCAN_LOCKED_KEYS_MAX, SHORT_SCAN_PAIRS_MAX, SHORT_SCAN_SHARDS_MAX, ShardCursor, ShardPage,
+    StatePage, Ttl, WatchedKeys,
 };
 use crate::shard::Shard;
 use crate::store::Store;
@@ -259,11 +260,33 @@ pub(crate) fn state(store: &Store, id: ShardId, keys: &WatchedKeys, after: Optio
 }
 
 /// The next pairs of several shards, one after the other. They end before a shard that isn't served here.
-pub(crate) fn states(store: &Store, ids: &[ShardId], keys: &WatchedKeys, mut after: Option<&[u8]>) -> Answer {
+pub(crate) fn states(store: &Store, ids: &[ShardId], keys: &WatchedKeys, after: Option<&[u8]>) -> Answer {
+    states_within(Room::new(SCAN_PAIRS_MAX, false), store, ids, keys, after)
+}
+
+/// The same answer as that of [`states`] from the beginning, if all pairs of these shards fit into a short page.
+pub(crate) fn states_if_short(store: &Store, ids: &[ShardId], keys: &WatchedKeys) -> Option<Answer> {
+    if ids.len() > SHORT_SCAN_SHARDS_MAX || keys.bytes().len() > SHORT_SCAN_BOUND_BYTES_MAX {
+        return None;
+    }
+    // Not even the first pair may exceed this room.
+    let room =
+        Room { pairs: SHORT_SCAN_PAIRS_MAX, bytes: SHORT_SCAN_BYTES_MAX, empty: false, keys_only: false };
+    let answer = states_within(room, store, ids, keys, None);
+    matches!(&answer, Answer::States(pages) if pages.get(ids.len() - 1).is_some_and(|last| last.end))
+        .then_some(answer)
+}
+
+fn states_within(
+    mut room: Room,
+    store: &Store,
+    ids: &[ShardId],
+    keys: &WatchedKeys,
+    mut after: Option<&[u8]>,
+) -> Answer {
     if ids.is_empty() || ids.len() > usize::from(store.shard_count()) {
         return Answer::Invalid;
     }
-    let mut room = Room::new(SCAN_PAIRS_MAX, false);
     let mut pages = Vec::new();
     for id in ids {
         let page = match store.shard(*id) {

@@ -260,7 +260,8 @@ impl Unary {
         budget: &mut CallBudget,
     ) -> Result<Option<Reply>, Status> {
         let Op::Txn(txn) = op else { return Ok(None) };
-        let group_of = |key: &[u8]| self.context.directory.group_of(self.shard_of(key).ok()?);
+        let table = self.context.directory.table();
+        let group_of = |key: &[u8]| Some(table.owner(self.shard_of(key).ok()?)?.group.group);
         let Some(rotation) = Rotation::choose(txn, group_of) else { return Ok(None) };
         let mut txn = txn.clone();
         rotation.apply(&mut txn);

@@ -41,6 +41,8 @@ struct State {
     counted: BTreeMap<(NodeId, u32), Counted>,
     /// The same for the reads that followers have answered, with their last rates.
     follower_reads: BTreeMap<(NodeId, u32), (Counted, u64)>,
+    /// The time of each node's last report. The counters that it lacked were 0.
+    reported: BTreeMap<NodeId, Instant>,
     /// Operations per second, by shard.
     rates: BTreeMap<u32, u64>,
     /// The last change, or the reason why there was none.
@@ -198,9 +200,10 @@ impl Balancer {
             }
         }
         for (node, load) in &gathered.loads {
+            let unread = state.reported.insert(*node, now).map(|at| (Counted { at, operations: 0 }, 0));
             for v1::ShardCalls { shard, reads, .. } in &load.follower_reads {
-                let before = state.follower_reads.get(&(*node, *shard));
-                let reads_per_s = before.map_or(0, |(before, known)| rate(before, *reads, now, *known));
+                let before = state.follower_reads.get(&(*node, *shard)).copied().or(unread);
+                let reads_per_s = before.map_or(0, |(before, known)| rate(&before, *reads, now, known));
                 state
                     .follower_reads
                     .insert((*node, *shard), (Counted { at: now, operations: *reads }, reads_per_s));
@@ -332,4 +335,39 @@ fn rate(before: &Counted, operations: u64, now: Instant, known: u64) -> u64 {
         return known;
     }
     (operations - before.operations).saturating_mul(1000) / ms
+}
+
+#[cfg(test)]
+mod tests {
+    use kvstore::handoff::CopyPhase;
+
+    use super::*;
+    use crate::fake::FakeNode;
+
+    /// The rate of shard 3, after its leader and two followers have answered these numbers of reads.
+    fn rate_after(balancer: &Balancer, at_leader: u64, at_followers: [u64; 2]) -> u64 {
+        let phase = CopyPhase::Serving.word().to_string();
+        let copies = vec![v1::CopyLoad { shard: 3, phase, reads: at_leader, ..Default::default() }];
+        let mut loads = vec![(NodeId(1), v1::LoadResponse { copies, ..Default::default() })];
+        for (node, reads) in (2..).zip(at_followers) {
+            // No group serves shard 4.
+            let counted = [3, 4].map(|shard| v1::ShardCalls { shard, reads, writes: 0 });
+            let follower_reads = counted.into_iter().filter(|calls| calls.reads > 0).collect();
+            loads.push((NodeId(node), v1::LoadResponse { follower_reads, ..Default::default() }));
+        }
+        let found = balancer.loads(&Gathered { loads, silent: Vec::new() });
+        assert_eq!(found.iter().map(|load| load.shard).collect::<Vec<_>>(), [ShardId(3)]);
+        found[0].ops_per_s
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_load_of_a_shard_includes_the_reads_at_its_followers() {
+        let balancer = FakeNode::parts(&Arc::default(), |_| {}).balancer;
+        assert_eq!(rate_after(&balancer, 5, [50, 0]), 0);
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert_eq!(rate_after(&balancer, 15, [150, 200]), 310);
+        assert_eq!(rate_after(&balancer, 15, [150, 200]), 310, "no time has passed");
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert_eq!(rate_after(&balancer, 15, [1, 200]), 100, "a restarted node keeps its rate");
+    }
 }

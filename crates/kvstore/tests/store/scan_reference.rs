@@ -10,6 +10,7 @@ use kvstore::limits::Limits;
 use kvstore::query::{
     Answer, Pair, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, SHORT_SCAN_BOUND_BYTES_MAX, SHORT_SCAN_BYTES_MAX,
     SHORT_SCAN_LOCKED_KEYS_MAX, SHORT_SCAN_PAIRS_MAX, SHORT_SCAN_SHARDS_MAX, ShardCursor, ShardPage,
+    WatchedKeys,
 };
 use kvstore::store::Store;
 use kvstore::txn::{Access, Age, Attempt, TxnAnswer, TxnCommand};
@@ -273,4 +274,18 @@ fn a_scan_of_many_locked_keys_isnt_tried_as_a_short_one() {
         world.lock(number, &key, Access::READ);
     }
     assert_eq!(world.store.query_if_short(&query), None);
+}
+
+#[test]
+fn the_state_of_a_watch_is_short_only_if_all_of_it_fits() {
+    let is_short = |count: u32, bytes: usize| {
+        let keys = (0..u32::MAX).map(|key| key.to_be_bytes().to_vec()).filter(|key| shard(key) != ELSEWHERE);
+        let values = keys.take(count as usize).map(|key| (key, (bytes, false))).collect();
+        let store = World::new(values, BTreeMap::new(), &[]).store;
+        let shards = (0..ELSEWHERE.0).map(ShardId).collect();
+        let query = Query::States { shards, keys: WatchedKeys::Prefix(Vec::new()), after: None };
+        store.query_if_short(&query).inspect(|short| assert_eq!(*short, store.query(&query))).is_some()
+    };
+    assert!(is_short(0, 0) && is_short(SHORT_SCAN_PAIRS_MAX, 1) && is_short(1, SHORT_SCAN_BYTES_MAX - 4));
+    assert!(!is_short(SHORT_SCAN_PAIRS_MAX + 1, 1) && !is_short(1, SHORT_SCAN_BYTES_MAX - 3));
 }

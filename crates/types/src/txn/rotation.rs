@@ -18,7 +18,8 @@ pub enum Rotation {
 }
 
 impl Rotation {
-    /// Returns `None` if the first key is the best one that may come first.
+    /// Returns `None` if the first key is the best one that may come first. `group_of` must show one moment, even
+    /// while shards move.
     pub fn choose(txn: &Txn, group_of: impl Fn(&[u8]) -> Option<GroupId>) -> Option<Rotation> {
         // Of several minimums, `min` takes the lowest index. So no earlier operation has the same key, or the same shard.
         let lowest = |keys: &mut dyn Iterator<Item = (usize, &[u8])>| {
@@ -41,7 +42,11 @@ impl Rotation {
     pub fn apply(self, txn: &mut Txn) {
         match self {
             Rotation::Compare(index) => txn.compares[..=index].rotate_right(1),
-            Rotation::Operation(index) => txn.then[..=index].rotate_right(1),
+            Rotation::Operation(index) => {
+                let (earlier, key) = (&txn.then[..index], txn.then[index].key());
+                assert!(earlier.iter().all(|op| op.key() != key), "the writes of a key keep their order");
+                txn.then[..=index].rotate_right(1);
+            }
         }
     }
 
@@ -94,6 +99,12 @@ mod tests {
         let expected = [None, Some(0), Some(1), Some(3), Some(4)].map(|op| op.map(failed));
         assert_eq!([0, 1, 2, 3, 4].map(|op| rotation.undo(failed(op))), expected);
         assert_eq!(rotation.undo(Reply::TxnFailed { op: 3, error: TxnError::TooLarge }), None);
+    }
+
+    #[test]
+    #[should_panic(expected = "keep their order")]
+    fn no_write_passes_another_one_of_its_key() {
+        Rotation::Operation(2).apply(&mut increments(&["2a", "2k", "2k"]));
     }
 
     #[test]

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::try_join;
 use kvstore::command::ShardId;
 use kvstore::query::{Answer, Query, ShardChanges, TXNS_MAX, WatchedKeys};
 use kvstore::txn::{Attempt, TxnState, TxnStatus};
@@ -145,13 +147,13 @@ impl Locator {
         let keys = self.keys.clone();
         let previous = self.previous;
         let query = Query::Changes { shards, keys, previous, keys_only: None };
-        let Answer::Changes(by_shard) = self.ask(owner, query).await? else {
-            return Err(Failure::Refused(not_ready()));
-        };
         // A cursor must name the mirror, or the other cluster would take it for a foreign one. The replicas of a node that
         // has just restarted may be older than the pairing.
-        let knows_mirror =
-            self.feeds.context.mirror_role.pair().is_some() || read_role_in_group(&self.feeds, owner).await;
+        let role = async {
+            self.feeds.context.mirror_role.pair().is_some() || read_role_in_group(&self.feeds, owner).await
+        };
+        let (answer, knows_mirror) = try_join(self.ask(owner, query), role.map(Ok)).await?;
+        let Answer::Changes(by_shard) = answer else { return Err(Failure::Refused(not_ready())) };
         let mut unwatched = None;
         for (shard, shard_changes) in by_shard {
             match shard_changes {

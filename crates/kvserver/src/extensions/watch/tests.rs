@@ -368,7 +368,7 @@ async fn a_resync_takes_no_page_from_before_the_watch_began() {
     let respond = world.node.respond.lock().take().unwrap();
     let empty = Mutex::new(Some(empty));
     *world.node.respond.lock() = Some(Box::new(move |numbered| match &numbered.1 {
-        Call::Read { query: machine::Query::Large(query @ Query::States { .. }), .. }
+        Call::Read { query: machine::Query::Store(query @ Query::States { .. }), .. }
             if let Some(empty) = empty.lock().take() =>
         {
             CallResult::Found(machine::Answer::Store(empty[&numbered.0].query(query)))

@@ -210,12 +210,15 @@ impl<S: StateMachine> ReadHandler<'_, S> {
         }
     }
 
-    /// Answers confirmed reads at a follower, and returns their number. The leader gets those that meet a lock.
+    /// Answers confirmed reads at a follower, and returns their number. The leader gets those that meet a lock, and
+    /// those that the entries since their arrival have made its own.
     pub(crate) fn serve_at_follower(&self, reads: Vec<PendingRead<S>>) -> u64 {
         let mut tries_left = SHORT_TRIES_MAX;
         let mut answered = 0;
         for read in reads {
-            if self.machine.is_blocked(&read.query, false) {
+            if self.machine.is_blocked(&read.query, false)
+                || self.machine.machine().is_for_leader(&read.query)
+            {
                 let refused = Refused::not_executed(RefusedReason::NotLeader, self.replica.leader_hint());
                 read.caller.refuse(refused, self.machine.log_time());
             } else {

@@ -269,7 +269,7 @@ impl Subscription {
         } else {
             Query::State { shard, keys, after }
         };
-        match self.feeds.read(owner, query, true).await {
+        match self.feeds.read(owner, query, false).await {
             Some(Answer::States(pages)) => return shards.into_iter().zip(pages).collect(),
             Some(Answer::State { revision, pairs, end }) => {
                 return vec![(shard, StatePage { revision, pairs, end })];
