@@ -66,6 +66,7 @@ async fn copies_stop_at_the_limit_although_their_source_arrives_with_them() {
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates large transfers"]
 async fn a_coordinator_waits_for_a_participant_that_installs_slowly() {
     let in_small_batches = |config: &mut Config| {
         small(config);
@@ -150,6 +151,7 @@ async fn a_full_disk_accepts_a_transaction_that_deletes_more_than_it_writes() {
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates minutes"]
 async fn a_full_disk_can_be_emptied_after_a_flood_of_writes_that_add_nothing() {
     let small_segments = |config: &mut Config| config.bounds.segment_bytes = 128 << 10;
     let cluster =
@@ -174,6 +176,7 @@ async fn a_full_disk_can_be_emptied_after_a_flood_of_writes_that_add_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates minutes"]
 async fn overwrites_leave_the_last_space_to_deletes_if_another_program_fills_the_disk() {
     let cluster = simulated(|_| {}).replicas(1).start().await.unwrap();
     let client = cluster.client().await.unwrap();

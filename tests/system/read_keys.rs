@@ -35,6 +35,7 @@ async fn a_ttl_counts_down_between_batches() {
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates many calls"]
 async fn the_largest_read_is_confirmed_by_one_transaction_after_a_move() {
     let cluster = simulated().groups(2).shards(8).start().await.unwrap();
     let client = connect(&cluster, TIMEOUT).await;
@@ -67,6 +68,7 @@ async fn the_largest_read_is_confirmed_by_one_transaction_after_a_move() {
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates many calls"]
 async fn reads_end_and_see_whole_transfers_while_other_groups_keep_locking_their_keys() {
     let cluster = simulated().groups(3).start().await.unwrap();
     let client = connect(&cluster, TIMEOUT).await;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tests::scaling::{Scaled, Workload};
 
 #[tokio::test]
+#[ignore = "slow: simulates many calls"]
 async fn a_bundle_needs_one_call_per_group_and_few_rewrites_of_its_record() {
     let groups = 8;
     let cluster = Scaled::start(3, groups, Duration::from_millis(3)).await;

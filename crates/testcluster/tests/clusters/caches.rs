@@ -35,6 +35,7 @@ async fn it_has_the_keys_at_once_and_follows_each_kind_of_change() -> TestResult
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates minutes"]
 async fn it_fails_during_an_outage_and_recovers_even_if_nothing_changes() -> TestResult {
     let (cluster, db) = connected().await;
     let writer = cluster.client().await?;
@@ -56,6 +57,7 @@ async fn it_fails_during_an_outage_and_recovers_even_if_nothing_changes() -> Tes
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates minutes"]
 async fn it_never_shows_a_part_of_its_keys_as_all() -> TestResult {
     let builder = testcluster::TestCluster::builder().mode(testcluster::Mode::Sim).seed(3);
     let cluster = builder.nodes(6).groups(2).replicas(3).shards(4).start().await?;

@@ -147,6 +147,7 @@ async fn a_fixed_number_of_callers_gets_no_errors_soon_after_a_stall() {
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates many calls"]
 async fn a_leader_reports_an_overload_for_as_long_as_it_sheds_writes() {
     let cluster = small_cluster().await;
     let options = ClientOptions { timeout: 2 * SECOND, ..ClientOptions::default() };

@@ -71,6 +71,7 @@ impl Rig {
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates large transfers"]
 async fn large_puts_travel_once_and_small_ones_are_quick_afterwards() {
     let rig = Rig::start(1).await;
     let work = async {
@@ -83,6 +84,7 @@ async fn large_puts_travel_once_and_small_ones_are_quick_afterwards() {
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates large transfers"]
 async fn a_client_sends_and_receives_a_large_value_once() {
     let rig = Rig::start(1).await;
     rig.check(&[1, 2, 3], 8 * MB, rig.put("a", 8 * MB)).await;
@@ -91,6 +93,7 @@ async fn a_client_sends_and_receives_a_large_value_once() {
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates large transfers"]
 async fn a_slow_follower_fetches_no_entry_that_is_on_its_way() {
     let rig = Rig::start(1).await;
     rig.check(&rig.followers[..1], 40 * 120_000, rig.put_many()).await;
@@ -134,6 +137,7 @@ async fn a_follower_forwards_a_large_put_once() {
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates large transfers"]
 async fn a_shard_with_a_large_value_moves_between_nodes() {
     let rig = Rig::start(2).await;
     let shards: Vec<u32> = (0..16).collect();

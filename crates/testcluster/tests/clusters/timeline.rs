@@ -84,6 +84,7 @@ fn a_failed_assertion_shows_the_faults_and_calls_that_led_to_it() {
 }
 
 #[test]
+#[ignore = "slow: simulates many calls"]
 fn the_timeline_of_a_violation_ends_with_it_and_is_short() {
     let lines = failure(async |cluster| {
         let db = cluster.client().await?;

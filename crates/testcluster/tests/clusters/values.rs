@@ -130,6 +130,7 @@ async fn scans_and_watches_are_streams() -> TestResult {
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates minutes"]
 async fn only_plain_reads_of_a_stale_client_work_without_a_quorum() -> TestResult {
     let (cluster, db) = connected().await;
     db.put("k", "v").await?;

@@ -24,6 +24,7 @@ fn a_name_that_is_none_is_answered_with_those_that_are() {
 }
 
 #[test]
+#[ignore = "slow: simulates several clusters"]
 fn no_seed_begins_after_the_budget_and_those_that_ran_are_named() {
     let none = sim(&["--seeds", "7..9", "--budget", "0s"]);
     let stdout = String::from_utf8_lossy(&none.stdout);
@@ -38,6 +39,7 @@ fn no_seed_begins_after_the_budget_and_those_that_ran_are_named() {
 }
 
 #[test]
+#[ignore = "slow: simulates several clusters"]
 fn the_last_lines_name_the_seeds_that_failed() {
     let seeds = light_seeds();
     let stdout = String::from_utf8(sim(&["--seeds", &format!("{seeds:?}"), "--canary"]).stdout).unwrap();

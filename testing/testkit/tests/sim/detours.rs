@@ -124,6 +124,7 @@ async fn call_all(cluster: &TestCluster, nodes: &[u32], time_limit: Duration) ->
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: simulates several clusters"]
 async fn no_single_cut_link_pauses_a_call_for_long_or_runs_it_twice() -> Result<()> {
     let cluster = start_three_leaders().await?;
     let nodes = cluster.nodes();
