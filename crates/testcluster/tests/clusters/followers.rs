@@ -1,10 +1,10 @@
-//! Unary calls at nodes that don't lead: reads at followers, and the coordinator of a transaction.
+//! Unary calls at nodes that don't lead: reads and watches at followers, and the coordinator of a transaction.
 
 use std::time::Duration;
 
 use client::{ErrorKind, Transaction, TxnResult};
 use testcluster::{TestCluster, TestResult};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use wire::v1;
 use wire::v1::kv_client::KvClient;
 
@@ -73,6 +73,77 @@ async fn p7_a_follower_without_its_leader_answers_nothing_from_its_own_state() -
     let _alone = cluster.isolate(follower).await?;
     db.put("k", "2").await?;
     assert!(get(&cluster, follower).await.is_err());
+    Ok(())
+}
+
+/// A question is under way when each fault begins, and the network repeats messages.
+#[tokio::test]
+async fn p7_no_fault_makes_a_follower_show_an_old_value_or_keeps_it_from_answering() -> TestResult {
+    for name in ["paused leader", "dead leader", "stalled disk", "full disk", "deaf", "mute", "dead follower"]
+    {
+        let (cluster, leader, follower) = start(3).await;
+        let db = cluster.client().await?;
+        let _doubled = cluster.doubled(30).await?;
+        let (early, fault) = tokio::join!(get(&cluster, follower), async {
+            sleep(HOP * 3 / 2).await;
+            match name {
+                "paused leader" => cluster.pause(leader).await,
+                "dead leader" => cluster.crash(leader).await,
+                "stalled disk" => cluster.stall_disk(follower).await,
+                "full disk" => cluster.full_disk(follower, 0).await,
+                "deaf" => cluster.one_way(leader, follower).await,
+                "mute" => cluster.one_way(follower, leader).await,
+                _ => {
+                    sleep(SECOND).await;
+                    cluster.crash(follower).await
+                }
+            }
+        });
+        assert_eq!(early?, "0", "{name}");
+        for value in ["1", "2", "3"] {
+            db.put("k", value).await?;
+            if name != "dead follower" {
+                let began = Instant::now();
+                assert_eq!(get(&cluster, follower).await?, value, "{name}");
+                assert!(began.elapsed() < 2 * SECOND, "{name}: {:?}", began.elapsed());
+            }
+        }
+        fault?.heal().await?;
+        for node in [follower, leader] {
+            assert_eq!(get(&cluster, node).await?, "3", "{name}, node {node}");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn p11_neither_watchers_that_stop_reading_nor_an_election_keep_events_from_a_follower() -> TestResult {
+    let (cluster, leader, follower) = start(3).await;
+    let db = cluster.client().await?;
+    let request = |previous| v1::WatchRequest { previous, ..Default::default() };
+    let mut crowd = KvClient::new(channel(&cluster, follower).await);
+    let mut unread = Vec::new();
+    for number in 0..50 {
+        unread.push(crowd.watch(request(number % 2 == 0)).await?);
+    }
+    let mut responses =
+        KvClient::new(channel(&cluster, follower).await).watch(request(false)).await?.into_inner();
+    responses.message().await?;
+    for number in 0..20 {
+        if number == 10 {
+            cluster.crash(leader).await?.keep();
+        }
+        db.put("k", [number; 20_000]).await?;
+        let written = Instant::now();
+        let events = loop {
+            let events = responses.message().await?.expect("the watch goes on").events;
+            if !events.is_empty() {
+                break events;
+            }
+        };
+        assert_eq!(Vec::from_iter(events.iter().map(|event| event.value[0])), [number]);
+        assert!(written.elapsed() <= 10 * HOP, "event {number} took {:?}", written.elapsed());
+    }
     Ok(())
 }
 
