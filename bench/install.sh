@@ -19,13 +19,15 @@ has() { command -v "$1" >/dev/null; }
 work=$(mktemp -d "$DIR/fetch.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 
-if [ ! -x "$DIR/etcd/etcd" ]; then
+if [ ! -x "$DIR/etcd/etcdctl" ]; then
   # Debian 12 has only etcd 3.4, whose reads and transactions are much slower. The package of Debian 13 runs there, too.
   pool=$(cd "$work" && apt-get download --print-uris etcd-server | cut -d "'" -f 2)
   pool=${pool/#http:/https:}
-  curl -fsSL -o "$work/etcd.package" "${pool%/*}/etcd-server_${ETCD}_$(dpkg --print-architecture).deb"
-  dpkg-deb -x "$work/etcd.package" "$work/etcd"
-  install -D "$work/etcd/usr/bin/etcd" "$DIR/etcd/etcd"
+  for package in etcd-server etcd-client; do
+    curl -fsSL -o "$work/etcd.package" "${pool%/*}/${package}_${ETCD}_$(dpkg --print-architecture).deb"
+    dpkg-deb -x "$work/etcd.package" "$work/etcd"
+  done
+  install -D -t "$DIR/etcd" "$work"/etcd/usr/bin/{etcd,etcdctl}
 fi
 "$DIR/etcd/etcd" --version | head -n 1
 

@@ -37,7 +37,7 @@ shellcheck --external-sources --severity=warning tests/scripts/*.sh bench/*.sh d
 )
 lint_python --line-length 120 deploy/{grafana,package} tests/{deployment,monitoring} model/proof
 lint_python --line-length 120 --target-version py39 exercises/python
-ruff check --line-length 120 tests/scripts/python bench/calls.py
+ruff check --line-length 120 tests/scripts/python bench/{calls,commands}.py
 MYPYPATH=clients/python/src:clients/python/tests mypy --strict --follow-imports silent \
   --config-file clients/python/pyproject.toml bench/{redis_*,sharded,soak}.py tools/kvredis/tests/{resp,servers}.py
 mypy --strict --python-version 3.9 exercises/python
@@ -45,7 +45,7 @@ mypy --disallow-untyped-defs deploy/grafana
 mypy --strict deploy/package
 # Z3 has no type annotations.
 mypy --strict --ignore-missing-imports model/proof
-mypy --disallow-untyped-defs --ignore-missing-imports --no-site-packages --follow-imports=skip tests/scripts/python bench/calls.py
+mypy --disallow-untyped-defs --ignore-missing-imports --no-site-packages --follow-imports=skip tests/scripts/python bench/{calls,commands}.py
 
 npm run --prefix tests/console check
 npm run --prefix tools/lab/browser-tests check

@@ -171,7 +171,7 @@ impl Updater {
                 let found = read.into_inner().kvs.pop().context(ABSENT)?;
                 let compare = vec![etcd::Compare { key: key.clone(), version: found.version }];
                 let put = etcd::PutRequest { key: key.clone(), value: reversed(&found.value) };
-                let success = vec![etcd::RequestOp { request_put: Some(put) }];
+                let success = vec![etcd::RequestOp { request_put: Some(put), request_range: None }];
                 if kv.txn(etcd::TxnRequest { compare, success }).await?.get_ref().succeeded {
                     return Ok(());
                 }
@@ -239,7 +239,10 @@ pub(crate) async fn fill(cluster: &Cluster, keys: &[Bytes], value: &Bytes) -> Re
         let kv = etcd::kv_client::KvClient::with_origin(connection, origin);
         let put = |key: &Bytes| etcd::PutRequest { key: key.clone(), value: value.clone() };
         let put_all = async |keys: &[Bytes]| {
-            let success = keys.iter().map(|key| etcd::RequestOp { request_put: Some(put(key)) }).collect();
+            let success = keys
+                .iter()
+                .map(|key| etcd::RequestOp { request_put: Some(put(key)), request_range: None })
+                .collect();
             kv.clone().txn(etcd::TxnRequest { compare: Vec::new(), success }).await
         };
         for keys in keys.chunks(FILLED_KEYS) {

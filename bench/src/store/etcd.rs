@@ -84,7 +84,8 @@ impl Caller {
             key: Bytes::copy_from_slice(&key),
             value: value.clone(),
         };
-        let success = keys.map(|key| proto::RequestOp { request_put: Some(put(key)) }).collect();
+        let success =
+            keys.map(|key| proto::RequestOp { request_put: Some(put(key)), request_range: None }).collect();
         self.0.clone().txn(proto::TxnRequest { compare: Vec::new(), success }).await?;
         Ok(())
     }
@@ -133,7 +134,7 @@ impl Transacts for Caller {
         for (key, number) in numbers {
             let put =
                 proto::PutRequest { key: Bytes::copy_from_slice(&key), value: number.to_string().into() };
-            request.success.push(proto::RequestOp { request_put: Some(put) });
+            request.success.push(proto::RequestOp { request_put: Some(put), request_range: None });
         }
         Ok(self.0.clone().txn(request).await?.into_inner().succeeded)
     }
