@@ -8,7 +8,8 @@ readonly OPTIMIZED=(--locked --config .ci/optimized.toml --features model/mutant
 # The directory of its programs.
 readonly FAST=$PWD/target/optimized/debug
 # The test targets whose slow tests use that build.
-readonly OPTIMIZED_TESTS=(system clusters models schedules sim)
+readonly OPTIMIZED_TESTS=(clusters models schedules sim)
+readonly SLOW=(cargo nextest run --profile slow --run-ignored only)
 readonly LAB=(--locked --manifest-path tools/lab/Cargo.toml --target-dir target/lab --workspace)
 
 # ---------------------------------------------------------------------------------------------------- tools
@@ -72,7 +73,7 @@ install_languages() {
 # ---------------------------------------------------------------------------------------------------- checks
 
 build_optimized() {
-  cargo build "${OPTIMIZED[@]}" --bin={kvctl,kvserver,kvmirror,job-queue,model,sim} --example seeds --test mutants \
+  cargo build "${OPTIMIZED[@]}" --bin={kvctl,kvserver,kvmirror,model,sim} --example seeds --test mutants \
     "${OPTIMIZED_TESTS[@]/#/--test=}"
 }
 
@@ -83,7 +84,10 @@ lint_packages() {
   cargo clippy "${PACKAGES[@]}" --all-targets -- -D warnings
   cargo clippy --locked -p wire-codegen --all-targets -- -D warnings
   cargo test --locked -p wire-codegen
-  # The features that other packages enable could hide a missing one in the pure packages.
+}
+
+# The features that other packages enable could hide a missing one.
+check_features() {
   cargo check --locked -p scripted
   # A user's tests build the nodes without their command lines.
   cargo clippy --locked -p synod-testcluster -- -D warnings
@@ -102,15 +106,23 @@ check_docs() {
   RUSTDOCFLAGS='-D warnings' cargo doc "${LAB[@]}" --no-deps
 }
 
-# Runs the slow tier, which .config/nextest.toml defines.
+# Runs the slow tier, which .config/nextest.toml defines, except for tests/system.
 slow_tests() {
-  local nextest=(cargo nextest run --profile slow --run-ignored only) optimized others code=0
-  # The optimized build has no kvmon.
-  optimized="($(printf 'binary(%s) | ' "${OPTIMIZED_TESTS[@]}") none()) - test(kvmon_)"
-  others="not ($optimized)"
+  local optimized code=0
+  optimized="($(printf 'binary(%s) | ' "${OPTIMIZED_TESTS[@]}") none())"
   SYNOD_PROGRAMS=$FAST SYNOD_KVSERVER=$FAST/kvserver \
-    "${nextest[@]}" "${OPTIMIZED[@]}" "${OPTIMIZED_TESTS[@]/#/--test=}" --filterset "$optimized" || code=$?
-  "${nextest[@]}" "${PACKAGES[@]}" --filterset "$others" || code=$?
+    "${SLOW[@]}" "${OPTIMIZED[@]}" "${OPTIMIZED_TESTS[@]/#/--test=}" --filterset "$optimized" || code=$?
+  "${SLOW[@]}" "${PACKAGES[@]}" --filterset "not ($optimized | binary(system))" || code=$?
+  return "$code"
+}
+
+# Runs the rest of that tier. The optimized build has no kvmon.
+slow_system_tests() {
+  local code=0
+  cargo build "${OPTIMIZED[@]}" --bin job-queue --test system
+  SYNOD_PROGRAMS=$FAST SYNOD_KVSERVER=$FAST/kvserver \
+    "${SLOW[@]}" "${OPTIMIZED[@]}" --test system --filterset 'not test(kvmon_)' || code=$?
+  "${SLOW[@]}" "${PACKAGES[@]}" --filterset 'binary(system) & test(kvmon_)' || code=$?
   return "$code"
 }
 

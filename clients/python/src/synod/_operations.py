@@ -51,12 +51,11 @@ class Operations:
         self, keys: Data | Iterable[Data], /, *more: Data, timeout: Seconds | None = None
     ) -> list[bytes | None]:
         """Reads up to 4,096 keys atomically, given as a list or one by one. An absent key has `None` as its value."""
-        txn = Txn()
-        names = encode_keys(keys, *more)
-        for key in names:
-            txn.get(key)
-        results = (await self.txn(txn, timeout=timeout)).results if names else []
-        return [found.value if isinstance(found, Entry) else None for found in results]
+        request = pb.TxnRequest(then=[pb.TxnOp(get=key) for key in encode_keys(keys, *more)])
+        if not request.then:
+            return []
+        response = await self._within(timeout).read("Txn", request, pb.TxnResponse)
+        return [result.value.value if result.value.found else None for result in response.results]
 
     async def read_keys(
         self, keys: Data | Iterable[Data], *, timeout: Seconds | None = None, consistency: Consistency | None = None

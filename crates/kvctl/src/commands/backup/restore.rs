@@ -87,7 +87,8 @@ pub(crate) async fn restore_all(
     let mut source = Source::reopen(path, checked).await?;
     let mut restore = client.restore(&checked.header, now_s()).await.map_err(|error| match error.kind {
         ErrorKind::Precondition => Failure::from(error).hint(format!(
-            "start a new cluster with awaits_backup = true and shards = {}, or copy keys into this one with --prefix",
+            "start a new cluster in empty data directories, with awaits_backup = true and shards = {}; --prefix copies \
+             keys into a cluster that already serves",
             checked.header.shards()
         )),
         _ => error.into(),

@@ -135,13 +135,12 @@ pub(crate) fn begin(
         position_check: Box::pin(pending()),
         resync: None,
         gaps: 0,
-        tracks_cursor,
         last_cursor: None,
     };
     let first =
         v1::WatchResponse { cluster: cluster_bytes(Some(cluster)), max_response_bytes, ..Default::default() };
     let position = if start == Start::Cursor { watcher.cursor() } else { Cursor::resync() };
-    let outbox = Outbox::new(first, position, shards, limit);
+    let outbox = Outbox::new(first, position, shards, limit, tracks_cursor);
     let (responses, receiver) = mpsc::channel(1);
     context.env.spawn(run(watcher, start, outbox, responses));
     Ok(ReceiverStream::new(receiver))
@@ -229,9 +228,7 @@ struct Watcher {
     resync: Option<Resync>,
     /// How often changes were missing since the client last knew everything.
     gaps: u32,
-    /// Whether the client advances its cursor by the events.
-    tracks_cursor: bool,
-    /// The time and the cluster id of the last cursor that was sent.
+    /// The time and the cluster id of the last cursor that was computed anew.
     last_cursor: Option<(Instant, u128)>,
 }
 
@@ -418,14 +415,14 @@ impl Watcher {
         }
     }
 
-    /// The cursor for a response with these events. `None` if the client can compute it: then only its position in quiet
+    /// The cursor for a response with these events. `None` if they may advance the last one: then only the position in quiet
     /// shards is older, by up to twice [`PROGRESS`].
     fn cursor_after(&mut self, events: &[v1::WatchEvent]) -> Option<Cursor> {
         let is_recent =
             |(at, cluster): (Instant, u128)| at.elapsed() < PROGRESS && cluster == self.cursor_cluster();
         if self.resync.is_some() {
             self.last_cursor = None;
-        } else if self.tracks_cursor && !events.is_empty() && self.last_cursor.is_some_and(is_recent) {
+        } else if !events.is_empty() && self.last_cursor.is_some_and(is_recent) {
             return None;
         } else {
             self.last_cursor = Some((Instant::now(), self.cursor_cluster()));

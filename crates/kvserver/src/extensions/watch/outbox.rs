@@ -12,8 +12,9 @@ use wire::v1;
 
 /// Maximum size of a piece of a large event, in bytes. With a key and a cursor, it fits into the lowest limit.
 const PIECE_BYTES: usize = 512 << 10;
-/// Maximum size of the tag and the length of the field `cursor`, in bytes.
-const CURSOR_OVERHEAD: usize = 4;
+/// Maximum size of the field `cursor` in bytes: without its positions, and for each shard.
+const CURSOR_OVERHEAD: usize = 48;
+const POSITION_BYTES_MAX: usize = 12;
 
 /// The responses of a watch that haven't been sent yet.
 pub(crate) struct Outbox {
@@ -22,6 +23,8 @@ pub(crate) struct Outbox {
     open: v1::WatchResponse,
     /// The position after the last event that was added.
     cursor: Cursor,
+    /// Whether the client advances its cursor by the events.
+    is_tracked: bool,
     has_cursors: bool,
     /// The addresses that the client has received.
     nodes: Arc<[String]>,
@@ -31,11 +34,18 @@ pub(crate) struct Outbox {
 
 impl Outbox {
     /// Creates the outbox of a client that stands at `cursor`. The first response gets the fields of `first`.
-    pub(crate) fn new(first: v1::WatchResponse, cursor: Cursor, shards: u16, limit: usize) -> Outbox {
+    pub(crate) fn new(
+        first: v1::WatchResponse,
+        cursor: Cursor,
+        shards: u16,
+        limit: usize,
+        is_tracked: bool,
+    ) -> Outbox {
         Outbox {
             responses: VecDeque::new(),
             open: first,
             cursor,
+            is_tracked,
             has_cursors: true,
             nodes: Arc::default(),
             shards,
@@ -43,17 +53,15 @@ impl Outbox {
         }
     }
 
-    /// Adds at least one response, with these events. `after` is the position after all of them. Without it, the
-    /// responses have no cursors.
+    /// Adds at least one response, with these events. `after` is the position after all of them. Without it, only the
+    /// events advance the cursor, and a client that does so itself gets none.
     pub(crate) fn push(&mut self, events: Vec<v1::WatchEvent>, after: Option<Cursor>, nodes: Arc<[String]>) {
         if nodes != self.nodes {
             self.open.nodes = nodes.to_vec();
             self.nodes = nodes;
         }
-        self.has_cursors = after.is_some();
-        // Versions only grow, so no cursor before the last one is longer.
-        let cursor = Bytes::from(after.as_ref().map(Cursor::encode).unwrap_or_default());
-        let room = self.limit - cursor.len() - CURSOR_OVERHEAD;
+        self.has_cursors = after.is_some() || !self.is_tracked;
+        let room = self.limit - CURSOR_OVERHEAD - POSITION_BYTES_MAX * usize::from(self.shards);
         let mut bytes = message_bytes(&self.open);
         for mut event in events {
             if bytes > 0 && bytes + field_bytes(&event) > room {
@@ -70,7 +78,7 @@ impl Outbox {
         if let Some(after) = after {
             self.cursor = after;
         }
-        self.responses.push_back(v1::WatchResponse { cursor, ..std::mem::take(&mut self.open) });
+        self.seal();
     }
 
     /// Takes the next response.
@@ -113,6 +121,9 @@ impl Outbox {
 #[cfg(test)]
 mod tests {
     use kvstore::command::ShardId;
+    use kvstore::limits::KEY_BYTES_MAX;
+    use kvstore::query::WatchedKeys;
+    use kvstore::routing::SHARDS_MAX;
     use wire::codec::size::RESPONSE_BYTES;
 
     use super::*;
@@ -126,7 +137,7 @@ mod tests {
     }
 
     fn responses(events: Vec<v1::WatchEvent>, limit: usize) -> Vec<v1::WatchResponse> {
-        let mut outbox = Outbox::new(v1::WatchResponse::default(), at(0), 1, limit);
+        let mut outbox = Outbox::new(v1::WatchResponse::default(), at(0), 1, limit, false);
         outbox.push(events, Some(at(99)), ["node:1".to_string()].into());
         std::iter::from_fn(|| outbox.pop()).collect()
     }
@@ -154,9 +165,28 @@ mod tests {
     }
 
     #[test]
+    fn without_a_new_position_the_events_advance_the_cursor() {
+        for is_tracked in [false, true] {
+            let mut outbox = Outbox::new(v1::WatchResponse::default(), at(0), 1, RESPONSE_BYTES, is_tracked);
+            outbox.push(vec![put(3, 1), put(5, 1)], None, Arc::default());
+            assert_eq!(Cursor::decode(&outbox.pop().unwrap().cursor), (!is_tracked).then(|| at(5)));
+        }
+    }
+
+    #[test]
+    fn the_longest_cursor_fits_beside_a_piece_and_its_key() {
+        let versions = (0..SHARDS_MAX).map(|shard| (ShardId(shard), u64::MAX)).collect();
+        let cursor =
+            Cursor::new(u128::MAX, versions).for_keys(&WatchedKeys::Prefix(Vec::new())).encode().into();
+        let reserved = CURSOR_OVERHEAD + POSITION_BYTES_MAX * usize::from(SHARDS_MAX);
+        assert!(message_bytes(&v1::WatchResponse { cursor, ..Default::default() }) <= reserved);
+        assert!(reserved + PIECE_BYTES + KEY_BYTES_MAX < 1 << 20);
+    }
+
+    #[test]
     fn no_response_exceeds_the_limit_by_a_byte() {
         let limit = 1 << 20;
-        for bytes in limit - 60..limit {
+        for bytes in limit - 120..limit {
             let responses = responses(vec![put(1, bytes), put(2, 1)], limit);
             assert!(responses.iter().all(|response| message_bytes(response) <= limit), "{bytes}");
         }

@@ -345,8 +345,8 @@ impl Capacity {
         let limit = self.options.bounds.state_bytes_max().filter(|_| self.memory.is_full())?;
         let description = format!(
             "memory is full: the state has {} of {} MiB (limits.state); writes that would exceed the limit are refused",
-            self.memory.data_bytes >> 20,
-            limit >> 20
+            self.memory.data_bytes.div_ceil(1 << 20),
+            limit.div_ceil(1 << 20)
         );
         Some((Health::MemoryFull, description))
     }
