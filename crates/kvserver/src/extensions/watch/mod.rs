@@ -33,7 +33,7 @@ use kvstore::command::ShardId;
 use kvstore::cursor::Cursor;
 use kvstore::limits::KEY_BYTES_MAX;
 use kvstore::query::{Change, ChangeKind, LARGE_BYTES, Pair, StatePage, WatchedKeys};
-use outbox::Outbox;
+use outbox::{Outbox, room_beside_cursor};
 use positions::{Locator, Positions};
 use resync::Resync;
 use security::policy::Right;
@@ -53,6 +53,8 @@ use crate::node::context::cluster_bytes;
 
 /// Maximum time between two responses.
 const PROGRESS: Duration = Duration::from_secs(5);
+/// Time for which events advance a cursor, before it is computed anew. Changelogs reach back further, even in a full store.
+const CURSOR_AGE_MAX: Duration = Duration::from_millis(200);
 /// How often changes may be missing again before the client has received everything that exists.
 const GAPS_MAX: u32 = 8;
 /// Longest pause before a page is read again, and how long that is tried.
@@ -122,6 +124,7 @@ pub(crate) fn begin(
         None if !with_state => (Start::Now, BTreeMap::new()),
         Some(_) | None => (Start::State, BTreeMap::new()),
     };
+    let room = room_beside_cursor(limit, keys.shards(shards).len());
     let subscription = feeds.subscribe(keys, previous, &versions).ok_or_else(|| {
         let message =
             format!("this node already has {WATCHERS_MAX} watches, its limit: end some, or use another node");
@@ -140,7 +143,7 @@ pub(crate) fn begin(
     let first =
         v1::WatchResponse { cluster: cluster_bytes(Some(cluster)), max_response_bytes, ..Default::default() };
     let position = if start == Start::Cursor { watcher.cursor() } else { Cursor::resync() };
-    let outbox = Outbox::new(first, position, shards, limit, tracks_cursor);
+    let outbox = Outbox::new(first, position, shards, room, tracks_cursor);
     let (responses, receiver) = mpsc::channel(1);
     context.env.spawn(run(watcher, start, outbox, responses));
     Ok(ReceiverStream::new(receiver))
@@ -416,10 +419,11 @@ impl Watcher {
     }
 
     /// The cursor for a response with these events. `None` if they may advance the last one: then only the position in quiet
-    /// shards is older, by up to twice [`PROGRESS`].
+    /// shards is older, by up to [`CURSOR_AGE_MAX`].
     fn cursor_after(&mut self, events: &[v1::WatchEvent]) -> Option<Cursor> {
-        let is_recent =
-            |(at, cluster): (Instant, u128)| at.elapsed() < PROGRESS && cluster == self.cursor_cluster();
+        let is_recent = |(at, cluster): (Instant, u128)| {
+            at.elapsed() < CURSOR_AGE_MAX && cluster == self.cursor_cluster()
+        };
         if self.resync.is_some() {
             self.last_cursor = None;
         } else if !events.is_empty() && self.last_cursor.is_some_and(is_recent) {

@@ -16,6 +16,11 @@ const PIECE_BYTES: usize = 512 << 10;
 const CURSOR_OVERHEAD: usize = 48;
 const POSITION_BYTES_MAX: usize = 12;
 
+/// The bytes that remain of a response's limit, beside any cursor with this number of shards.
+pub(crate) fn room_beside_cursor(limit: usize, shards: usize) -> usize {
+    limit - CURSOR_OVERHEAD - POSITION_BYTES_MAX * shards
+}
+
 /// The responses of a watch that haven't been sent yet.
 pub(crate) struct Outbox {
     responses: VecDeque<v1::WatchResponse>,
@@ -29,7 +34,8 @@ pub(crate) struct Outbox {
     /// The addresses that the client has received.
     nodes: Arc<[String]>,
     shards: u16,
-    limit: usize,
+    /// See [`room_beside_cursor`].
+    room: usize,
 }
 
 impl Outbox {
@@ -38,7 +44,7 @@ impl Outbox {
         first: v1::WatchResponse,
         cursor: Cursor,
         shards: u16,
-        limit: usize,
+        room: usize,
         is_tracked: bool,
     ) -> Outbox {
         Outbox {
@@ -49,7 +55,7 @@ impl Outbox {
             has_cursors: true,
             nodes: Arc::default(),
             shards,
-            limit,
+            room,
         }
     }
 
@@ -61,14 +67,13 @@ impl Outbox {
             self.nodes = nodes;
         }
         self.has_cursors = after.is_some() || !self.is_tracked;
-        let room = self.limit - CURSOR_OVERHEAD - POSITION_BYTES_MAX * usize::from(self.shards);
         let mut bytes = message_bytes(&self.open);
         for mut event in events {
-            if bytes > 0 && bytes + field_bytes(&event) > room {
+            if bytes > 0 && bytes + field_bytes(&event) > self.room {
                 self.seal();
                 bytes = 0;
             }
-            if field_bytes(&event) > room {
+            if field_bytes(&event) > self.room {
                 event = self.push_pieces(&event);
             }
             bytes += field_bytes(&event);
@@ -137,7 +142,8 @@ mod tests {
     }
 
     fn responses(events: Vec<v1::WatchEvent>, limit: usize) -> Vec<v1::WatchResponse> {
-        let mut outbox = Outbox::new(v1::WatchResponse::default(), at(0), 1, limit, false);
+        let mut outbox =
+            Outbox::new(v1::WatchResponse::default(), at(0), 1, room_beside_cursor(limit, 1), false);
         outbox.push(events, Some(at(99)), ["node:1".to_string()].into());
         std::iter::from_fn(|| outbox.pop()).collect()
     }
@@ -178,9 +184,9 @@ mod tests {
         let versions = (0..SHARDS_MAX).map(|shard| (ShardId(shard), u64::MAX)).collect();
         let cursor =
             Cursor::new(u128::MAX, versions).for_keys(&WatchedKeys::Prefix(Vec::new())).encode().into();
-        let reserved = CURSOR_OVERHEAD + POSITION_BYTES_MAX * usize::from(SHARDS_MAX);
-        assert!(message_bytes(&v1::WatchResponse { cursor, ..Default::default() }) <= reserved);
-        assert!(reserved + PIECE_BYTES + KEY_BYTES_MAX < 1 << 20);
+        let room = room_beside_cursor(1 << 20, SHARDS_MAX.into());
+        assert!(message_bytes(&v1::WatchResponse { cursor, ..Default::default() }) + room <= 1 << 20);
+        assert!(PIECE_BYTES + KEY_BYTES_MAX < room);
     }
 
     #[test]

@@ -533,16 +533,16 @@ async fn a_client_that_tracks_its_cursor_gets_it_only_now_and_then() {
     let mut responses = world.watch(v1::WatchRequest { tracks_cursor: true, ..prefix("k") }).await;
     assert!(!next(&mut responses).await.cursor.is_empty());
     let mut cursors = Vec::new();
-    for second in 1..=12 {
-        sleep(Duration::from_secs(1)).await;
+    for round in 1..=7 {
+        sleep(Duration::from_millis(80)).await;
         world.put("other", "");
         world.put("k", "");
         let response = next(&mut responses).await;
         assert_eq!(response.events.len(), 1);
         let position = Cursor::decode(&response.cursor).map(|it| it.versions[&shard_of(b"other", SHARDS)]);
-        cursors.extend(position.map(|version| (second, version)));
+        cursors.extend(position.map(|version| (round, version)));
     }
-    assert_eq!(cursors, [(5, 5), (10, 10)]);
+    assert_eq!(cursors, [(3, 3), (6, 6)]);
 }
 
 #[tokio::test(start_paused = true)]
