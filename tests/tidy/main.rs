@@ -289,12 +289,14 @@ fn broken_links(tree: &Tree) -> Vec<String> {
     for (path, text) in tree.ending(".md") {
         let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
         for target in links(text) {
-            if target.contains("://") || target.starts_with('#') {
+            if target.contains("://") {
                 continue;
             }
-            let file = target.split('#').next().unwrap_or_default();
-            match resolve(folder, file) {
-                Some(resolved) if tree.has(&resolved) => {}
+            let (file, anchor) = target.split_once('#').unwrap_or((&target, ""));
+            let resolved = if file.is_empty() { Some(path.to_string()) } else { resolve(folder, file) };
+            let is_in = |page: &String| anchor.is_empty() || anchors(page).any(|it| it == anchor);
+            match resolved {
+                Some(resolved) if tree.has(&resolved) && tree.files.get(&resolved).is_none_or(is_in) => {}
                 _ => found.push(format!("{path} links to {target}, which isn't there")),
             }
         }
@@ -306,6 +308,14 @@ fn broken_links(tree: &Tree) -> Vec<String> {
         }
     }
     found
+}
+
+/// Returns the anchors of a page's headings.
+fn anchors(page: &str) -> impl Iterator<Item = String> {
+    page.lines().filter_map(|line| line.strip_prefix('#')).map(|heading| {
+        let words = heading.trim_start_matches(['#', ' ']).to_lowercase().replace(' ', "-");
+        words.replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")
+    })
 }
 
 /// Returns the targets of `[text](target)`.
@@ -372,11 +382,15 @@ fn links_and_paths_in_texts_lead_somewhere() {
 
 #[test]
 fn a_broken_link_is_noticed() {
-    let tree = |text| Tree::of(&[("docs/a.md", text), ("docs/b.md", ""), ("crates/x/y.rs", "//! Y.")]);
-    let good = "[b](b.md#top) [x](../crates/x) [w](https://w.org) [h](#here) `crates/x/y.rs` `cargo x`\n\
+    let tree =
+        |text| Tree::of(&[("docs/a.md", text), ("docs/b.md", "## The `top`"), ("crates/x/y.rs", "//! Y.")]);
+    let good = "# Here\n[b](b.md#the-top) [x](../crates/x) [w](https://w.org) [h](#here) `crates/x/y.rs` `cargo x`\n\
         ```\n`docs/none`\n```\n";
     assert_eq!(broken_links(&tree(good)), Vec::<String>::new());
-    assert_eq!(broken_links(&tree("[c](c.md) [up](../../b.md) `crates/x/z.rs`")).len(), 3);
+    assert_eq!(
+        broken_links(&tree("[c](c.md) [up](../../b.md) `crates/x/z.rs` [b](b.md#end) [h](#here)")).len(),
+        5
+    );
 }
 
 /// Finds paths of a developer's machine, and notes about unfinished work.
