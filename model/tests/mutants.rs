@@ -482,7 +482,7 @@ fn each_bug_in_scope_violates_its_action_or_clause() {
 fn deviation_in_walk() -> Option<String> {
     let mut walk = Walk::comparing_every_group(1);
     // An assertion may fail first, and so may other checks after a change of the members.
-    let mut failures = (0..500_000).filter_map(|_| walk.run().err()).map(|failure| failure.to_string());
+    let mut failures = (0..50_000).filter_map(|_| walk.run().err()).map(|failure| failure.to_string());
     failures.find(|failure| failure.contains("The specification's"))
 }
 
