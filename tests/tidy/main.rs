@@ -53,7 +53,7 @@ const PURE_CRATES: &[&str] = &[
     "crates/kvstore",
     "crates/history",
     "examples/replication",
-    "crates/scripted",
+    "testing/scripted",
     "crates/views",
 ];
 /// Files with checkers. Assertions in the product code don't count as checkers.
@@ -61,7 +61,7 @@ const CHECKERS: &[&str] = &[
     "crates/paxos/src/invariants.rs",
     "crates/history/",
     "crates/kvstore/tests/",
-    "crates/scripted/",
+    "testing/scripted/",
     "crates/testcluster/",
     "testing/testkit/",
     "crates/kvserver/tests/",

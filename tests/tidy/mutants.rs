@@ -7,7 +7,7 @@ const FEATURE: &str = "mutants";
 const FLAG: &str = "--features";
 pub(super) const LIST: &str = "crates/base/src/mutants.rs";
 /// The only file that starts a build with seeded bugs, for command lines that request one by name.
-const MAKER: &str = "crates/scripted/src/mutants.rs";
+const MAKER: &str = "testing/scripted/src/mutants.rs";
 
 /// Finds manifests that enable the seeded bugs other than by forwarding the feature, and commands that enable
 /// all features. Only the laboratory always has the bugs.

@@ -3,7 +3,7 @@
 An action may happen whenever its guards hold. So the specification needs no timers, pre-votes, windows or refusals:
 in the code, these only decide when an action happens, or prevent it.
 
-`crates/scripted/src/specification/actions.rs` checks the same guards on each step of the shipped replicas.
+`testing/scripted/src/specification/actions.rs` checks the same guards on each step of the shipped replicas.
 """
 
 from dataclasses import replace

@@ -1,6 +1,6 @@
 """The goals, and the inductive invariant that implies them.
 
-`crates/scripted/src/specification/clauses.rs` checks clauses with the same names on the shipped replicas.
+`testing/scripted/src/specification/clauses.rs` checks clauses with the same names on the shipped replicas.
 """
 
 import z3

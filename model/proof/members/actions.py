@@ -1,6 +1,6 @@
 """Everything that a node can do while the members change.
 
-`crates/scripted/src/specification/members/actions.rs` checks the same guards on the shipped replicas.
+`testing/scripted/src/specification/members/actions.rs` checks the same guards on the shipped replicas.
 """
 
 from dataclasses import replace

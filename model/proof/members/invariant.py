@@ -1,6 +1,6 @@
 """Agreement across changes of the members, and the inductive invariant that implies it.
 
-`crates/scripted/src/specification/members/clauses.rs` checks the last five clauses on the shipped replicas.
+`testing/scripted/src/specification/members/clauses.rs` checks the last five clauses on the shipped replicas.
 """
 
 from logic import Ballot, Entry, Quorum, Slot, Term, at_most, below, exists, forall, implies

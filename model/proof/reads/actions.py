@@ -1,6 +1,6 @@
 """The steps of a read. All actions of `members` may happen between them. Reads under a lease aren't covered.
 
-`crates/scripted/src/specification/members/reads.rs` checks the same guards on the shipped replicas.
+`testing/scripted/src/specification/members/reads.rs` checks the same guards on the shipped replicas.
 """
 
 from dataclasses import replace

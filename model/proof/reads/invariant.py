@@ -1,6 +1,6 @@
 """Fresh reads, and the clauses that imply them together with those of `members`.
 
-`crates/scripted/src/specification/members/reads.rs` checks two of these clauses on the shipped replicas.
+`testing/scripted/src/specification/members/reads.rs` checks two of these clauses on the shipped replicas.
 """
 
 from logic import Slot, Term, at_most, below, exists, forall, implies

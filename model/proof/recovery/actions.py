@@ -2,7 +2,7 @@
 
 The rest of the group appears only in the arguments: any vote, chosen entry or snapshot may arrive at any time.
 
-`crates/scripted/src/specification/recovery/actions.rs` checks the same guards on the shipped replicas.
+`testing/scripted/src/specification/recovery/actions.rs` checks the same guards on the shipped replicas.
 """
 
 from dataclasses import replace

@@ -1,6 +1,6 @@
 """The goals, and the inductive invariant that implies them.
 
-`crates/scripted/src/specification/recovery/clauses.rs` checks clauses with the same names on the shipped replicas.
+`testing/scripted/src/specification/recovery/clauses.rs` checks clauses with the same names on the shipped replicas.
 """
 
 from logic import Ballot, Entry, Slot, Term, at_most, exists, forall, implies

@@ -35,7 +35,7 @@ fn both_sides_have_the_same_clauses() {
 fn the_checks_name_each_guard() {
     for (folder, file) in [("members", "actions"), ("reads", "reads")] {
         let python = read(&format!("proof/{folder}/actions.py"));
-        let rust = read(&format!("../crates/scripted/src/specification/members/{file}.rs"));
+        let rust = read(&format!("../testing/scripted/src/specification/members/{file}.rs"));
         let guards: Vec<&str> = guards(&python).collect();
         assert!(!guards.is_empty(), "{folder}");
         let missing: Vec<_> = guards.iter().filter(|guard| !rust.contains(&format!("\"{guard}\""))).collect();

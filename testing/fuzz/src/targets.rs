@@ -39,7 +39,7 @@ pub const TARGETS: &[(&str, &str)] = &[
 pub const SEQUENCES: &[(&str, &str)] = &[
     ("paxos_steps", "crates/paxos/tests/fuzz/steps.rs"),
     ("master_history", "crates/shardmaster/tests/shardmaster/fuzz.rs"),
-    ("store_history", "crates/scripted/tests/hostile.rs"),
+    ("store_history", "testing/scripted/tests/hostile.rs"),
     ("node_calls", "tests/hostile/main.rs"),
 ];
 

@@ -1,6 +1,6 @@
 //! P9: a request takes effect at most once. In each test, a request would take effect twice or be refused
 //! wrongly if a rule of the session table were missing. Random requests and retries are in
-//! `crates/scripted/tests/schedules/shards.rs`.
+//! `testing/scripted/tests/schedules/shards.rs`.
 
 use crate::common::{SHARDS, append, apply, cas, incr, put, request, small_limits, store};
 use crate::transactions::{self, txn};

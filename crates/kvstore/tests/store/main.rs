@@ -1,6 +1,6 @@
 //! Tests of a single store through its public interface: operations, sessions, snapshots, scans and
 //! transactions. Several groups are tested by the scripts in `tests/golden/shard` and by the random ones in
-//! `crates/scripted`.
+//! `testing/scripted`.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers, too")]
 

@@ -1,5 +1,5 @@
 //! A shardmaster, and groups that carry out its orders at once. Real groups, which answer late, twice or
-//! never, are in `crates/scripted`.
+//! never, are in `testing/scripted`.
 
 use paxos::ids::{ClientId, GroupId, Incarnation, LogTime, NodeId, Sequence, Slot};
 use paxos::rsm::batch::BatchBuilder;

@@ -1,5 +1,5 @@
 //! Random commands, and reports of groups that lie: every invariant holds after every step. Groups that
-//! behave, late as they may be, are in `crates/scripted/tests/schedules/shards.rs`.
+//! behave, late as they may be, are in `testing/scripted/tests/schedules/shards.rs`.
 
 use crate::common::command;
 use paxos::ids::{Generation, GroupId, NodeId};
