@@ -86,9 +86,13 @@ impl Move {
         let source = from == self.from;
         let destination = from == self.to;
         match (report, self.phase) {
+            // A destination that serves has won the race against any cancellation.
             (Report::Moved { .. }, Ordered | Cancelling | Abandoning) if destination => Step::Complete,
+            // The destination will never serve this copy, so the source may continue, even after a freeze
+            // (P8).
             (Report::Abandoned { .. }, Ordered | Cancelling) if destination => Step::Enter(Recalling),
             (Report::Abandoned { .. }, Abandoning) if destination => Step::Enter(Thawing),
+            // The source serves, and will never freeze for this move.
             (Report::Cancelled { .. }, Ordered | Cancelling) if source => Step::End { staged: true },
             (Report::Cancelled { .. }, Recalling | Thawing) if source => Step::End { staged: false },
             // The source has frozen its copy, and the destination is desired again. Nothing was abandoned, so
@@ -96,6 +100,7 @@ impl Move {
             (Report::Frozen { .. }, Cancelling) if source && wanted => Step::Enter(Ordered),
             (Report::Frozen { .. }, Cancelling) if source => Step::Enter(Abandoning),
             (Report::Frozen { .. }, Recalling) if source => Step::Enter(Thawing),
+            // The report is late, repeated, or from another group.
             (
                 Report::Moved { .. }
                 | Report::Abandoned { .. }

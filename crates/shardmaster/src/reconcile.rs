@@ -63,6 +63,7 @@ impl Master {
                 self.drop_remnant(from, shard, epoch, RemnantKind::Frozen);
             }
             Report::Abandoned { shard, epoch } => {
+                // The destination either cleans up after a move that has ended, or gives up one in progress.
                 if !self.drop_remnant(from, shard, epoch, RemnantKind::Staged) {
                     self.step_move(shard, epoch, from, report);
                 }
@@ -144,6 +145,7 @@ impl Master {
                 });
                 self.set_owner(shard, Owner { group: moving.to, epoch });
             }
+            // The source keeps the shard, so the routing doesn't change.
             Step::End { staged } => {
                 self.moves.remove(&shard);
                 if staged {
@@ -175,6 +177,7 @@ impl Master {
 
     /// Updates moves and groups after a command.
     pub(crate) fn settle(&mut self) {
+        // First decide which moves are still wanted. A group retires last, when no move can need it any more.
         self.end_suspensions();
         self.cancel_unwanted();
         self.start_moves();
@@ -202,6 +205,7 @@ impl Master {
     }
 
     fn cancel_unwanted(&mut self) {
+        // The move can't simply be removed, because its source may have frozen the shard already.
         let unwanted = |moving: &&Move| moving.phase == Phase::Ordered && !self.is_wanted(moving);
         let unwanted: Vec<Move> = self.moves.values().filter(unwanted).copied().collect();
         for moving in unwanted {
@@ -272,6 +276,7 @@ impl Master {
             }
             GroupState::Active => {}
         }
+        // A group has room for only one copy of a shard.
         if let Some(remnant) = self.remnants.get(&(shard, group.group_ref)) {
             return Some(Wait::Remnant { group: row.desired, epoch: remnant.epoch });
         }

@@ -70,10 +70,12 @@ impl Admission {
                 self.waiting.pop_front();
                 continue;
             };
+            // No later call overtakes this one, so small calls can't starve a large one.
             if !self.has_room_for(call, options) {
                 return;
             }
             self.waiting.pop_front();
+            // A write also needs a place in its shard's window. Without one, it steps aside for other shards.
             if let Some(home) = call.home() {
                 debug_assert!(call.sequence.is_none(), "a write takes only one sequence number");
                 call.sequence = session.open(home);

@@ -12,6 +12,7 @@
 //!
 //! A call can end in any phase, because its deadline passes or its caller drops it. It never returns to `Waiting`.
 
+use std::num::NonZeroU64;
 use std::task::Waker;
 
 use base::ids::{ClientId, GroupId, Sequence};
@@ -163,11 +164,12 @@ impl Call {
 
     /// Whether the caller holds a lock, and makes this call to check, renew or release it.
     pub(super) fn is_of_holder(&self) -> bool {
-        self.lock_token() != 0
+        self.holder_token().is_some()
     }
 
-    fn lock_token(&self) -> u64 {
-        self.lock.as_ref().map_or(0, |lock| lock.token)
+    /// The token of the lock that the caller holds.
+    fn holder_token(&self) -> Option<NonZeroU64> {
+        NonZeroU64::new(self.lock.as_ref()?.token)
     }
 
     /// For a write in the session of a lock, the session's id and the sequence number.
@@ -208,7 +210,7 @@ impl Call {
             Kind::Write => encode_call(id, Consistency::Linearizable, v1::call::Kind::Write(body)),
             Kind::Read(consistency) => encode_call(id, consistency, v1::call::Kind::Read(body)),
         };
-        message.lock_token = self.lock_token();
+        message.lock_token = self.holder_token().map_or(0, NonZeroU64::get);
         message.timeout_ms = self.timeout_ms(now);
         message
     }

@@ -21,9 +21,13 @@
 //!
 //! If n1 hangs instead and its connection stays open, [`Engine::tick`] notices the silence and starts the same search.
 //!
-//! # Modules
+//! # Reading order
 //!
-//! This file moves calls from phase to phase. The modules keep the state and make the decisions:
+//! Begin with the diagram of phases in [`call_state`]. Then read this file, which moves calls from phase to
+//! phase. Its numbered sections follow the life of a call: admission, sending, answers, retries and the end.
+//! The sections after them handle events that affect many calls: connections, routes and time.
+//!
+//! The modules keep the state and make the decisions. Read them in this order:
 //!
 //! | question | module |
 //! |---|---|
@@ -32,7 +36,6 @@
 //! | Which number does a write get, and what does it acknowledge? | [`session`] |
 //! | Which group serves the shard? | [`router`] |
 //! | Which connection leads to the group's leader? | [`cluster`] |
-//! | Which cluster of a mirror is the primary? | [`pair`] |
 //! | Which call does an answer belong to? | [`slab`] |
 //! | What follows a refusal? | [`refusal`] |
 //! | How long is the pause before a retry? | [`retries`] |
@@ -40,6 +43,7 @@
 //! | Does the load allow the call, or its retry? | [`overload`], [`window`] |
 //! | May a failed write have been executed? | [`attempts`] |
 //! | Which error explains a missed deadline? | [`deadline`] |
+//! | Which cluster of a mirror is the primary? | [`pair`] |
 
 mod admission;
 mod attempts;
@@ -159,34 +163,7 @@ impl Engine {
         }
     }
 
-    /// Takes the wakers to call after the lock is released.
-    pub(crate) fn take_wakers(&mut self) -> impl Iterator<Item = Waker> + use<> {
-        std::mem::take(&mut self.cluster.wakers).into_iter().chain(std::mem::take(&mut self.wakers))
-    }
-
-    /// Draws a random pause.
-    pub(crate) fn pause(&mut self, backoff: Backoff) -> Duration {
-        self.pause_after(backoff, &mut 0)
-    }
-
-    /// Draws a pause that grows with the number of failures, and counts one more.
-    pub(crate) fn pause_after(&mut self, backoff: Backoff, failures: &mut u32) -> Duration {
-        backoff.next(failures, &mut self.random)
-    }
-
-    /// Number of calls, including waiting and finished ones.
-    pub(crate) fn calls(&self) -> usize {
-        self.calls.len()
-    }
-
-    /// Ends all calls and streams.
-    pub(crate) fn shut(&mut self) {
-        self.closed = true;
-        self.fail_all(&Error::not_executed(ErrorKind::Cancelled, "the client was closed"));
-        self.cluster.wake_streams();
-    }
-
-    // -------------------------------------------------------------------------------------------- callers
+    // ---------------------------------------------------------------------------------------- 1. admission
 
     /// Registers a call. `cost` is its approximate size in bytes.
     pub(crate) fn begin(
@@ -287,6 +264,8 @@ impl Engine {
         }
     }
 
+    // ------------------------------------------------------------------------------------------ 2. sending
+
     /// Stores the encoded request of a granted call and sends it. Retries send the same bytes.
     pub(crate) fn submit(&mut self, key: Key, body: Bytes, now: Instant) {
         let Some(call) = self.calls.get_mut(key) else { return };
@@ -298,20 +277,6 @@ impl Engine {
         call.tried = now;
         self.dispatch(key, now);
     }
-
-    /// Removes a call whose caller dropped it. Its write counts as answered, so the session's next
-    /// acknowledgement prevents a later execution.
-    pub(crate) fn cancel(&mut self, key: Key) {
-        let Some(mut call) = self.calls.remove(key) else { return };
-        if call.is_done() {
-            self.admission.on_collected();
-        } else {
-            self.release(&call.take_share());
-        }
-        self.debug_assert_no_leak();
-    }
-
-    // -------------------------------------------------------------------------------------------- sending
 
     /// Sends a call to its next destination: the leader of its group, any member for a stale read, or the
     /// queue of a group without a leader.
@@ -420,57 +385,7 @@ impl Engine {
         next
     }
 
-    /// Sends calls elsewhere after a change of leaders or owners: those that waited for a leader, and those
-    /// that aren't sent yet but whose group no longer serves their shard.
-    fn redispatch(&mut self, now: Instant) {
-        if std::mem::take(&mut self.cluster.owners_changed) {
-            for key in self.calls.keys(|call| self.is_misrouted(call)) {
-                self.dispatch(key, now);
-            }
-        }
-        for key in std::mem::take(&mut self.cluster.resumed) {
-            if self.calls.get(key).is_some_and(Call::is_leaderless) {
-                self.dispatch(key, now);
-            }
-        }
-    }
-
-    /// Whether a call waits to be sent to a group that no longer serves it.
-    fn is_misrouted(&self, call: &Call) -> bool {
-        if !matches!(call.phase, Phase::Leaderless | Phase::Queued(_)) {
-            return false;
-        }
-        match call.target {
-            Target::Shard(shard) => self.cluster.router.owner(shard).is_some_and(|owner| owner != call.group),
-            Target::Group(id) => self.cluster.router.serving(id).is_none(),
-        }
-    }
-
-    /// Sends the held calls for which their congestion windows have room.
-    fn send_held(&mut self, now: Instant) {
-        while let Some(key) = self.overload.take_held(&mut self.calls, now) {
-            self.dispatch(key, now);
-        }
-    }
-
-    /// Retries a call after a pause.
-    fn retry(&mut self, key: Key, setback: Setback, now: Instant) {
-        let Some(call) = self.calls.get_mut(key) else { return };
-        debug_assert!(!call.is_waiting(), "no call bypasses admission");
-        debug_assert!(!call.is_done(), "a finished call isn't retried");
-        let took = now.saturating_duration_since(call.tried);
-        let retries = call.retries_mut();
-        if let Setback::Throttled(_, pause) = &setback
-            && let Some(end) = &mut retries.extra_time_end
-        {
-            *end = (*end).max(now + *pause + self.options.timeout);
-        }
-        let pause = retries.record(setback, took, &mut self.random);
-        call.phase = Phase::Backoff(now + pause);
-        self.ticker.hurry_from(TickRate::Calm, &mut self.wakers);
-    }
-
-    // -------------------------------------------------------------------------------------------- answers
+    // ------------------------------------------------------------------------------------------ 3. answers
 
     /// Handles a frame of answers.
     pub(crate) fn on_answers(
@@ -480,6 +395,7 @@ impl Engine {
         log_time: LogTime,
         now: Instant,
     ) {
+        // Any frame shows that the node is alive, and brings the time with which new writes are stamped.
         self.session.on_log_time(log_time);
         self.cluster.on_frame(link, now);
         for (id, response) in answers {
@@ -488,6 +404,7 @@ impl Engine {
                 None => self.on_answer(id, link, response, now),
             }
         }
+        // The answers may have named leaders and owners, and made room in congestion windows.
         self.redispatch(now);
         self.send_held(now);
     }
@@ -504,6 +421,7 @@ impl Engine {
         {
             return;
         }
+        // Most refusals of a superseded attempt are ignored below, because a newer one may still succeed.
         let Some((open, is_newest)) = call.attempts.close(number, ATTEMPT_MASK) else { return };
         self.cluster.close_attempt(open.link);
         let is_current = is_newest && matches!(call.phase, Phase::Sent(..));
@@ -639,7 +557,59 @@ impl Engine {
         self.dispatch(key, now);
     }
 
-    // ---------------------------------------------------------------------------------- the end of a call
+    // ------------------------------------------------------------------------------------------ 4. retries
+
+    /// Retries a call after a pause.
+    fn retry(&mut self, key: Key, setback: Setback, now: Instant) {
+        let Some(call) = self.calls.get_mut(key) else { return };
+        debug_assert!(!call.is_waiting(), "no call bypasses admission");
+        debug_assert!(!call.is_done(), "a finished call isn't retried");
+        let took = now.saturating_duration_since(call.tried);
+        let retries = call.retries_mut();
+        if let Setback::Throttled(_, pause) = &setback
+            && let Some(end) = &mut retries.extra_time_end
+        {
+            *end = (*end).max(now + *pause + self.options.timeout);
+        }
+        let pause = retries.record(setback, took, &mut self.random);
+        call.phase = Phase::Backoff(now + pause);
+        self.ticker.hurry_from(TickRate::Calm, &mut self.wakers);
+    }
+
+    /// Sends calls elsewhere after a change of leaders or owners: those that waited for a leader, and those
+    /// that aren't sent yet but whose group no longer serves their shard.
+    fn redispatch(&mut self, now: Instant) {
+        if std::mem::take(&mut self.cluster.owners_changed) {
+            for key in self.calls.keys(|call| self.is_misrouted(call)) {
+                self.dispatch(key, now);
+            }
+        }
+        for key in std::mem::take(&mut self.cluster.resumed) {
+            if self.calls.get(key).is_some_and(Call::is_leaderless) {
+                self.dispatch(key, now);
+            }
+        }
+    }
+
+    /// Whether a call waits to be sent to a group that no longer serves it.
+    fn is_misrouted(&self, call: &Call) -> bool {
+        if !matches!(call.phase, Phase::Leaderless | Phase::Queued(_)) {
+            return false;
+        }
+        match call.target {
+            Target::Shard(shard) => self.cluster.router.owner(shard).is_some_and(|owner| owner != call.group),
+            Target::Group(id) => self.cluster.router.serving(id).is_none(),
+        }
+    }
+
+    /// Sends the held calls for which their congestion windows have room.
+    fn send_held(&mut self, now: Instant) {
+        while let Some(key) = self.overload.take_held(&mut self.calls, now) {
+            self.dispatch(key, now);
+        }
+    }
+
+    // -------------------------------------------------------------------------------- 5. the end of a call
 
     /// Ends a call with the answer of a node.
     fn succeed(&mut self, key: Key, response: Response, now: Instant) {
@@ -652,11 +622,11 @@ impl Engine {
         self.finish(key, Ok(response));
     }
 
-    /// Ends a call with an error. Its attempts determine the outcome.
-    fn fail(&mut self, key: Key, error: Error) {
-        let Some(call) = self.calls.get(key) else { return };
-        let outcome = call.outcome();
-        self.finish(key, Err(Error { outcome, ..error }));
+    /// Ends all calls and streams.
+    pub(crate) fn shut(&mut self) {
+        self.closed = true;
+        self.fail_all(&Error::not_executed(ErrorKind::Cancelled, "the client was closed"));
+        self.cluster.wake_streams();
     }
 
     fn fail_all(&mut self, error: &Error) {
@@ -665,18 +635,38 @@ impl Engine {
         }
     }
 
+    /// Ends a call with an error. Its attempts determine the outcome.
+    fn fail(&mut self, key: Key, error: Error) {
+        let Some(call) = self.calls.get(key) else { return };
+        let outcome = call.outcome();
+        self.finish(key, Err(Error { outcome, ..error }));
+    }
+
     /// Ends a call with a result, unless it already has one.
     fn finish(&mut self, key: Key, result: Result<Response, Error>) {
         let Some(call) = self.calls.get_mut(key) else { return };
         if call.is_done() {
             return;
         }
+        // Only the result stays until the caller collects it.
         let share = call.take_share();
         call.phase = Phase::Done(result);
         call.body = Bytes::new();
         self.wakers.extend(call.waker.take());
         self.admission.on_finished();
         self.release(&share);
+    }
+
+    /// Removes a call whose caller dropped it. Its write counts as answered, so the session's next
+    /// acknowledgement prevents a later execution.
+    pub(crate) fn cancel(&mut self, key: Key) {
+        let Some(mut call) = self.calls.remove(key) else { return };
+        if call.is_done() {
+            self.admission.on_collected();
+        } else {
+            self.release(&call.take_share());
+        }
+        self.debug_assert_no_leak();
     }
 
     /// Frees what an ended call occupied. The calls behind it don't wait until its caller collects the result.
@@ -700,7 +690,7 @@ impl Engine {
         }
     }
 
-    // ----------------------------------------------------------------------------- connections and routes
+    // ------------------------------------------------------------------------------ connections and routes
 
     /// Handles the first frame of a node, after [`Cluster::screen_hello`] has accepted it. Returns the number of the
     /// stream.
@@ -726,6 +716,7 @@ impl Engine {
     /// did. Returns the pause before the next attempt.
     pub(crate) fn on_down(&mut self, link: LinkId, refused: Option<String>, now: Instant) -> Duration {
         let pause = self.cluster.on_down(link, refused);
+        // Attempts on this link will never be answered, but may have been executed.
         for (_, call) in self.calls.iter_mut() {
             call.attempts.on_broken(link);
         }
@@ -790,15 +781,7 @@ impl Engine {
         }
     }
 
-    // ----------------------------------------------------------------------------------------------- time
-
-    /// Puts the ticker to sleep until it is woken. If there are calls, it is woken at once.
-    pub(crate) fn park(&mut self) {
-        self.ticker.park();
-        if !self.calls.is_empty() {
-            self.ticker.hurry_from(TickRate::Parked, &mut self.wakers);
-        }
-    }
+    // ------------------------------------------------------------------------------------------------ time
 
     /// Does all work that is due. Returns the time until the next tick, or `None` if there are no calls.
     pub(crate) fn tick(&mut self, now: Instant) -> Option<Duration> {
@@ -813,6 +796,7 @@ impl Engine {
             }
             self.leave_if_silent(link, now);
         }
+        // Handle deadlines and retries first, so that the search is only for calls that still need a leader.
         let next_retry = self.run_timers(now);
         self.send_held(now);
         let is_leaderless = |key| self.calls.get(key).is_some_and(Call::is_leaderless);
@@ -828,11 +812,6 @@ impl Engine {
             Silence::NewlySuspected => self.leave(link, now),
             Silence::Unchanged => {}
         }
-    }
-
-    /// Describes the silence of a link, if it is suspect.
-    pub(crate) fn suspicion(&self, link: LinkId) -> Option<Suspicion> {
-        self.cluster.suspicion(link, self.options.silence, || unanswered_bytes(&self.calls, link))
     }
 
     /// Does the work that is due for each call. Returns the shortest pause that a call had left before this work.
@@ -876,6 +855,41 @@ impl Engine {
                 self.dispatch(key, now);
             }
         }
+    }
+
+    /// Describes the silence of a link, if it is suspect.
+    pub(crate) fn suspicion(&self, link: LinkId) -> Option<Suspicion> {
+        self.cluster.suspicion(link, self.options.silence, || unanswered_bytes(&self.calls, link))
+    }
+
+    /// Puts the ticker to sleep until it is woken. If there are calls, it is woken at once.
+    pub(crate) fn park(&mut self) {
+        self.ticker.park();
+        if !self.calls.is_empty() {
+            self.ticker.hurry_from(TickRate::Parked, &mut self.wakers);
+        }
+    }
+
+    // --------------------------------------------------------------------------------- helpers for drivers
+
+    /// Takes the wakers to call after the lock is released.
+    pub(crate) fn take_wakers(&mut self) -> impl Iterator<Item = Waker> + use<> {
+        std::mem::take(&mut self.cluster.wakers).into_iter().chain(std::mem::take(&mut self.wakers))
+    }
+
+    /// Draws a random pause.
+    pub(crate) fn pause(&mut self, backoff: Backoff) -> Duration {
+        self.pause_after(backoff, &mut 0)
+    }
+
+    /// Draws a pause that grows with the number of failures, and counts one more.
+    pub(crate) fn pause_after(&mut self, backoff: Backoff, failures: &mut u32) -> Duration {
+        backoff.next(failures, &mut self.random)
+    }
+
+    /// Number of calls, including waiting and finished ones.
+    pub(crate) fn calls(&self) -> usize {
+        self.calls.len()
     }
 }
 

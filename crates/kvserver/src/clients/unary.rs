@@ -285,6 +285,7 @@ impl Unary {
         let request = ticket.request(shard, self.context.log_time(), op);
         let reply = self.execute_in_time(request, budget).await?;
         drop(ticket);
+        // The shard would otherwise keep the large reply until this node's next write to it.
         if is_stored && reply.is_large() {
             self.acknowledge(shard, head.budget()).await;
         }
@@ -301,6 +302,7 @@ impl Unary {
     ) -> Result<Reply, Status> {
         let has_session = session.is_some();
         let refuse = |status| if has_session { status } else { head.end_without_session(status) };
+        // Find the home shard, whose group executes the write and stores its reply.
         let shard = match &op {
             Op::Txn(txn) => {
                 // The later check couldn't decode a far too long list, and would call it invalid.
@@ -409,6 +411,7 @@ impl Unary {
     /// older than other transactions, and is executed only once.
     async fn execute(&self, request: &Write, budget: &mut CallBudget) -> Result<Reply, Status> {
         let is_txn = matches!(request.op, Op::Txn(_));
+        // Encode the request once, so that all tries carry the same bytes (P9).
         let admitted = admit_write(self.context.directory.shards(), Bytes::from(codec::encode(request)));
         let admitted =
             admitted.map_err(|rejected| self.rejected(&rejected))?.with_lock_token(budget.lock_token);
@@ -422,6 +425,8 @@ impl Unary {
                 return Err(mismatched());
             };
             self.stats.outcomes.count(&reply);
+            // The forwarder has found the group and its leader. Only refusals that soon pass are retried
+            // here.
             let waits = match &reply {
                 // The next grant comes soon, unless a group is down. So these calls mustn't take the places of others for long.
                 Reply::Refused(Refusal::Quota(refusal)) => {
@@ -433,6 +438,7 @@ impl Unary {
             if !waits || budget.is_over_after(pause) {
                 return Ok(reply);
             }
+            // The pause is random, so that transactions that conflicted don't meet again.
             tokio::time::sleep(self.context.env.rng().random_range(pause / 2..=pause)).await;
             pause = (pause * 2).min(PAUSE_MAX);
         }

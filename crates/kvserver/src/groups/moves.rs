@@ -146,8 +146,10 @@ impl Moves {
         let status = self.context.status().await;
         let replica =
             status.iter().flat_map(|status| &status.replicas).find(|replica| replica.group == group);
+        // If the room or the size is unknown, the move goes ahead.
         let Some(room) = replica.and_then(|replica| replica.room_bytes) else { return true };
         let Some(bytes) = self.size_at_source(duty).await else { return true };
+        // Reserve the size, so that moves that begin together don't count on the same memory.
         let mut arriving = self.arriving.lock();
         let others = arriving.iter().filter(|((_, shard), _)| *shard != duty.shard).map(|(_, bytes)| *bytes);
         let fits = others.sum::<u64>().saturating_add(bytes) <= room;
@@ -189,6 +191,7 @@ impl Moves {
                 sleep(pause).await;
             }
         }
+        // The time that the chunk takes in the log is feedback for the pacer.
         let sent = Instant::now();
         let reply = self.groups.hand_off(own, command).await?;
         let jitter = self.context.env.rng().random();

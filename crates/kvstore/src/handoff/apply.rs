@@ -21,6 +21,8 @@ pub(crate) fn apply(store: &mut Store, command: HandoffCommand, step: &mut Step<
         }
         HandoffCommand::Freeze { shard, epoch, staged } => {
             let reply = freeze(store, shard, epoch, staged);
+            // If transactions delay the freeze, those that only wait for locks give up, so that it comes
+            // sooner.
             refuse_waiters(store, shard, step);
             reply
         }
@@ -78,6 +80,7 @@ fn take_chunk(store: &mut Store, chunk: Chunk) -> HandoffReply {
 }
 
 fn retire(store: &mut Store) -> HandoffReply {
+    // A group that still has a copy must stay. Once retired, it stages no new one.
     if !store.is_empty() {
         return HandoffReply::NOTHING;
     }

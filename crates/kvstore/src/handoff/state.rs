@@ -357,6 +357,7 @@ impl ShardState {
             return None;
         }
         let at = staging.at.clone();
+        // Ask for the freeze when the pause would be short, or when more passes are unlikely to catch up.
         let little = staging.left <= limits.handoff_freeze_lag;
         let freeze =
             at.base.has_tables() && !staging.sealed && (little || staging.rounds >= limits.handoff_rounds);
@@ -637,6 +638,7 @@ impl ShardState {
         if self.owned() == Some(epoch) {
             return (HandoffReply::holds(Report::Moved { shard, epoch }), None);
         }
+        // There is room for only one copy, and the one that is here may still be needed.
         if self.owned().is_some() {
             return (HandoffReply::NOTHING, None);
         }
@@ -662,6 +664,7 @@ impl ShardState {
     pub(crate) fn abandon(&mut self, shard: ShardId, epoch: Epoch) -> (HandoffReply, Option<ShardCopy>) {
         let report = Report::Abandoned { shard, epoch };
         match &self.copy {
+            // Too late: the copy serves already, so the source must never serve again (P8).
             Some(_) if self.owned() == Some(epoch) => {
                 return (HandoffReply::holds(Report::Moved { shard, epoch }), None);
             }
@@ -675,6 +678,7 @@ impl ShardState {
             Some(_) if self.owned().is_some() => return (HandoffReply::NOTHING, None),
             Some(_) | None => {}
         }
+        // The fence keeps a late `Stage` from opening the copy again. So the source may safely thaw (P8).
         let opened = self.copy.as_ref().is_some_and(|copy| copy.epoch <= epoch);
         if epoch > self.fence || opened {
             self.fence = self.fence.max(epoch);
@@ -718,6 +722,7 @@ impl ShardState {
             // Shard time goes on as if the shard hadn't moved.
             copy.set_offset_ms(shard_ms.cast_signed().saturating_sub(led_ms.cast_signed()));
         }
+        // The items and the position change in the same entry, so a new leader continues exactly here.
         for item in mem::take(&mut chunk.items) {
             match item {
                 Item::Mirror(state) => *mirror = Some(Mirrored::new(id, *state, None)),

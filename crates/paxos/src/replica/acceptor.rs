@@ -37,14 +37,17 @@ impl<C: Command> Replica<C> {
         if ballot.node != from || self.exceeds_round_limit(ballot) {
             return;
         }
+        // The promised ballot itself is answered again, because the first answer may have been lost.
         let may_promise = ballot >= self.promised && Some(ballot) != self.unrepeatable;
         let is_free = may_promise && !self.is_sticky_against(from, released);
+        // A promise must not break an earlier one (P1) or a lease (P7), or hide a chosen entry (P4).
         if !is_free || !self.can_report(chosen_end) || !self.knows_members(chosen_end) {
             self.preempt(from, ballot, out);
             self.report_new_members(from, ballot, chosen_end, out);
             self.end_released_grant(released);
             return;
         }
+        // The new promise ends this replica's own candidacy or leadership, which has a lower ballot.
         if ballot > self.promised {
             self.set_promised(ballot, out);
             self.follow(out);
@@ -227,6 +230,7 @@ impl<C: Command> Replica<C> {
         if ballot.node != from || self.exceeds_round_limit(ballot) {
             return;
         }
+        // An acknowledgement could confirm the reads of a leader that has been replaced (P7).
         if ballot < self.promised {
             self.preempt(from, ballot, out);
             return;
@@ -250,6 +254,7 @@ impl<C: Command> Replica<C> {
         assert!(ballot >= self.promised, "only messages at or above the promise count");
         let other = self.leader().is_none_or(|leader| leader.ballot != ballot);
         assert!(other, "a leader doesn't send Accept or Heartbeat to itself");
+        // This comes first, because the higher promise would hide the grant to the previous leader.
         self.keep_grant(ballot.node, out);
         self.set_promised(ballot, out);
         self.follow(out);

@@ -195,6 +195,7 @@ fn rank<C>(known: &Known<C>) -> (bool, Ballot) {
 
 impl<C: Command> Replica<C> {
     pub(super) fn on_election_due(&mut self, out: &mut Output<C>) {
+        // A candidate whose own promise isn't durable yet would only queue a second ballot behind the first.
         let waits_for_disk = match &self.role {
             Role::Leader(_) => return,
             Role::Candidate(candidate) => !candidate.has_promise_of(self.node()),
@@ -202,6 +203,7 @@ impl<C: Command> Replica<C> {
         };
         self.arm_election(out);
         self.search_group(out);
+        // Run only if this replica could serve as a leader, and no lease forbids a promise to itself (P7).
         if self.voters().contains(self.node())
             && !self.state_lost()
             && !waits_for_disk
@@ -213,6 +215,7 @@ impl<C: Command> Replica<C> {
     }
 
     fn start_pre_vote(&mut self, out: &mut Output<C>) {
+        // Acceptors would refuse any ballot below a promise that this replica knows of.
         let ballot = self.promised.max(self.highest_rejection).next(self.node());
         if !self.limits().pre_vote {
             self.prepare(ballot, None, out);
@@ -223,6 +226,7 @@ impl<C: Command> Replica<C> {
             self.prepare(ballot, None, out);
             return;
         }
+        // Ask the others without promising the ballot, so that a failed attempt doesn't raise the promise.
         self.follow(out);
         self.role = Role::PreCandidate(PreVoteRound { ballot, granted });
         for to in self.other_voters() {
@@ -240,6 +244,7 @@ impl<C: Command> Replica<C> {
         chosen_end: Slot,
         out: &mut Output<C>,
     ) {
+        // Predict the answer to a Prepare. A grant binds nobody, so nothing is written.
         let free = ballot > self.promised && !self.is_sticky_against(from, None);
         let granted = free && self.can_report(chosen_end) && self.knows_members(chosen_end);
         let message = Message::PreVoteResponse {
@@ -264,6 +269,7 @@ impl<C: Command> Replica<C> {
         out: &mut Output<C>,
     ) {
         let Role::PreCandidate(pre_vote) = &mut self.role else { return };
+        // An answer about another ballot says nothing about this one.
         if pre_vote.ballot != ballot {
             return;
         }
@@ -278,6 +284,7 @@ impl<C: Command> Replica<C> {
             self.follow(out);
             return;
         }
+        // Once a quorum would promise, phase 1 is likely to succeed, and is worth its writes.
         pre_vote.granted.insert(from);
         if self.membership.is_quorum(&pre_vote.granted) {
             self.prepare(ballot, None, out);
@@ -290,6 +297,7 @@ impl<C: Command> Replica<C> {
         assert!(ballot > self.promised, "P3: a ballot is used once");
         self.follow(out);
         self.set_promised(ballot, out);
+        // One Prepare covers all slots that this replica doesn't know to be chosen.
         let asked_from = self.chosen_end;
         let promises = BTreeMap::new();
         self.role = Role::Candidate(Candidate { ballot, asked_from, released, promises, reads: None });
@@ -328,12 +336,14 @@ impl<C: Command> Replica<C> {
         out: &mut Output<C>,
     ) {
         let Role::Candidate(candidate) = &mut self.role else { return };
+        // Ignore promises for an earlier ballot, and malformed ones.
         if candidate.ballot != ballot
             || part.chunk >= part.chunks
             || part.is_too_far_ahead(candidate.asked_from)
         {
             return;
         }
+        // A promise counts only with all its chunks, because a missing one may report a chosen entry (P4).
         if let Some(elected) = candidate.on_promise(from, part, &self.membership) {
             self.become_leader(now, ballot, elected, out);
         }

@@ -260,6 +260,7 @@ impl<C: Command> Replica<C> {
     fn propose(&mut self, slot: Slot, entry: Entry<C>, out: &mut Output<C>) {
         let Role::Leader(leader) = &mut self.role else { return };
         let ballot = leader.ballot;
+        // The timers watch the oldest slots, so a further proposal must not restart them.
         if leader.in_flight.is_empty() {
             out.arm(Timer::Resend, Delay::Exactly(self.config.limits.resend_us));
         }
@@ -271,6 +272,7 @@ impl<C: Command> Replica<C> {
         let proposal = Proposal { entry: entry.clone(), votes: NodeSet::default() };
         let twice = leader.in_flight.insert(slot, proposal);
         assert!(twice.is_none(), "P3: {slot} proposed twice at {ballot}");
+        // The Accepts needn't wait for this disk: the ballot is durable, so it is never used again (P3).
         for to in self.others() {
             let entry = entry.clone();
             let chosen_end = self.chosen_end;
@@ -422,6 +424,7 @@ impl<C: Command> Replica<C> {
     pub(super) fn on_check_quorum(&mut self, out: &mut Output<C>) {
         let me = self.node();
         let Role::Leader(leader) = &mut self.role else { return };
+        // A leader that no quorum answers can't commit. It steps down, so that its clients look elsewhere.
         let mut responded = std::mem::take(&mut leader.responded);
         responded.insert(me);
         leader.responded_before.clone_from(&responded);

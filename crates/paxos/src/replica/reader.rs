@@ -22,6 +22,7 @@ impl<C: Command> Replica<C> {
     pub(super) fn on_read(&mut self, now: MonotonicTime, id: ReadId, out: &mut Output<C>) {
         let leader_hint = self.leader_hint();
         let chosen_end = self.chosen_end;
+        // A leader that only prepares again for new members is likely to go on leading, so the read waits.
         if let Role::Candidate(Candidate { reads: Some(reads), .. }) = &mut self.role {
             reads.push(id);
             return;
@@ -30,7 +31,9 @@ impl<C: Command> Replica<C> {
             out.replies.push(Reply::ReadRefused { id, leader: leader_hint });
             return;
         };
+        // Another leader may have been elected unnoticed. Only a round that begins now can rule that out.
         leader.round += 1;
+        // The read must see each write that was acknowledged so far, by this leader or by an earlier one.
         let needs = chosen_end.max(leader.barrier_end);
         leader.reads.push(WaitingRead { id, round: leader.round, needs });
         let alone: NodeSet = [self.config.me].into_iter().collect();
@@ -105,6 +108,8 @@ impl<C: Command> Replica<C> {
     /// that was sent at the given time, or 0 if it grants none.
     pub fn lease_until_as(&self, held_us: impl Fn(NodeId, MonotonicTime) -> u64) -> Option<MonotonicTime> {
         let leader = self.leader()?;
+        // After a release, a successor may lead already. Below the barrier, the state may lack acknowledged
+        // writes.
         if !self.limits().leases || leader.released || self.applied_end < leader.barrier_end {
             return None;
         }

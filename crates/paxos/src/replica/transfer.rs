@@ -26,6 +26,8 @@ impl<C: Command> Replica<C> {
         let to = to.or_else(|| leader.most_advanced(self.config.me, &self.membership));
         match to {
             Some(to) if to != self.config.me && self.membership.voters().contains(to) => {
+                // New proposals pause from here on, so that the target can catch up. The timer limits the
+                // pause.
                 leader.transferring = Some(Transferring { to, sent: false });
                 out.arm(Timer::Transfer, Delay::Exactly(self.config.limits.transfer_us));
                 // The acknowledgement shows whether the target knows all chosen slots.
@@ -49,6 +51,7 @@ impl<C: Command> Replica<C> {
             // The next heartbeat contains `chosen_end`, and the target's acknowledgement shows its progress.
             return;
         }
+        // The lease must end before the message leaves, because the target may be elected at once (P7).
         transferring.sent = true;
         leader.released = true;
         let ballot = leader.ballot;

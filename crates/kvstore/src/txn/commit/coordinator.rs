@@ -38,11 +38,13 @@ pub(in crate::txn) fn begin(store: &mut Store, mut txns: Vec<Bundled>, step: &mu
     }
     let Some(oldest) = txns.first() else { return };
     let oldest = seeded::take_youngest(oldest, &txns);
+    // Use up a number of the home shard, so that late messages of one attempt never count for another.
     let attempt = next_attempt(store, oldest);
     let counted =
         store.open(attempt.home, |open| open.change_txns(|_, table, _| table.set_tickets(attempt.number)));
     debug_assert!(counted.is_ok(), "an attempt begins in the group that serves its home shard");
 
+    // Prepare the local shards first. They need no message, and a refusal here may save all remote Prepares.
     let shards = store.shard_count();
     let txns = Arc::<[Bundled]>::from(txns);
     let keys = keys_of(&txns, shards);
@@ -177,6 +179,7 @@ pub(crate) fn count_responses(
                     Response::Acked => {}
                 }
             }
+            // A repeated response leaves the record as it is.
             let has_changed =
                 undecided.refusals != before.refusals || undecided.missing().ne(before.missing());
             if has_changed {
@@ -190,6 +193,8 @@ pub(crate) fn count_responses(
             if !acked.iter().any(|shard| before.contains_key(shard)) {
                 return;
             }
+            // A decision may be forgotten only when its participant has it: without a record, `vote` says
+            // abort.
             let left = before.iter().filter(|(shard, _)| acked.binary_search(shard).is_err());
             let pending: BTreeMap<_, _> = left.map(|(shard, decision)| (*shard, decision.clone())).collect();
             if pending.is_empty() {
@@ -220,10 +225,12 @@ fn decide_or_wait(
 /// Decides an attempt: runs its transactions, applies the decisions for shards that are served here, and keeps the others
 /// until their participants know them.
 fn decide(store: &mut Store, attempt: Attempt, since: LogTime, undecided: &Undecided, step: &mut Step<'_>) {
+    // This is the commit point. The outcome depends only on the log, so a new leader reaches the same one.
     let decisions = run_attempt(store, attempt.home, undecided, step);
     // A shard with locks can't move, so the shards that were locked here are still served here.
     let (here, pending): (Vec<_>, _) =
         decisions.into_iter().partition(|(shard, _)| store.shard(*shard).is_ok());
+    // The record lets any later leader repeat the decision until the other groups have applied it (P17).
     let keeps_record = !pending.is_empty() && !mutants::is_on(Mutant::DecisionNotLogged);
     let record =
         Record { attempt, since, state: RecordState::Decided { pending: BTreeMap::from_iter(pending) } };

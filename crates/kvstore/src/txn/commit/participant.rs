@@ -22,6 +22,7 @@ pub(super) fn prepare(
 ) -> TxnAnswer {
     let limits = store.limits.clone();
     let now = store.log_time;
+    // A pending move and starving writers stop only new attempts. An earlier one may have voted already.
     let is_new = store.shard(shard).is_ok_and(|tables| tables.txns().locks().of_attempt(&attempt).is_none());
     let must_yield = store.shard(shard).is_ok_and(|tables| {
         is_new && keys.iter().any(|(key, access)| prolongs_starvation(store, tables, &attempt, key, *access))
@@ -35,6 +36,7 @@ pub(super) fn prepare(
         if must_yield {
             return (Prepared::Refused(Conflict::Older), Vec::new());
         }
+        // The vote carries the values to the coordinator's log, so their size is limited.
         let values = keys.iter().filter(|(_, access)| access.needs_value());
         let values = values.filter_map(|(key, _)| open.shard().data().pairs.get(&key[..]));
         let read_bytes: u64 = values.map(|value| value.as_bytes().len() as u64).sum();
@@ -43,6 +45,7 @@ pub(super) fn prepare(
             let conflict = if txns.locks().allows(&keys) { Conflict::TooLarge } else { Conflict::Older };
             return (Prepared::Refused(conflict), Vec::new());
         }
+        // An attempt waits only for younger ones, and gives up before older ones. So there is no deadlock.
         open.change_txns(|id, txns, digest| txns.prepare(id, attempt, keys, now, &limits, digest))
     });
     let (prepared, dropped) = match prepared {
@@ -81,6 +84,7 @@ pub(super) fn apply_decision(
         Err(_) if mutants::is_on(Mutant::StrangerAcknowledges) => return TxnAnswer::Done,
         Err(not_serving) => return not_serving.txn_answer(),
     };
+    // Without a lock, the decision is a repetition, or aborts an attempt that holds nothing here.
     let Some(lock) = lock else { return TxnAnswer::Done };
     if let Some(named) = decision.lock() {
         // The decision was already applied under the lock that it names. The present lock was made by a late
@@ -89,6 +93,7 @@ pub(super) fn apply_decision(
         if named != lock && !seeded::ignores_lock_number(decision) && !pins_anyway {
             return TxnAnswer::Done;
         }
+        // The writes and the unlock share one log entry, so nobody sees the keys in between (P17).
         let installed = install(store, shard, decision.changes());
         debug_assert!(installed.is_ok(), "the shard of a lock is served here");
         let ranges =
