@@ -12,6 +12,7 @@ pub mod codec;
 pub mod fields;
 pub mod hedge;
 pub mod ordered_watch;
+pub mod rate_limit;
 pub mod relay;
 pub mod traceparent;
 

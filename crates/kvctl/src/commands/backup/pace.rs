@@ -4,9 +4,10 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
+use wire::rate_limit::RateLimiter;
 
-/// Maximum unused time that allows for a higher rate afterwards.
-const BURST: Duration = Duration::from_millis(10);
+/// Maximum unused time that allows for a higher rate afterwards, in µs.
+const BURST_US: u64 = 10_000;
 
 /// A rate in bytes per second. Never 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,7 +16,7 @@ pub(crate) struct Rate(u64);
 impl Rate {
     /// The amount that may be sent at once.
     pub(super) fn burst_bytes(self) -> u64 {
-        (self.0 as f64 * BURST.as_secs_f64()) as u64
+        (self.0 as f64 * Duration::from_micros(BURST_US).as_secs_f64()) as u64
     }
 }
 
@@ -34,22 +35,24 @@ impl FromStr for Rate {
 /// Keeps a transfer below a rate.
 pub(super) struct Pace {
     rate: Rate,
-    /// The time until which the rate is used up.
-    until: Instant,
+    limiter: RateLimiter<BURST_US>,
+    origin: Instant,
 }
 
 impl Pace {
     pub(super) fn new(rate: Rate) -> Pace {
-        Pace { rate, until: Instant::now() }
+        Pace { rate, limiter: RateLimiter::default(), origin: Instant::now() }
     }
 
     /// Waits until the rate allows for the bytes that were just transferred.
     pub(super) async fn pay(&mut self, bytes: u64) {
-        let now = Instant::now();
-        self.until += Duration::from_secs_f64(bytes as f64 / self.rate.0 as f64);
-        self.until = self.until.max(now.checked_sub(BURST).unwrap_or(now));
-        if self.until > now {
-            sleep_until(self.until).await;
+        let now = self.origin.elapsed();
+        let cost = Duration::from_secs_f64(bytes as f64 / self.rate.0 as f64);
+        // The time that the transfer itself took counts towards its cost.
+        let began = now.saturating_sub(cost);
+        let end = began + self.limiter.charge(cost, began);
+        if end > now {
+            sleep_until(self.origin + end).await;
         }
     }
 }
@@ -76,6 +79,6 @@ mod tests {
         for _ in 0..11 {
             pace.pay(100).await;
         }
-        assert_eq!(began.elapsed(), Duration::from_secs(1) - BURST);
+        assert_eq!(began.elapsed(), Duration::from_secs(1) - Duration::from_micros(BURST_US));
     }
 }

@@ -4,7 +4,10 @@
 //! batch takes at most 20 kB, and the next one follows 20 ms later. A lone put of 500 kB still goes at once, and the
 //! leader then pauses for half a second. Beside short writes, it goes in pieces, which may also exceed 20 kB.
 
+use std::time::Duration;
+
 use paxos::ids::{MonotonicTime, NodeId};
+use wire::rate_limit::RateLimiter;
 use wire::v1;
 
 use crate::node::api::WriteFlags;
@@ -38,8 +41,7 @@ pub(crate) struct Limit {
 #[derive(Default)]
 pub(super) struct Throttle {
     limit: Option<Limit>,
-    /// The time at which the batches so far are paid for.
-    opens_at: MonotonicTime,
+    rate: RateLimiter<BURST_US>,
     is_paused: bool,
     uses_slow_lane: bool,
     /// The end of the last pause.
@@ -50,7 +52,7 @@ impl Throttle {
     /// Sets the limit at the beginning of a turn, and ends a pause that is over.
     pub(super) fn set_limit(&mut self, limit: Option<Limit>, now: MonotonicTime) {
         self.limit = limit;
-        self.is_paused &= limit.is_some() && now < self.opens_at;
+        self.is_paused &= limit.is_some() && self.paused_until.is_some_and(|end| now < end);
     }
 
     pub(super) fn is_stopped(&self) -> bool {
@@ -59,7 +61,7 @@ impl Throttle {
 
     /// The end of the current pause, if there is one.
     pub(super) fn opens_at(&self) -> Option<MonotonicTime> {
-        self.is_paused.then_some(self.opens_at)
+        self.paused_until.filter(|_| self.is_paused)
     }
 
     /// Maximum size of the next batch, in bytes.
@@ -84,11 +86,13 @@ impl Throttle {
     pub(super) fn on_proposed(&mut self, bytes: usize, now: MonotonicTime) {
         let Some(Limit { bytes_per_s, .. }) = self.limit else { return };
         debug_assert!(bytes_per_s > 0, "P10: writes never stop altogether");
-        let start = self.opens_at.clamp(MonotonicTime(now.0.saturating_sub(BURST_US)), now);
-        self.opens_at = start.plus((bytes as u64 * 1_000_000 / bytes_per_s).min(PAUSE_MAX_US));
-        self.is_paused = self.opens_at > now;
+        let cost = Duration::from_micros((bytes as u64 * 1_000_000 / bytes_per_s).min(PAUSE_MAX_US));
+        // Each pause pays for one batch only.
+        self.rate.limit_debt(Duration::ZERO, Duration::from_micros(now.0));
+        let pause = self.rate.charge(cost, Duration::from_micros(now.0));
+        self.is_paused = !pause.is_zero();
         if self.is_paused {
-            self.paused_until = Some(self.opens_at);
+            self.paused_until = Some(now.plus(pause.as_micros() as u64));
         }
     }
 
