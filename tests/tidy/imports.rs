@@ -176,8 +176,6 @@ fn circles_of(tree: &Tree, name: &str, unit: fn(&str) -> &str) -> Vec<String> {
     let mut imports: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for module in modules.paths.keys() {
         let others = modules.imports(module).into_iter().map(unit).filter(|other| *other != unit(module));
-        // The folder of extensions is no layer: it uses the core, and each layer calls its hooks.
-        let others = others.filter(|other| *other != unit("crate::extensions::any"));
         imports.entry(unit(module)).or_default().extend(others);
     }
     let mut found = Vec::new();

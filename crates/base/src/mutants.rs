@@ -306,7 +306,7 @@ seeded! {
         "An idle leader proposes no batches." against "P10: an idle group keeps pace with the others";
     126 NodeStampsWrite "node-stamps-write" in "crates/kvserver/src/clients/unary.rs":
         "A node stamps a write whose session has no timestamp." against "P9: only the sender stamps a write";
-    127 OtherGroupsNotAsked "other-groups-not-asked" in "crates/kvserver/src/clients/cluster_time.rs":
+    127 OtherGroupsNotAsked "other-groups-not-asked" in "crates/kvserver/src/groups/log_time.rs":
         "A node doesn't ask for the log time of other groups." against "P10: a group accepts a timestamp from another group";
     128 OldTimeTold "old-time-told" in "crates/kvserver/src/clients/unary.rs":
         "A node gives a caller the last log time that it has received." against "P10: a caller can retry for an hour";

@@ -12,13 +12,14 @@
 //! | `ops`, `peer_service` | status, metrics, readiness and HTTP pages; the calls of other nodes |
 //! | `clients` | the calls of clients |
 //! | `cluster` | the shardmaster's service, rebalancing and placement |
+//! | `extensions` | the optional features |
 //! | `groups` | calls between groups: transactions and moves |
 //! | `load` | the report of this node's load and health |
-//! | `node` | the replicas of this node, its routing table, and its paths to other nodes |
+//! | `node` | the replicas of this node, its routing table, its paths to other nodes, and its limits for large answers |
 //! | `stats` | counters, and the spans of traced calls |
 //! | `rules` | the users who may make each call |
 //!
-//! The optional features are in `extensions`. The modules above use only the hooks that `extensions/mod.rs` lists.
+//! The modules above `extensions` use only the hooks that `extensions/mod.rs` lists.
 //! `salvage` reads the data of stopped nodes. Configuration, ports and signals come from the crate `daemon`.
 
 mod clients;
@@ -248,7 +249,7 @@ async fn start_node(
 
 /// Starts the loops that work for the groups, the watchers and the cluster.
 fn spawn_background_work(host: &mut Host, parts: Parts, config: &Config) {
-    let Parts { groups, crash, reporter, balancer, feeds, relay, .. } = parts;
+    let Parts { groups, crash, reporter, balancer, feeds, gate, relay, .. } = parts;
     host.spawn(other_tables::follow(groups.clone(), relay));
     let duties = Duties::new(groups.clone(), crash, &config.serving);
     host.spawn(duties.clone().send_new());
@@ -263,7 +264,7 @@ fn spawn_background_work(host: &mut Host, parts: Parts, config: &Config) {
     host.spawn(SmallMoves::new(groups.clone(), balancer.clone(), config).run());
     host.spawn(balancer.run());
     host.spawn(extensions::coordinate_quotas(groups.clone()));
-    host.spawn(groups.limiter().clone().run());
+    host.spawn(gate.limiter.run());
     host.spawn(ChangelogTrimmer::new(groups.clone()).run());
     host.spawn(MemberChanges::new(groups).run());
 }

@@ -26,7 +26,6 @@ use wire::{v1, v2};
 use crate::clients::executor::Executor;
 use crate::clients::faults::Injector;
 use crate::clients::forward::Forwarder;
-use crate::clients::large::LargeAnswers;
 use crate::clients::metering::Metering;
 use crate::clients::relay::{Relay, RelayedCalls};
 use crate::clients::sessions::Lender;
@@ -46,6 +45,7 @@ use crate::load::LoadReporter;
 use crate::node::Node;
 use crate::node::context::NodeContext;
 use crate::node::directory::Directory;
+use crate::node::large::LargeAnswers;
 use crate::node::paths::detour::Detours;
 use crate::ops::admin::Administration;
 use crate::ops::admin_v2::AdministrationV2;
@@ -102,11 +102,13 @@ impl Parts {
         let crash = Arc::new(Crash::new(env.clone()));
         let context = Arc::new(NodeContext::new(env, node, Directory::new(config), lifecycle, security));
         let reporter = Arc::new(LoadReporter::new(context.clone(), stats.clone(), config.zone.clone()));
+        let limiter = Limiter::new(context.clone(), stats.clone());
+        let demands = limiter.clone();
         let responder = Responder {
             context: context.clone(),
             stats: stats.clone(),
             crash: crash.clone(),
-            limiter: Limiter::new(context.clone(), stats.clone()),
+            complete_answer: Arc::new(move |group, answer| demands.add_demand(group, answer)),
         };
         let groups = GroupClient::new(responder.clone(), reporter.clone());
         let balancer = Balancer::new(groups.clone());
@@ -114,6 +116,7 @@ impl Parts {
             groups: groups.clone(),
             stats: stats.clone(),
             stamps: StampLimit::new(groups.clone()),
+            limiter,
             locks: LockQueues::new(context.clone()),
         };
         let executor = Arc::new(Executor::new(gate.clone()));
@@ -214,8 +217,8 @@ impl Parts {
         LockService {
             queues: self.gate.locks.clone(),
             groups: self.groups.clone(),
-            forwarder: Forwarder::new(self.groups.clone(), self.executor.clone()),
-            relay: self.relay.clone(),
+            finder: Box::new(Forwarder::new(self.groups.clone(), self.executor.clone())),
+            paths: self.relay.paths.clone(),
         }
     }
 

@@ -16,7 +16,6 @@ use wire::v1::groups_server::Groups;
 
 use crate::clients::admission::{self, Admitted};
 use crate::clients::executor::Executor;
-use crate::clients::large::{LargeAnswers, with_room};
 use crate::clients::results::{self, Finished, Results};
 use crate::extensions::await_changes;
 use crate::groups::answer::{Responder, answered_by, check_group};
@@ -24,6 +23,7 @@ use crate::groups::client::LONG_POLL_KEY;
 use crate::groups::members;
 use crate::load::LoadReporter;
 use crate::node::context::{NodeContext, cluster_bytes};
+use crate::node::large::{LargeAnswers, with_room};
 use crate::node::paths::detour::LastHop;
 use crate::stats::Stats;
 use crate::stats::calls::ResultCode;

@@ -4,26 +4,19 @@
 //! would refuse them as from the future. Exactly once doesn't depend on this module (ADR 66).
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use kvstore::command::ShardId;
 use kvstore::limits::Limits;
 use kvstore::machine::Machine;
 use kvstore::query::{Query, ShardCursor};
-use paxos::ids::{MonotonicTime, NodeId};
+use paxos::ids::MonotonicTime;
 use paxos::mutants::{self, Mutant};
 use runtime::api::Call;
 use tokio::sync::{Mutex, oneshot};
-use tokio::time::timeout;
-use wire::v1;
 
 use crate::groups::client::GroupClient;
-use crate::node::context::cluster_bytes;
+use crate::groups::log_time;
 
-/// Maximum duration of a poll. A silent node must not stop the writes of other nodes.
-const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum amount by which a client's timestamp may raise log time, in ms. One wrong timestamp is too small to end the
 /// sessions of other clients.
 const RAISE_MS_MAX: u64 = 60_000;
@@ -66,33 +59,12 @@ impl ClusterTime {
             let mut polled_at = this.polled_at.lock().await;
             if polled_at.is_none_or(|began| began < asked_at) {
                 *polled_at = Some(this.groups.context.env.now());
-                poll(&this.groups, time_min).await;
+                log_time::poll(&this.groups, time_min).await;
             }
             let _gone = done.send(());
         });
         is_done
     }
-}
-
-/// Asks all nodes for their log time, until that of this node has reached `time_min`.
-pub(crate) async fn poll(groups: &GroupClient, time_min: u64) {
-    let table = groups.context.directory.table();
-    let mut pending: FuturesUnordered<_> = table.nodes.keys().map(|node| ask(groups, *node)).collect();
-    let answers = async { while groups.context.log_time() < time_min && pending.next().await.is_some() {} };
-    let _incomplete = timeout(POLL_TIMEOUT, answers).await;
-}
-
-/// Raises this node's log time to that of `node`. Returns `None` if the node doesn't answer.
-async fn ask(groups: &GroupClient, node: NodeId) -> Option<()> {
-    let context = &groups.context;
-    let own = context.directory.node;
-    if node == own || mutants::is_on(Mutant::OtherGroupsNotAsked) {
-        return context.status().await.map(drop);
-    }
-    let request = v1::LogTimeRequest { from: own.0, cluster: cluster_bytes(context.node.cluster()) };
-    let response = groups.reach(node).await?.log_time(request).await.ok()?;
-    context.raise_log_time(response.get_ref().log_time);
-    Some(())
 }
 
 /// Returns a cheap query, with which a node learns the leader and the log time of a shard's group.

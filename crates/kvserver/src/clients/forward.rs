@@ -30,12 +30,14 @@ use wire::codec::size::message_bytes;
 use wire::v1;
 use wire::v1::group_answer::Result as Answered;
 
-use crate::clients::admission::Admitted;
+use crate::clients::admission::{Admitted, admit_query};
+use crate::clients::cluster_time::probe;
 use crate::clients::executor::Executor;
 use crate::clients::forward_queue::{ForwardQueue, Forwarded, Queued};
-use crate::extensions::not_primary;
+use crate::extensions::LeaderFinder;
 use crate::groups::client::GroupClient;
 use crate::node::context::{NodeContext, cluster_bytes};
+use crate::node::mirror_role::not_primary;
 use crate::stats::calls::Operation;
 use crate::stats::cost::Cost;
 use crate::stats::lock_call::LockCall;
@@ -695,6 +697,17 @@ impl Forwarder {
             Some(CallResult::Refused(refused)) => Tried::Refused(self.context.directory.refused(refused)),
             Some(CallResult::Reply(_) | CallResult::Found(_)) | None => Tried::Silent,
         }
+    }
+}
+
+#[tonic::async_trait]
+impl LeaderFinder for Forwarder {
+    async fn find_leader(&self, shard: ShardId) -> Result<(), Status> {
+        let read = admit_query(self.context.directory.shards(), probe(shard), ReadConsistency::Quorum);
+        let mut read = read.map_err(|rejected| status_of(&refusal_of(&rejected)))?;
+        read.cost = Cost::FREE;
+        let mut budget = CallBudget::new(&MetadataMap::new());
+        self.ask(Destination::Shard(shard), &read, &mut budget).await.map(drop)
     }
 }
 

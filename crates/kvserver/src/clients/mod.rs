@@ -10,10 +10,8 @@ pub(crate) mod forward;
 mod forward_queue;
 #[cfg(test)]
 mod forward_tests;
-pub(crate) mod large;
 pub(crate) mod metering;
 pub(crate) mod other_tables;
-mod rate_limit;
 pub(crate) mod relay;
 pub(crate) mod reply_status;
 pub(crate) mod results;
@@ -22,3 +20,5 @@ pub(crate) mod stream;
 pub(crate) mod ticket;
 pub(crate) mod unary;
 pub(crate) mod unary_txn;
+
+use crate::node::{large, rate_limit};

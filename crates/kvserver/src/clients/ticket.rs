@@ -11,7 +11,7 @@ use security::caller::Caller;
 
 use crate::clients::admission::{Admitted, is_probe};
 use crate::clients::cluster_time::batch_time;
-use crate::extensions::{self, LockQueues, Payment, QuotaRefusal, StampLimit};
+use crate::extensions::{self, Limiter, LockQueues, Payment, QuotaRefusal, StampLimit};
 use crate::groups::client::GroupClient;
 use crate::stats::Stats;
 use crate::stats::calls::ResultCode;
@@ -26,6 +26,7 @@ pub(crate) struct Gate {
     pub(crate) groups: Arc<GroupClient>,
     pub(crate) stats: Arc<Stats>,
     pub(crate) stamps: Arc<StampLimit>,
+    pub(crate) limiter: Arc<Limiter>,
     pub(crate) locks: Arc<LockQueues>,
 }
 
@@ -53,9 +54,10 @@ impl Gate {
         admitted: &mut Admitted,
     ) -> Result<Ticket, Denial> {
         let call = &mut admitted.call;
-        let cost = if is_probe(id, call) { Cost::FREE } else { admitted.cost };
+        let is_probe = is_probe(id, call);
+        let cost = if is_probe { Cost::FREE } else { admitted.cost };
         if let Some(caller) = restricted
-            && let Err(denied) = extensions::check_call(caller, id, call)
+            && let Err(denied) = extensions::check_call(caller, is_probe, call)
         {
             return Err(Denial::Rejected(Rejected::NotAllowed(denied.to_string())));
         }
@@ -87,7 +89,7 @@ impl Gate {
         if cost.lock.is_none() {
             self.locks.note_call(call);
         }
-        let payment = extensions::charge_rates(self.groups.limiter(), group, call, cost)?;
+        let payment = extensions::charge_rates(&self.limiter, group, call, cost)?;
         Ok(Ticket { cost, sampled, payment })
     }
 }

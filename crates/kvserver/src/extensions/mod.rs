@@ -1,5 +1,6 @@
 //! The optional features of a node, and the list of their hooks: all functions that the core calls, and all types that
-//! it holds. The core imports nothing else from this folder, or from the extensions of `kvstore`.
+//! it holds. The core imports nothing else from this folder, or from the extensions of `kvstore`. Only the layers above
+//! this folder import it, and the extensions import only those below.
 
 mod cluster_snapshots;
 mod locks;
@@ -23,15 +24,14 @@ pub(crate) use watch::long_poll::await_changes;
 pub(crate) use watch::{Responses, begin as begin_watch, check_cluster_of as check_watch_cursor};
 
 // The waiters for a lock queue at the leader of its group.
-pub(crate) use locks::service::{ForwardedWaits, LockService};
+pub(crate) use locks::service::{ForwardedWaits, LeaderFinder, LockService};
 pub(crate) use locks::{LockQueues, WAITERS_MAX};
 
 // Cluster snapshots and backups have a gRPC service of their own.
 pub(crate) use cluster_snapshots::service::SnapshotService;
 
 // The secondary of a mirror sends its clients to the primary.
-pub(crate) use kvstore::mirror::{MirrorAnswer, MirrorQuery, MirrorState, Role};
-pub(crate) use mirror::role::{KnownRole, not_primary};
+pub(crate) use kvstore::mirror::{MirrorState, Role};
 pub(crate) use mirror::{PrimaryCheck, follow_role as follow_mirror_role};
 
 // Roles restrict users to some keys.

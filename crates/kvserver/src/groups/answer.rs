@@ -20,11 +20,13 @@ use wire::v1;
 use wire::v1::group_answer::Result as Answered;
 use wire::v1::group_call::Kind;
 
-use crate::extensions::Limiter;
 use crate::groups::failpoints::{Crash, Point};
 use crate::groups::votes::Granted;
 use crate::node::context::NodeContext;
 use crate::stats::Stats;
+
+/// Adds to the answer of a group what only this node knows.
+pub(crate) type CompleteAnswer = Arc<dyn Fn(GroupId, &mut Answer) + Send + Sync>;
 
 /// Answers the calls of groups.
 #[derive(Clone)]
@@ -32,7 +34,7 @@ pub(crate) struct Responder {
     pub(crate) context: Arc<NodeContext>,
     pub(crate) stats: Arc<Stats>,
     pub(crate) crash: Arc<Crash>,
-    pub(crate) limiter: Arc<Limiter>,
+    pub(crate) complete_answer: CompleteAnswer,
 }
 
 impl Responder {
@@ -43,11 +45,8 @@ impl Responder {
         answered(match admit(context, call) {
             Ok((group, call)) => {
                 let mut result = context.ask(group, call).await;
-                if let Some(CallResult::Found(machine::Answer::Store(
-                    Answer::QuotaCounters(counters) | Answer::QuotaCountersAndRounds(counters, _),
-                ))) = &mut result
-                {
-                    counters.demand = self.limiter.demand(group, &counters.accounts);
+                if let Some(CallResult::Found(machine::Answer::Store(answer))) = &mut result {
+                    (self.complete_answer)(group, answer);
                 }
                 answered_by(context, result)
             }

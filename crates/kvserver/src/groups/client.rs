@@ -42,7 +42,6 @@ use wire::v1::group_answer::Result as Answered;
 use wire::v1::group_call::Kind;
 use wire::v1::groups_client::GroupsClient;
 
-use crate::extensions::Limiter;
 use crate::groups::answer::{Responder, flags_of};
 use crate::groups::bundles::{entry_of, join};
 use crate::groups::failpoints::{Crash, Point};
@@ -152,11 +151,6 @@ impl GroupClient {
             queues: Mutex::default(),
             reachability: Reachability::default(),
         })
-    }
-
-    /// The rate limiter of this node.
-    pub(crate) fn limiter(&self) -> &Arc<Limiter> {
-        &self.responder.limiter
     }
 
     // -------------------------------------------------------------------------------------- calls to a group

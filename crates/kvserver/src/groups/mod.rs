@@ -6,6 +6,7 @@ mod bundles;
 pub(crate) mod client;
 pub(crate) mod duties;
 pub(crate) mod failpoints;
+pub(crate) mod log_time;
 pub(crate) mod members;
 mod moves;
 mod outbox;

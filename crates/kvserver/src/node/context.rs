@@ -15,10 +15,11 @@ use runtime::env::Env;
 use security::Security;
 use shardmaster::ids::SHARDMASTER;
 use tonic::Status;
+use types::mirror::{MirrorAnswer, MirrorQuery, MirrorState};
 
-use crate::extensions::{KnownRole, MirrorAnswer, MirrorQuery, MirrorState};
 use crate::node::Node;
 use crate::node::directory::Directory;
+use crate::node::mirror_role::KnownRole;
 
 /// How long to wait for the status of the node.
 const ASK_TIMEOUT: Duration = Duration::from_millis(1500);

@@ -3,7 +3,10 @@
 
 pub(crate) mod context;
 pub(crate) mod directory;
+pub(crate) mod large;
+pub(crate) mod mirror_role;
 pub(crate) mod paths;
+pub(crate) mod rate_limit;
 #[cfg(test)]
 mod refusal_tests;
 

@@ -9,8 +9,8 @@ use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, KeysAnswer};
 use runtime::api::{CallResult, RefusedReason};
 use runtime::histogram::Histogram;
+use types::quota::RefusalReason;
 
-use crate::extensions::RefusalReason;
 use crate::stats::counters::count;
 
 /// Defines an enum whose variants are the values of a label.

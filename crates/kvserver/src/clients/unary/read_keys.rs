@@ -11,9 +11,9 @@ use wire::v1;
 use super::{Head, PAUSE_MAX, Unary, mismatched};
 use crate::clients::admission::check_keys;
 use crate::clients::forward::Destination;
-use crate::clients::large::with_room;
 use crate::clients::reply_status::status_of_session;
 use crate::extensions::require;
+use crate::node::large::with_room;
 
 /// Reads the first key, and as many others of its group as possible.
 pub(super) async fn answer(

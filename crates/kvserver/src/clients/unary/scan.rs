@@ -23,8 +23,8 @@ use super::groups::{CallGroups, has_code};
 use super::pins::{PinnedPage, PinnedScan, status_gone};
 use super::{Head, Unary, mismatched};
 use crate::clients::admission::check_key;
-use crate::clients::large::with_room;
 use crate::extensions::require;
+use crate::node::large::with_room;
 
 /// Maximum size of the tags, lengths and numbers of a pair, or of the other fields of a response, in bytes.
 const OVERHEAD: usize = 48;

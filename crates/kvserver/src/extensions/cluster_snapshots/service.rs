@@ -23,11 +23,11 @@ use wire::v1::mirror_request::Kind as MirrorKind;
 use wire::v1::snapshot_call_request::Kind;
 use wire::v1::snapshots_server::Snapshots;
 
-use crate::clients::large::{COPIES, LargeAnswers, connection_of, with_room};
 use crate::extensions::cluster_snapshots::{self, ClusterSnapshot, ClusterSnapshotError};
-use crate::extensions::mirror::role::not_primary;
 use crate::groups::client::{GroupClient, GroupClientError};
 use crate::node::context::cluster_bytes;
+use crate::node::large::{COPIES, LargeAnswers, connection_of, with_room};
+use crate::node::mirror_role::not_primary;
 
 /// Maximum size of a query, in bytes: all shards, a prefix and a key.
 const QUERY_BYTES_MAX: usize = 64 << 10;

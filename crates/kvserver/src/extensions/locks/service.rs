@@ -10,13 +10,12 @@ use daemon::lifecycle::Phase;
 use daemon::refusal::{Rejected, insert_text, refusal_of, status_of};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
+use kvstore::command::ShardId;
 use kvstore::key::shard_of;
 use kvstore::limits::KEY_BYTES_MAX;
 use paxos::ids::{GroupId, NodeId};
-use runtime::api::ReadConsistency;
 use security::policy::Right;
 use tokio::time::{Instant, timeout};
-use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 use wire::relay::CLUSTER_KEY;
 use wire::v2::locks_client::LocksClient;
@@ -25,14 +24,10 @@ use wire::v2::{WaitRequest, WaitResponse};
 
 use super::ranks::Seniority;
 use super::{LockName, LockQueues, Place};
-use crate::clients::admission::admit_query;
-use crate::clients::cluster_time::probe;
-use crate::clients::forward::{CallBudget, Destination, Forwarder};
-use crate::clients::relay::Relay;
 use crate::extensions::roles::require;
 use crate::groups::client::GroupClient;
 use crate::node::context::NodeContext;
-use crate::stats::cost::Cost;
+use crate::node::paths::Paths;
 
 /// Interval at which a response is repeated, so that the waiter notices a silent node.
 const HEARTBEAT: Duration = Duration::from_secs(2);
@@ -49,8 +44,16 @@ type Responses = BoxStream<'static, Result<WaitResponse, Status>>;
 pub(crate) struct LockService {
     pub(crate) queues: Arc<LockQueues>,
     pub(crate) groups: Arc<GroupClient>,
-    pub(crate) forwarder: Forwarder,
-    pub(crate) relay: Relay,
+    pub(crate) finder: Box<dyn LeaderFinder>,
+    /// The paths for the calls of clients.
+    pub(crate) paths: Arc<Paths>,
+}
+
+/// The search for a leader, which the service shares with unary calls.
+#[tonic::async_trait]
+pub(crate) trait LeaderFinder: Send + Sync {
+    /// Reads from a shard. That waits for an election or a move, and lets the node remember the leader.
+    async fn find_leader(&self, shard: ShardId) -> Result<(), Status>;
 }
 
 #[tonic::async_trait]
@@ -75,7 +78,7 @@ impl LockService {
             Err(status) if status.code() == Code::Unavailable => {}
             joined => return joined,
         }
-        self.find_leader(request).await?;
+        self.finder.find_leader(locate(&self.queues.context, request)?.shard).await?;
         // The search takes longer for some waiters than for others, which must not change their order.
         let waited_ms = request.waited_ms.saturating_add(began.elapsed().as_millis() as u64);
         self.join_at_known_leader(&WaitRequest { waited_ms, ..request.clone() }).await
@@ -87,7 +90,7 @@ impl LockService {
         match self.groups.leader_of(name.group).or_else(|| self.groups.last_leader(name.group)) {
             Some(leader) if leader == context.directory.node => join_here(&self.queues, &name, request).await,
             Some(leader) => {
-                let time_limit = JOIN_TIMEOUT + self.relay.paths.latency(leader);
+                let time_limit = JOIN_TIMEOUT + self.paths.latency(leader);
                 let joined = timeout(time_limit, self.join_at(leader, name.group, request)).await;
                 joined.unwrap_or_else(|_| Err(no_queue()))
             }
@@ -102,7 +105,7 @@ impl LockService {
         request: &WaitRequest,
     ) -> Result<Responses, Status> {
         let context = &self.queues.context;
-        let channel = self.relay.paths.reach(leader).await;
+        let channel = self.paths.reach(leader).await;
         let mut forwarded = Request::new(request.clone());
         insert_text(forwarded.metadata_mut(), CLUSTER_KEY, &cluster_text(context));
         forwarded.metadata_mut().insert(GROUP_KEY, group.0.into());
@@ -115,17 +118,6 @@ impl LockService {
             Err(status) if status.code() == Code::ResourceExhausted => Err(status),
             Err(_) => Err(no_queue()),
         }
-    }
-
-    /// Reads from the key's shard. That waits for an election or a move, and lets the node remember the leader.
-    async fn find_leader(&self, request: &WaitRequest) -> Result<(), Status> {
-        let context = &self.queues.context;
-        let shard = locate(context, request)?.shard;
-        let read = admit_query(context.directory.shards(), probe(shard), ReadConsistency::Quorum);
-        let mut read = read.map_err(|rejected| refused(&rejected))?;
-        read.cost = Cost::FREE;
-        let mut budget = CallBudget::new(&MetadataMap::new());
-        self.forwarder.ask(Destination::Shard(shard), &read, &mut budget).await.map(drop)
     }
 }
 

@@ -1,8 +1,6 @@
 //! Sends clients to the primary of a mirror: keeps the node's knowledge of the cluster's role up to date, and refuses
 //! unary calls that belong with another cluster or timeline.
 
-pub(super) mod role;
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,9 +18,9 @@ use tonic::{Code, Status};
 use wire::relay::CLUSTER_KEY;
 use wire::{TIMELINE_KEY, v1};
 
-use crate::extensions::mirror::role::{MirrorRole, not_primary};
 use crate::extensions::watch::feeds::Feeds;
 use crate::node::context::NodeContext;
+use crate::node::mirror_role::{MirrorRole, not_primary};
 
 /// Minimum interval between two reads of the replicas on this node, in a mirrored cluster.
 const INTERVAL: Duration = Duration::from_millis(20);

@@ -13,8 +13,6 @@ use security::caller::{Caller, Denied};
 use security::policy::Right;
 use tonic::{Extensions, Status};
 
-use crate::clients::admission::is_probe;
-
 /// Checks a right of the user of a unary call.
 pub(crate) fn require(call: &Extensions, right: Right<'_>, operation: &str) -> Result<(), Status> {
     restricted_caller(call).map_or(Ok(()), |caller| caller.require(right, operation).map_err(status_denied))
@@ -46,10 +44,9 @@ pub(crate) fn check_write<B: AsRef<[u8]>>(caller: &Caller, op: &Op<B>) -> Result
     caller.require(Right::Write(key.as_ref()), operation)
 }
 
-/// Checks the validated call with this id on a stream.
-pub(crate) fn check_call(caller: &Caller, id: u64, call: &mut Call<Machine>) -> Result<(), Denied> {
+/// Checks a validated call on a stream. A probe only looks for a leader.
+pub(crate) fn check_call(caller: &Caller, is_probe: bool, call: &mut Call<Machine>) -> Result<(), Denied> {
     let unknown = || caller.require(Right::Admin, "call");
-    let is_probe = is_probe(id, call);
     let query = match call {
         Call::Write { request, .. } => {
             return Request::read(request).map_or_else(|_| unknown(), |write| check_write(caller, &write.op));

@@ -12,8 +12,8 @@ use runtime::api::Call;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use crate::clients::cluster_time;
 use crate::groups::client::GroupClient;
+use crate::groups::log_time;
 
 /// Lead of a timestamp at which the other nodes are asked, in ms. Groups accept a lead of five minutes.
 const LEAD_MS: u64 = 30_000;
@@ -46,7 +46,7 @@ impl StampLimit {
     pub(crate) async fn run(self: Arc<StampLimit>) {
         loop {
             self.lags.notified().await;
-            cluster_time::poll(&self.groups, u64::MAX).await;
+            log_time::poll(&self.groups, u64::MAX).await;
             sleep(INTERVAL).await;
         }
     }

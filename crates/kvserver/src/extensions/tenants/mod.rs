@@ -79,8 +79,15 @@ impl Limiter {
         }
     }
 
+    /// Adds the demand of the tenants to an answer with the counters of a group.
+    pub(crate) fn add_demand(&self, group: GroupId, answer: &mut Answer) {
+        if let Answer::QuotaCounters(counters) | Answer::QuotaCountersAndRounds(counters, _) = answer {
+            counters.demand = self.demand(group, &counters.accounts);
+        }
+    }
+
     /// Takes the accounts of a group that this node leads, and returns the demand of each tenant.
-    pub(crate) fn demand(&self, group: GroupId, accounts: &Accounts) -> Vec<[Demand; 2]> {
+    fn demand(&self, group: GroupId, accounts: &Accounts) -> Vec<[Demand; 2]> {
         self.update(group, accounts, true);
         let now = Instant::now();
         let demand = |bucket: &Option<Mutex<Bucket>>| {

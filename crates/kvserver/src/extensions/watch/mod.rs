@@ -44,12 +44,12 @@ use tonic::{Code, Request, Status};
 use wire::codec::size::{RESPONSE_BYTES, message_bytes, requested_limit};
 use wire::v1;
 
-use crate::clients::large::connection_of;
 use crate::extensions::mirror::read_role_at_leader;
-use crate::extensions::mirror::role::not_primary;
 use crate::extensions::roles::require;
 use crate::extensions::watch::feeds::{Feeds, Found, STUCK, Subscription, WATCHERS_MAX, no_leader};
 use crate::node::context::cluster_bytes;
+use crate::node::large::connection_of;
+use crate::node::mirror_role::not_primary;
 
 /// Maximum time between two responses.
 const PROGRESS: Duration = Duration::from_secs(5);

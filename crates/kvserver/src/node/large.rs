@@ -21,8 +21,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Response, Status};
 use wire::v1;
 
-use crate::clients::rate_limit::{AnswerRateLimiter, Large};
 use crate::node::context::NodeContext;
+use crate::node::rate_limit::{AnswerRateLimiter, Large};
 use crate::stats::Stats;
 
 /// Number of copies of a value in memory: the value itself and its encoding.

@@ -2,10 +2,10 @@
 //! whether it serves (P15).
 
 use daemon::refusal::status;
-use kvstore::mirror::{Era, MirrorState, Role};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tonic::{Code, Status};
+use types::mirror::{Era, MirrorState, Role};
 use wire::v1;
 
 /// A role with its era. The default is that of a cluster that was never mirrored.

@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use wire::rate_limit::RateLimiter;
 
 /// Rate limit for all large answers of a node together, in bytes per second.
 const BYTES_PER_S: u64 = 64 << 20;
 
-/// Burst size of the rate limit, in bytes.
-const BURST_BYTES: u64 = 16 << 20;
+/// Maximum time for which unused rate is saved, in µs. It allows for a burst of 16 MiB.
+const BURST_US: u64 = 250_000;
 
 /// Weight of a byte in the result of a transaction. Such a byte may have been written to the logs of two
 /// groups.
@@ -33,32 +34,29 @@ pub(crate) enum Large {
 /// The rate limiter for the large answers of a node.
 #[derive(Debug)]
 pub(super) struct AnswerRateLimiter {
-    /// Time from which on the next answer may be sent, without the burst.
-    free_from: Mutex<Instant>,
+    limiter: Mutex<RateLimiter<BURST_US>>,
+    origin: Instant,
 }
 
 impl AnswerRateLimiter {
     pub(super) fn new(now: Instant) -> AnswerRateLimiter {
-        AnswerRateLimiter { free_from: Mutex::new(now) }
+        AnswerRateLimiter { limiter: Mutex::default(), origin: now }
     }
 
     /// Returns the delay of an answer.
     pub(super) fn delay_of(&self, large: Large, bytes: usize, is_busy: bool, now: Instant) -> Duration {
-        let mut free_from = self.free_from.lock();
+        let now = now - self.origin;
+        let mut limiter = self.limiter.lock();
         if !is_busy {
-            *free_from = now;
+            limiter.reset(now);
             return Duration::ZERO;
         }
         let weight = if large == Large::Txn { TXN_WEIGHT } else { 1 };
-        let saved_up = now.checked_sub(time_for(BURST_BYTES)).unwrap_or(now);
-        let due = (*free_from).max(saved_up) + time_for(bytes as u64 * weight);
-        *free_from = due.min(now + DELAY_MAX);
-        free_from.saturating_duration_since(now)
+        let cost = Duration::from_micros((bytes as u64 * weight).saturating_mul(1_000_000) / BYTES_PER_S);
+        let delay = limiter.charge(cost, now);
+        limiter.limit_debt(DELAY_MAX, now);
+        delay.min(DELAY_MAX)
     }
-}
-
-fn time_for(bytes: u64) -> Duration {
-    Duration::from_micros(bytes.saturating_mul(1_000_000) / BYTES_PER_S)
 }
 
 #[cfg(test)]
