@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use client::Routing;
 use rustix::process::{Pid, Signal};
+pub use test_helpers::process::Process;
 
 use crate::nodes::TIMEOUT;
 
@@ -62,15 +63,6 @@ pub fn binaries() -> &'static Path {
         assert!(built.success(), "the programs can't be built");
         dir
     })
-}
-
-/// A process that is killed when this is dropped.
-pub struct Process(pub Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _gone = self.0.kill().and_then(|()| self.0.wait());
-    }
 }
 
 /// A cluster that `kvctl demo` started. It stops when this is dropped. If the test failed, its directory is

@@ -1,17 +1,17 @@
 //! Helpers of the tests that replace nodes of real processes while clients work.
 
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::thread::sleep;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 
 use crate::nodes::{Nodes, Plan, TIMEOUT, until};
 use crate::work::{Load, env_or};
-use crate::{kvctl, kvctl_command};
+use crate::{Process, kvctl, kvctl_command};
 
 /// Two recorded clients with few operations.
 pub const LOAD: Load = Load { clients: 2, keys: 64, pause: Duration::from_millis(50), lost_percent: 0 };
@@ -21,7 +21,10 @@ pub const GROUPS: [u32; 3] = [0, 1, 2];
 pub const LONG: Duration = Duration::from_secs(600);
 
 /// A `kvctl` that runs in the background, until this is dropped.
-pub struct Background(pub Child);
+pub struct Background {
+    /// The process of `kvctl`.
+    pub process: Process,
+}
 
 impl Background {
     /// Starts `kvctl` with these arguments against a cluster.
@@ -31,30 +34,24 @@ impl Background {
     pub fn start(nodes: &Nodes, line: &str) -> Background {
         let mut command = kvctl_command(&["--timeout", "30s", "-e", &nodes.endpoints().join(",")]);
         command.args(line.split(' ')).stdout(Stdio::piped());
-        Background(command.spawn().expect("kvctl starts"))
+        Background { process: Process(command.spawn().expect("kvctl starts")) }
     }
 
     /// Whether it is still running.
     pub fn is_running(&mut self) -> bool {
-        self.0.try_wait().expect("it can be waited for").is_none()
+        self.process.0.try_wait().expect("it can be waited for").is_none()
     }
 
     /// Sends it a signal, if it is still running.
     pub fn signal(&mut self, signal: Signal) {
         if self.is_running() {
-            kill_process(Pid::from_child(&self.0), signal).expect("the process exists");
+            self.process.signal(signal);
         }
     }
 
     /// Waits until it has ended, and returns whether it succeeded.
     pub fn succeeds(&mut self) -> bool {
-        until("the end of kvctl", LONG, || self.0.try_wait().expect("it can be waited for")).success()
-    }
-}
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        let _ended = self.0.kill().and_then(|()| self.0.wait());
+        until("the end of kvctl", LONG, || self.process.0.try_wait().expect("it can be waited for")).success()
     }
 }
 

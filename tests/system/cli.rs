@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tests::nodes::{TIMEOUT, until};
 use tests::replacement::Background;
-use tests::{Demo, kvctl_alone, page, stderr};
+use tests::{Demo, Process, kvctl_alone, page, stderr};
 
 fn code(output: &Output) -> i32 {
     output.status.code().unwrap_or(-1)
@@ -125,8 +125,8 @@ fn a_longer_timeout_gives_a_node_more_time_to_start() {
     let demo = Demo::start(&["--nodes", "5", "--groups", "1"]);
     demo.ok(&["fault", "partition", "n1,n2,n3|n4,n5"]);
     demo.ok(&["fault", "kill", "n4,n5"]);
-    let mut patient =
-        Background(demo.command(&["--timeout", "10m", "fault", "start", "n4"]).spawn().unwrap());
+    let process = Process(demo.command(&["--timeout", "10m", "fault", "start", "n4"]).spawn().unwrap());
+    let mut patient = Background { process };
     until("the process of n4", TIMEOUT, || {
         let list: serde_json::Value =
             serde_json::from_str(&demo.ok(&["-o", "json", "fault", "list"])).unwrap();

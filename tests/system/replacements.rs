@@ -45,7 +45,7 @@ fn an_interrupted_replacement_ends_by_itself_or_by_the_same_command() {
             interruptions += 1;
             window = window.mul_f64(1.05);
             if !command.succeeds() {
-                assert_ne!(command.0.wait().unwrap().code(), Some(1), "{line} got stuck");
+                assert_ne!(command.process.0.wait().unwrap().code(), Some(1), "{line} got stuck");
                 command = Background::start(&nodes, &line);
             }
         } else {

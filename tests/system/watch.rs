@@ -30,8 +30,8 @@ use runtime::observe::{GroupInstance, Observer};
 use serde_json::Value;
 use shardmaster::ids::ShardId;
 use testcluster::{Mode, TestCluster};
-use tests::Demo;
 use tests::nodes::{TIMEOUT, until};
+use tests::{Demo, Process};
 use tokio::task::JoinSet;
 use tonic::transport::Endpoint;
 use wire::v1;
@@ -329,7 +329,7 @@ async fn a_node_reports_changes_of_groups_that_it_has_no_part_in() {
 
 /// A running `kvctl watch` with JSON as output.
 struct Watching {
-    child: Child,
+    process: Process,
     lines: std::io::Lines<BufReader<ChildStdout>>,
     cursor: String,
 }
@@ -338,7 +338,7 @@ impl Watching {
     fn start(mut command: Command) -> Watching {
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        Watching { child, lines, cursor: String::new() }
+        Watching { process: Process(child), lines, cursor: String::new() }
     }
 
     /// Waits until the watch has begun. It then prints where it stands.
@@ -367,17 +367,9 @@ impl Watching {
 
     /// Ends it with Ctrl-C. Returns its exit code.
     fn end(&mut self) -> Option<i32> {
-        let pid = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
+        self.process.signal(rustix::process::Signal::INT);
         while self.object().is_some() {}
-        crate::exit_code(self.child.wait().unwrap())
-    }
-}
-
-impl Drop for Watching {
-    fn drop(&mut self) {
-        let _ended = self.child.kill();
-        let _reaped = self.child.wait();
+        crate::exit_code(self.process.0.wait().unwrap())
     }
 }
 

@@ -95,7 +95,7 @@ fn clients_get_no_error_while_all_nodes_are_replaced() {
     let seen = running.finish();
     bench.signal(Signal::INT);
     let measured: Json =
-        serde_json::from_str(&read_to_string(bench.0.stdout.take().unwrap()).unwrap()).unwrap();
+        serde_json::from_str(&read_to_string(bench.process.0.stdout.take().unwrap()).unwrap()).unwrap();
     println!("{kills} leaders killed; bench: {measured}; other clients: {}", seen.summary());
     seen.assert_right();
     assert_eq!(measured["errors"], 0);

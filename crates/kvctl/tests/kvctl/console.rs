@@ -2,18 +2,19 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use fakecluster::Fake;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
+use test_helpers::process::Process;
 
 use crate::{TIMEOUT, kvctl, kvctl_at, result_of, run, until};
 
 /// A running console. It is killed when this is dropped.
 struct Console {
-    child: Child,
+    process: Process,
     host: String,
     key: String,
 }
@@ -65,7 +66,7 @@ impl Console {
         let announced: Value = serde_json::from_str(&line).unwrap();
         let address = announced["address"].as_str().unwrap().strip_prefix("http://").unwrap();
         let (host, key) = address.split_once("/#k=").unwrap();
-        Console { child, host: host.to_owned(), key: key.to_owned() }
+        Console { process: Process(child), host: host.to_owned(), key: key.to_owned() }
     }
 
     /// Sends a request with these headers besides `Host`.
@@ -104,17 +105,6 @@ impl Console {
         let headers =
             [self.host_header(), self.key_header(), origin, "Content-Type: application/json".to_owned()];
         self.send("POST", path, &headers, body)
-    }
-
-    fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
-    }
-}
-
-impl Drop for Console {
-    fn drop(&mut self) {
-        let _ended = self.child.kill();
-        let _ended = self.child.wait();
     }
 }
 
@@ -348,8 +338,8 @@ fn a_console_ends_on_request() {
     for signal in [Signal::INT, Signal::TERM] {
         let mut console = Console::start(&cluster, &[]);
         let _page = console.get("/v1/live/pictures");
-        console.signal(signal);
-        assert_eq!(console.child.wait().unwrap().code(), Some(0));
+        console.process.signal(signal);
+        assert_eq!(console.process.0.wait().unwrap().code(), Some(0));
     }
     let console = Console::start(&cluster, &[]);
     let port = console.host.rsplit(':').next().unwrap();

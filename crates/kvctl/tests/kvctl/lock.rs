@@ -7,17 +7,19 @@ mod terminal;
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
-use std::process::{Child, ChildStdout, Command, Output, Stdio};
+use std::process::{ChildStdout, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use fakecluster::Fake;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use test_helpers::process::Process;
 
 use crate::{kvctl, kvctl_at, result_of, run, run_until_timeout, until};
 
 /// A running `kvctl` and the output of its command.
 struct Holder {
-    child: Child,
+    /// When it is killed, its guard ends the command.
+    process: Process,
     output: BufReader<ChildStdout>,
 }
 
@@ -28,7 +30,7 @@ impl Holder {
         let mut command = kvctl(cluster, &[arguments, &["--", "sh", "-c", &script]].concat());
         let mut child = command.process_group(0).spawn().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());
-        let mut holder = Holder { child, output };
+        let mut holder = Holder { process: Process(child), output };
         let pid = holder.number();
         let token = holder.number();
         (holder, u32::try_from(pid).unwrap(), token)
@@ -47,25 +49,17 @@ impl Holder {
     }
 
     fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
+        self.process.signal(signal);
     }
 
     fn end(mut self) -> (i32, String) {
         let mut stderr = Vec::new();
-        if let Some(mut pipe) = self.child.stderr.take() {
+        if let Some(mut pipe) = self.process.0.stderr.take() {
             pipe.read_to_end(&mut stderr).unwrap();
         }
         let (code, _, stderr) =
-            result_of(&Output { status: self.child.wait().unwrap(), stdout: Vec::new(), stderr });
+            result_of(&Output { status: self.process.0.wait().unwrap(), stdout: Vec::new(), stderr });
         (code, stderr)
-    }
-}
-
-impl Drop for Holder {
-    fn drop(&mut self) {
-        // The guard then ends the command.
-        let _ended = self.child.kill();
-        let _reaped = self.child.wait();
     }
 }
 
@@ -130,7 +124,7 @@ fn a_command_runs_while_nobody_else_has_the_lock() {
 
     let (holder, pid, token) = Holder::start(&cluster, &["lock", "a"], "exec sleep 300");
     let (code, _, stderr) = run(&cluster, &["lock", "a", "--", "true"]);
-    let held = format!("error[LOCK_HELD]: \"a\" is held by \"process {} on ", holder.child.id());
+    let held = format!("error[LOCK_HELD]: \"a\" is held by \"process {} on ", holder.process.0.id());
     assert_eq!(code, 4, "{code} {stderr}");
     assert!(stderr.starts_with(&held), "{code} {stderr}");
     // On a slow machine, a short wait may end before the cluster has answered.
@@ -245,7 +239,7 @@ fn a_command_is_guarded_from_its_first_moment() {
             ][round % 2];
             let name = format!("{thread}-{round}");
             let (holder, pid, _) = Holder::start(&cluster, &["lock", &name], script);
-            await_end(holder.child.id());
+            await_end(holder.process.0.id());
             await_end(pid);
         }
     };
@@ -325,7 +319,7 @@ fn a_failed_check_and_a_failed_release_are_reported() {
     let (mut holder, ..) =
         Holder::start(&cluster, &["lock", "a", "--ttl", "10m", "--timeout", "5s"], "sleep 300");
     cluster.elect(0);
-    let mut lines = BufReader::new(holder.child.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let mut lines = BufReader::new(holder.process.0.stderr.take().unwrap()).lines().map(Result::unwrap);
     assert!(lines.any(|line| line.contains("can't be confirmed")));
     holder.signal(Signal::TERM);
     assert!(lines.any(|line| line.contains("can't be released")));
@@ -384,11 +378,11 @@ fn no_descendant_escapes_however_kvctl_ends() {
                 holder.signal(Signal::TERM);
             }
             "hangup" => holder.signal(Signal::HUP),
-            "group" => kill_process_group(Pid::from_child(&holder.child), Signal::KILL).unwrap(),
+            "group" => kill_process_group(Pid::from_child(&holder.process.0), Signal::KILL).unwrap(),
             "guard" => kill_process(guard_of(pid), Signal::KILL).unwrap(),
             _ => assert_eq!(run(&cluster, &["del", name]).0, 0),
         }
-        await_end(holder.child.id());
+        await_end(holder.process.0.id());
         // Only a `kvctl` that is killed ends before its job, and it doesn't release the lock.
         assert!(name == "group" || all.map(state) == [None; 3], "{name}");
         all.into_iter().for_each(await_end);
@@ -406,7 +400,7 @@ fn the_group_of_the_command_ends_if_kvctl_and_its_guard_are_killed_together() {
         let names = std::fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.file_name());
         let all = names.filter_map(|name| status(name.to_str()?.parse().ok()?));
         // The shell has its own process group once it runs.
-        let own = holder.child.id().to_string();
+        let own = holder.process.0.id().to_string();
         all.filter(|status| status[1] == own && status[2] != own).count() == 2
     });
     holder.signal(Signal::STOP);
@@ -443,7 +437,7 @@ fn signals_to_reload_reach_the_leader_and_end_nothing() {
     }
     assert!(state(worker).is_some());
     leader.signal(Signal::TERM);
-    assert_eq!(leader.child.wait().unwrap().signal(), Some(Signal::TERM.as_raw()));
+    assert_eq!(leader.process.0.wait().unwrap().signal(), Some(Signal::TERM.as_raw()));
 }
 
 #[test]
@@ -454,8 +448,8 @@ fn ignored_signals_stay_ignored_by_kvctl_and_its_command() {
     shell.arg(cluster.endpoints().join(",")).args(["lock", "a", "--", "sh", "-c", "echo $$; exec sleep 300"]);
     let mut child = shell.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
     let output = BufReader::new(child.stdout.take().unwrap());
-    let mut holder = Holder { child, output };
-    for pid in [holder.pid(), holder.child.id()] {
+    let mut holder = Holder { process: Process(child), output };
+    for pid in [holder.pid(), holder.process.0.id()] {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
         let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap();
         assert_eq!(u64::from_str_radix(ignored.trim(), 16).unwrap() & 0b11, 0b11, "{status}");

@@ -9,8 +9,11 @@ mod reference;
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
+
+use test_helpers::process::Process;
+use test_helpers::wait::until;
 
 fn kvserver(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvserver"));
@@ -82,7 +85,7 @@ fn an_invalid_configuration_is_named_and_exits_with_2() {
 }
 
 /// Starts a cluster of one node, and waits until it serves.
-fn start(dir: &Path, more: &[&str]) -> Child {
+fn start(dir: &Path, more: &[&str]) -> Process {
     // These sockets don't listen, so copies in the children of other tests don't block the ports.
     let held = [(); 3].map(|()| tokio::net::TcpSocket::new_v4().unwrap());
     for socket in &held {
@@ -105,41 +108,31 @@ fn start(dir: &Path, more: &[&str]) -> Child {
     assert!(serving, "it said that it serves");
     // Keeps reading, so that the process never waits for its log.
     std::thread::spawn(move || lines.for_each(drop));
-    child
+    Process(child)
 }
 
-fn ends_well(mut child: Child) {
-    let started = Instant::now();
-    loop {
-        if let Some(status) = child.try_wait().unwrap() {
-            assert_eq!(status.code(), Some(0));
-            return;
-        }
-        if started.elapsed() > Duration::from_secs(60) {
-            child.kill().unwrap();
-            panic!("it didn't end");
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
+fn ends_well(mut node: Process) {
+    let status = until("the node ends", Duration::from_secs(60), || node.0.try_wait().unwrap());
+    assert_eq!(status.code(), Some(0));
 }
 
 #[test]
 fn it_ends_with_its_standard_input_and_starts_again_on_its_directory() {
     let dir = tempfile::tempdir().unwrap();
     for _ in 0..2 {
-        let mut child = start(dir.path(), &["--exit-with-stdin"]);
-        drop(child.stdin.take());
-        ends_well(child);
+        let mut node = start(dir.path(), &["--exit-with-stdin"]);
+        drop(node.0.stdin.take());
+        ends_well(node);
     }
 }
 
 #[test]
 fn it_ends_well_on_sigterm() {
     let dir = tempfile::tempdir().unwrap();
-    let child = start(dir.path(), &[]);
-    let sent = Command::new("kill").args(["-TERM", &child.id().to_string()]).status().unwrap();
+    let node = start(dir.path(), &[]);
+    let sent = Command::new("kill").args(["-TERM", &node.0.id().to_string()]).status().unwrap();
     assert!(sent.success());
-    ends_well(child);
+    ends_well(node);
 }
 
 #[test]

@@ -3,27 +3,19 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
+use test_helpers::process::Process;
 
 use crate::processes::{Nodes, expect, program, run, until};
 
-/// The process of `dev`. Its nodes end with it.
-struct Dev(Child);
-
-impl Drop for Dev {
-    fn drop(&mut self) {
-        let _ended = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
-
-/// Also returns the address of node 1. Another test may take a port between its choice and its use.
-fn start_dev(directory: &Path) -> (Dev, String) {
+/// Returns the process of `dev` and the address of node 1. Another test may take a port between its choice and its use.
+fn start_dev(directory: &Path) -> (Process, String) {
     let attempt = |_| {
         let mut command = program("queue");
         command.args(["dev", "--base-port", "0", "--data-dir"]).arg(directory).stdout(Stdio::piped());
-        let mut dev = Dev(command.spawn().unwrap());
+        let mut dev = Process(command.spawn().unwrap());
         let lines = BufReader::new(dev.0.stdout.as_mut().unwrap()).lines().map(Result::unwrap);
         let text: Vec<String> = lines.take_while(|line| !line.contains("is ready")).collect();
         Some((dev, text.join(" ").split(' ').find(|word| word.starts_with("127."))?.to_owned()))
@@ -41,7 +33,7 @@ fn dev_keeps_its_data_on_new_ports_and_leaves_no_process() {
         4,
         "another cluster runs",
     );
-    kill_process(Pid::from_child(&dev.0), Signal::INT).unwrap();
+    dev.signal(Signal::INT);
     assert!(dev.0.wait().unwrap().success());
 
     let (dev, address) = start_dev(directory.path());

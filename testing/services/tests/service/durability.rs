@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use job_queue::{Command, Queue};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use service::{Client, ErrorKind, Outcome};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
@@ -184,7 +184,7 @@ async fn a_rolling_upgrade_with_sigterm_fails_no_command() {
     });
     nodes.sample = "v2";
     for node in 1..=3 {
-        kill_process(Pid::from_child(&nodes.running[&node]), Signal::TERM).unwrap();
+        nodes.running[&node].signal(Signal::TERM);
         assert_eq!(until(|| nodes.exit_code(node)), 0);
         nodes.restart([node]);
     }

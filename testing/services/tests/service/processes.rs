@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use service::{App, Client, ClientOptions, Status};
 use tempfile::TempDir;
+use test_helpers::process::Process;
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -39,7 +40,7 @@ pub(crate) fn until<T>(condition: impl FnMut() -> Option<T>) -> T {
 pub(crate) struct Nodes {
     pub(crate) sample: &'static str,
     pub(crate) dir: TempDir,
-    pub(crate) running: BTreeMap<u32, Child>,
+    pub(crate) running: BTreeMap<u32, Process>,
     /// Further lines of each configuration, in which `#` stands for the node's id.
     pub(crate) settings: String,
     founders: u32,
@@ -93,18 +94,15 @@ impl Nodes {
         let mut command = program(self.sample);
         command.args(["run", "--exit-with-stdin", "--config"]).arg(&file).current_dir(&self.dir);
         command.stdin(Stdio::piped()).stderr(File::create(file.with_extension("log")).unwrap());
-        self.running.insert(node, command.spawn().unwrap());
+        self.running.insert(node, Process(command.spawn().unwrap()));
     }
 
     pub(crate) fn kill(&mut self, node: u32) {
-        if let Some(mut child) = self.running.remove(&node) {
-            child.kill().unwrap();
-            child.wait().unwrap();
-        }
+        self.running.remove(&node);
     }
 
     pub(crate) fn exit_code(&mut self, node: u32) -> Option<i32> {
-        self.running.get_mut(&node)?.try_wait().unwrap().map(|status| status.code().unwrap_or(-1))
+        self.running.get_mut(&node)?.0.try_wait().unwrap().map(|status| status.code().unwrap_or(-1))
     }
 
     /// Starts a node that must fail. Returns its exit code and its log.
