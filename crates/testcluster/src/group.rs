@@ -26,7 +26,7 @@ use simulated::{Machine, WorldOptions};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::cluster::{mode, small_disks, temporary, world};
+use crate::cluster::{check_replicas, mode, small_disks, temporary, world};
 use crate::error::{Error, Replay, seed};
 use crate::host::addresses::free_ports;
 use crate::host::files;
@@ -152,17 +152,18 @@ impl<S: StateMachine> TestGroup<S> {
     ///
     /// # Errors
     /// [`Error::Node`] if a node doesn't start; [`GroupError::TimedOut`] if none becomes leader;
-    /// [`Error::Unsupported`] in mode Process.
+    /// [`Error::Unsupported`] in mode Process; [`Error::Invalid`] unless there are 1 to 15 replicas.
     pub async fn start_in(
         mode: Mode,
         replicas: u32,
         machine: impl Fn() -> S + Send + Sync + 'static,
     ) -> Result<TestGroup<S>, GroupError> {
-        let count = usize::try_from(replicas).unwrap_or(usize::MAX).clamp(1, 15);
+        check_replicas(replicas)?;
+        let count = replicas as usize;
         let replay = Replay::here(seed(None)?);
         let (place, dir, ports) = match mode {
             Mode::Live => {
-                files::make_room(replicas.clamp(1, 15))?;
+                files::make_room(replicas)?;
                 let ports = free_ports(count).map_err(|error| Error::io("ports on loopback", error))?;
                 (HostKind::Threads, Dir::Real(temporary()?), ports)
             }

@@ -206,9 +206,7 @@ impl Builder {
             }
             Mode::Process => HostKind::Processes { binary: find_binary(self.binary.as_deref())? },
         };
-        if self.replicas == 0 || self.replicas > 15 {
-            return Err(Error::Invalid(format!("{} replicas: from 1 to 15 are possible", self.replicas)));
-        }
+        check_replicas(self.replicas)?;
         let layout = self.layout();
         let nodes_max = if mode == Mode::Sim { SIMULATED_NODES_MAX } else { NODES_MAX };
         if !(self.replicas..=nodes_max).contains(&layout.nodes) {
@@ -365,6 +363,14 @@ fn move_to_simulated_network(config: &mut Config) {
             *address = format!("{SIMULATED_NETWORK}{rest}");
         }
     }
+}
+
+/// Checks the number of replicas of a group.
+pub(crate) fn check_replicas(replicas: u32) -> Result<(), Error> {
+    if replicas == 0 || replicas > 15 {
+        return Err(Error::Invalid(format!("{replicas} replicas: from 1 to 15 are possible")));
+    }
+    Ok(())
 }
 
 /// Returns the requested mode, or else the one in the environment.

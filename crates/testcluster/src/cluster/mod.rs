@@ -29,7 +29,7 @@ use crate::mode::Mode;
 use crate::recorder::{Recorded, Recorder, UNRECORDED_CLIENTS};
 use crate::view::View;
 pub use builder::{Builder, simulated_configs};
-pub(crate) use builder::{mode, small_disks, temporary, world};
+pub(crate) use builder::{check_replicas, mode, small_disks, temporary, world};
 pub use check::{Check, CheckError, Report};
 pub use clients::ClientLinks;
 pub use seeds::{SeedError, Seeds, TestResult};
