@@ -1,8 +1,7 @@
 //! `cargo redis`: serves a demo cluster for as long as its shell runs.
 
-use std::ffi::OsString;
 use std::io::{self, IsTerminal};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command};
 use std::time::Duration;
 
@@ -22,23 +21,15 @@ pub(crate) async fn run(cli: &Cli, kvctl: &Path) -> Result<(), Failure> {
         format!("redis-cli -h {} -p {} set greeting hello", server.address.ip(), server.address.port());
     output::line(format!("Try the gateway in another terminal:\n\n  {command}\n"))?;
     let directory = tempfile::Builder::new().prefix("synod-redis-").tempdir()?;
-    let mut demo = Demo::start(cli, kvctl, directory.path())?;
-    loop {
-        if let Some(data) = find_data(&cli.demo_args, directory.path()) {
-            return server.run(cli.upstream(Some(&data))?, demo.wait()).await;
-        }
+    let data = directory.path().join("demo");
+    let mut demo = Demo::start(cli, kvctl, &data)?;
+    // The demo lists its nodes once they run.
+    while cmdline::demo::endpoints(&data).is_err() {
         if let Ok(result) = tokio::time::timeout(POLL_INTERVAL, demo.wait()).await {
             return result;
         }
     }
-}
-
-/// Returns the demo's directory once its nodes run. Without `--data-dir`, it is inside of `temporary`.
-fn find_data(args: &[OsString], temporary: &Path) -> Option<PathBuf> {
-    let separate = args.iter().skip_while(|arg| *arg != "--data-dir").nth(1).map(PathBuf::from);
-    let joined = args.iter().find_map(|arg| arg.to_str()?.strip_prefix("--data-dir=")).map(PathBuf::from);
-    let created = temporary.read_dir().ok()?.flatten().map(|entry| entry.path());
-    created.chain(separate).chain(joined).find(|directory| cmdline::demo::endpoints(directory).is_ok())
+    server.run(cli.upstream(Some(&data))?, demo.wait()).await
 }
 
 /// A running `kvctl demo`.
@@ -49,9 +40,10 @@ struct Demo {
 }
 
 impl Demo {
-    fn start(cli: &Cli, kvctl: &Path, directory: &Path) -> Result<Demo, Failure> {
+    /// Starts a demo, which makes `link` a link to its data directory.
+    fn start(cli: &Cli, kvctl: &Path, link: &Path) -> Result<Demo, Failure> {
         let mut command = Command::new(kvctl);
-        command.arg("demo").args(&cli.demo_args).env("TMPDIR", directory);
+        command.args(["demo", "--link"]).arg(link).args(&cli.demo_args);
         Ok(Demo {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,

@@ -32,6 +32,9 @@ pub(crate) struct DemoArgs {
     /// directory]
     #[arg(long, value_name = "DIR")]
     pub(super) data_dir: Option<PathBuf>,
+    /// For `cargo redis`: create this link to the data directory
+    #[arg(long, hide = true)]
+    pub(super) link: Option<PathBuf>,
     /// Begin with the data of a backup, and with its number of shards
     #[arg(long, value_name = "FILE", conflicts_with = "shards")]
     pub(super) restore: Option<PathBuf>,

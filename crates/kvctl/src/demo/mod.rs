@@ -85,6 +85,9 @@ pub(crate) async fn run(args: &DemoArgs, flags: &Flags) -> Result<(), Failure> {
         tour::check_directory(&home)?;
     }
     stop_leftovers(&home).await?;
+    if let Some(link) = &args.link {
+        std::os::unix::fs::symlink(std::path::absolute(home.path())?, link)?;
+    }
     let (configs, moved) = plan(&home, args)?;
     let then = match &args.exec {
         Some(commands) => AfterStart::Exec(commands),

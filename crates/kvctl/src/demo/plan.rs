@@ -139,6 +139,7 @@ mod tests {
             replicas: None,
             shards: None,
             data_dir: None,
+            link: None,
             base_port: Some(0),
             tls: false,
             no_shell: true,
