@@ -26,9 +26,10 @@ use crate::logins::{Renewal, Upstream};
 const ROOT_BYTES_MAX: usize = 256;
 /// Minimum size of the budget. The largest command needs several copies.
 const MEMORY_MIN: u64 = 64 << 20;
-/// It is below the timeouts after which common clients resend a command: 3 s in go-redis, and 5 s in redis-py.
+/// Default of `--reply-timeout`. Common clients resend a command later: go-redis after 3 s, and redis-py after 5 s.
 const DEFAULT_REPLY_TIMEOUT: Duration = Duration::from_millis(1500);
-/// It covers an election, and the restart of a node. Job queues stop their workers after an error that they don't know.
+/// Default time for all attempts of a command. It covers an election, and the restart of a node. Job queues stop their
+/// workers after an error that they don't know.
 const DEFAULT_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Lets Redis clients use a Synod cluster

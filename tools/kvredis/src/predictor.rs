@@ -42,7 +42,7 @@ pub(crate) type ValueCache = Arc<Mutex<Cache<u128>>>;
 /// The predictions of one user.
 pub(crate) struct Predictor {
     cache: ValueCache,
-    /// It keeps the entries of users apart.
+    /// The seed of the hashes, which keeps the entries of users apart.
     seed: u64,
     scores: Mutex<HashMap<u64, i16>>,
     committed_at: Mutex<Option<Instant>>,

@@ -30,7 +30,7 @@ const CURSORS_BYTES_MAX: usize = 4 << 20;
 
 pub(crate) struct User {
     pub(crate) gateway: Arc<Gateway>,
-    /// It sends the user's own token, so the nodes check all rights and quotas.
+    /// A client with the user's own token, so the nodes check all rights and quotas.
     pub(crate) client: Client,
     /// The credentials of the client.
     pub(crate) access: Access,

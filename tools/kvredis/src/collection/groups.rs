@@ -234,7 +234,7 @@ impl Section {
         [&self.0, rest].concat().into()
     }
 
-    /// They are empty while a page is missing. Wrong ranks could make the command fetch the whole tree.
+    /// The ranks under this prefix, or none while a page is missing. Wrong ranks could fetch the whole tree.
     fn ranks(&self, stream: &Collection) -> Range<usize> {
         let above = [&self.0[..self.0.len() - 1], &[1]].concat();
         let ranks = stream.index.rank(&self.0)..stream.index.rank(&above);

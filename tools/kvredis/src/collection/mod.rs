@@ -73,7 +73,7 @@ pub(crate) struct Collection {
     pub(crate) counters: Option<Counters>,
     /// Set if the pages are still those of the collection with this key and id. The commit copies them.
     pub(crate) origin: Option<(Vec<u8>, Id)>,
-    /// It is above the numbers of all stored pages, and 0 if there are none.
+    /// A number above those of all stored pages, or 0 if there are none.
     next_page: u64,
     spare: Spare,
     /// The pages of its earlier id, if a frugal round has moved it to a new one.

@@ -29,7 +29,7 @@ impl Item {
 
 #[derive(Clone)]
 pub(super) struct Child {
-    /// It is above all keys of the previous child, and not above any of this one. That of a first child has no meaning.
+    /// A key above all keys of the previous child, and not above any of this one. Meaningless for a first child.
     pub(super) bound: Bytes,
     /// Number of items below it.
     pub(super) len: usize,

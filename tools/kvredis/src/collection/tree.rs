@@ -22,7 +22,7 @@ const FRUGAL_NODE_BYTES_MAX: usize = 2 * NODE_BYTES_MAX;
 /// The place of a collection's pages.
 pub(super) struct Home {
     pub(super) key: Vec<u8>,
-    /// It is random, and never returns once the head has lost it.
+    /// A random id, which never returns once the head has lost it.
     pub(super) id: Id,
     pub(super) pager: Arc<Mutex<Pager>>,
 }

@@ -15,7 +15,7 @@ pub(crate) struct Wait {
     pub(crate) names: Vec<Bytes>,
     /// `None` waits forever.
     pub(crate) timeout: Option<Duration>,
-    /// It runs first, and its reply replaces the arguments.
+    /// A command that runs first. Its reply replaces the arguments.
     pub(crate) preparation: Option<Command>,
     /// Whether the reply is a key and the only copy of one element.
     pub(crate) hands_over: bool,

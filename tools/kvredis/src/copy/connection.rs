@@ -32,7 +32,7 @@ trait Stream: Read + Write + Send {}
 
 impl<T: Read + Write + Send> Stream for T {}
 
-/// It must be dropped after an error, because replies may be left unread.
+/// A connection to a server. Drop it after an error, because replies may be left unread.
 pub(super) struct Connection {
     stream: Box<dyn Stream>,
     /// A second handle of the stream's socket, for its timeouts.

@@ -29,7 +29,7 @@ pub(super) struct Outline {
     pub(super) len: usize,
     /// An estimate from a few samples. It may be far too low.
     pub(super) bytes: usize,
-    /// It is on this machine's clock, so the servers' clocks may differ.
+    /// The time of expiry on this machine's clock, so the servers' clocks may differ.
     pub(super) deadline: Option<Instant>,
 }
 

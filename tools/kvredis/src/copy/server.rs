@@ -63,7 +63,7 @@ pub(super) struct Endpoint {
     pub(super) database: Option<u32>,
     /// The facts at the start of the run.
     pub(super) facts: Facts,
-    /// It replaces the `run_id` of a server that shows none.
+    /// A substitute for the `run_id` of a server that shows none.
     lifeline: Option<Arc<Lifeline>>,
     /// `None` if the server refuses `TIME`.
     pub(super) clock: Option<Clock>,
@@ -72,7 +72,7 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
-    /// It doesn't retry, so a wrong address is reported at once.
+    /// Connects without retries, so a wrong address is reported at once.
     pub(super) fn connect(
         side: Side,
         address: Address,
@@ -290,7 +290,7 @@ fn outdated(reason: String) -> Error {
     Error::Temporary(reason).or_hint(hint)
 }
 
-/// It connects when it is used, and again after a failure.
+/// The client of an endpoint. It connects when it is used, and again after a failure.
 pub(super) struct Server<'a> {
     pub(super) endpoint: &'a Endpoint,
     connection: Option<Connection>,

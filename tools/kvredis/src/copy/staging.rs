@@ -12,7 +12,7 @@ use super::content::{Outline, TRANSACTION_BYTES_MAX, command_bytes, cut, length_
 use super::error::{Error, parse};
 use super::server::{Server, command};
 
-/// It stands between the final name and this number of random hexadecimal digits.
+/// The middle of a temporary name, between the final name and [`DIGITS`] random hexadecimal digits.
 pub(super) const INFIX: &str = ":kvredis-copy:";
 const DIGITS: usize = 16;
 /// Time after the last part at which the temporary keys expire, in seconds. A later run deletes them earlier.

@@ -28,7 +28,7 @@ type Decoder = fn(Vec<TxnResult>) -> Reply;
 #[derive(Default)]
 pub(super) struct Plan {
     ops: Vec<TxnOp>,
-    /// They apply after all operations.
+    /// Times to live, which apply after all operations.
     ttls: BTreeMap<Vec<u8>, Duration>,
     /// That the keys of `EXPIRE` exist. An absent one would get a date record.
     compares: Vec<Compare<Condition>>,

@@ -11,7 +11,7 @@ use crate::limits::{ARGUMENTS_MAX, REQUEST_BYTES_MAX, STRING_BYTES_MAX};
 use crate::resp::Protocol;
 use crate::view::{Stop, View};
 
-/// It is part of the interpreter's data while a script runs.
+/// A running script's access to the store. The interpreter holds it while the script runs.
 pub(super) struct Host {
     pub(super) view: View,
     /// The protocol whose types the script gets.

@@ -41,7 +41,7 @@ impl Default for Options {
     }
 }
 
-/// It gets three arguments, of which `Nil` changes nothing. It returns the first setting.
+/// A function that changes up to three settings, and returns the first. `Nil` changes nothing.
 type Setter = fn(&mut Options, [&Value; 3]) -> Value;
 
 const SETTERS: [(&str, Setter); 7] = [

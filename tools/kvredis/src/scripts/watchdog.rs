@@ -31,18 +31,19 @@ impl KillSwitch {
     }
 }
 
-/// It is part of the interpreter's data while a script runs.
+/// The limits of a running script. The interpreter holds them, so that [`check`] finds them.
 pub(super) struct Watchdog {
     kill_switch: Arc<KillSwitch>,
     kills_before: u64,
-    /// The limit counts CPU time, so that it means the same on a busy machine.
+    /// The thread's CPU time at which the script must end. CPU time means the same on a busy machine.
     cpu_time_end: Duration,
-    /// The limit can't be reached before this moment. This clock is cheaper to read.
+    /// The earliest moment at which the CPU time can run out. This clock is cheaper to read.
     next_check: Instant,
     /// From this moment on, the client no longer waits.
     deadline: Instant,
-    /// It extends both limits.
+    /// The time that a script with much data gets beyond `cpu_time_end` and `deadline`.
     extra_time: ExtraTime,
+    /// The reason why the script must end.
     pub(super) verdict: Option<Stop>,
 }
 

@@ -417,7 +417,7 @@ impl View {
         Ok(count)
     }
 
-    /// It repeats its numbers until the command has ended, so that each run needs the same pages.
+    /// Returns a generator that repeats its numbers until the command has ended, so that each run needs the same pages.
     pub(crate) fn rng(&self) -> SmallRng {
         SmallRng::seed_from_u64(self.seed)
     }

@@ -119,7 +119,7 @@ pub(super) struct Placed {
 pub(super) struct Trash {
     head: Vec<u8>,
     id: Id,
-    /// It names the marker.
+    /// The page number that names the marker.
     first_page: u64,
     numbers: Vec<u64>,
 }
