@@ -108,11 +108,6 @@ pub struct World {
 }
 
 impl World {
-    /// Creates a world whose nodes haven't started.
-    pub fn new(exercise: Exercise) -> World {
-        World::with_rules(exercise, Rules::default())
-    }
-
     /// Creates the world of a script's first command, such as `exercise store nodes=5`.
     ///
     /// # Errors
