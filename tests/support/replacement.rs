@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
-use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 
 use crate::nodes::{Nodes, Plan, TIMEOUT, until};
@@ -20,39 +19,13 @@ pub const GROUPS: [u32; 3] = [0, 1, 2];
 /// Timeout for steps whose duration depends on the number of keys.
 pub const LONG: Duration = Duration::from_secs(600);
 
-/// A `kvctl` that runs in the background, until this is dropped.
-pub struct Background {
-    /// The process of `kvctl`.
-    pub process: Process,
-}
-
-impl Background {
-    /// Starts `kvctl` with these arguments against a cluster.
-    ///
-    /// # Panics
-    /// If it can't be started.
-    pub fn start(nodes: &Nodes, line: &str) -> Background {
-        let mut command = kvctl_command(&["--timeout", "30s", "-e", &nodes.endpoints().join(",")]);
-        command.args(line.split(' ')).stdout(Stdio::piped());
-        Background { process: Process(command.spawn().expect("kvctl starts")) }
-    }
-
-    /// Whether it is still running.
-    pub fn is_running(&mut self) -> bool {
-        self.process.0.try_wait().expect("it can be waited for").is_none()
-    }
-
-    /// Sends it a signal, if it is still running.
-    pub fn signal(&mut self, signal: Signal) {
-        if self.is_running() {
-            self.process.signal(signal);
-        }
-    }
-
-    /// Waits until it has ended, and returns whether it succeeded.
-    pub fn succeeds(&mut self) -> bool {
-        until("the end of kvctl", LONG, || self.process.0.try_wait().expect("it can be waited for")).success()
-    }
+/// Starts `kvctl` in the background, with these arguments against a cluster.
+///
+/// # Panics
+/// If it can't be started.
+pub fn start_kvctl(nodes: &Nodes, line: &str) -> Process {
+    let mut command = kvctl_command(&["--timeout", "30s", "-e", &nodes.endpoints().join(",")]);
+    Process(command.args(line.split(' ')).stdout(Stdio::piped()).spawn().expect("kvctl starts"))
 }
 
 /// Starts three nodes. Only the commands of the test change the members of their groups.

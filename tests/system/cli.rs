@@ -7,7 +7,6 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use tests::nodes::{TIMEOUT, until};
-use tests::replacement::Background;
 use tests::{Demo, Process, kvctl_alone, page, stderr};
 
 fn code(output: &Output) -> i32 {
@@ -125,8 +124,7 @@ fn a_longer_timeout_gives_a_node_more_time_to_start() {
     let demo = Demo::start(&["--nodes", "5", "--groups", "1"]);
     demo.ok(&["fault", "partition", "n1,n2,n3|n4,n5"]);
     demo.ok(&["fault", "kill", "n4,n5"]);
-    let process = Process(demo.command(&["--timeout", "10m", "fault", "start", "n4"]).spawn().unwrap());
-    let mut patient = Background { process };
+    let mut patient = Process(demo.command(&["--timeout", "10m", "fault", "start", "n4"]).spawn().unwrap());
     until("the process of n4", TIMEOUT, || {
         let list: serde_json::Value =
             serde_json::from_str(&demo.ok(&["-o", "json", "fault", "list"])).unwrap();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rand::RngExt as _;
 use rustix::process::Signal;
 use tests::nodes::{TIMEOUT, until};
-use tests::replacement::{Background, LOAD, assert_full_strength, cluster, crash, random};
+use tests::replacement::{LOAD, assert_full_strength, cluster, crash, random, start_kvctl};
 use tests::work::env_or;
 
 #[test]
@@ -29,7 +29,7 @@ fn an_interrupted_replacement_ends_by_itself_or_by_the_same_command() {
             nodes.destroy(old);
         }
         let line = format!("node replace {old} --with {new} --wait --wait-timeout 2m");
-        let mut command = Background::start(&nodes, &line);
+        let mut command = start_kvctl(&nodes, &line);
         sleep(window.mul_f64(random.random()));
         if command.is_running() {
             println!("{line}: interruption {interruptions}");
@@ -45,8 +45,8 @@ fn an_interrupted_replacement_ends_by_itself_or_by_the_same_command() {
             interruptions += 1;
             window = window.mul_f64(1.05);
             if !command.succeeds() {
-                assert_ne!(command.process.0.wait().unwrap().code(), Some(1), "{line} got stuck");
-                command = Background::start(&nodes, &line);
+                assert_ne!(command.0.wait().unwrap().code(), Some(1), "{line} got stuck");
+                command = start_kvctl(&nodes, &line);
             }
         } else {
             window = window.mul_f64(0.7);

@@ -120,7 +120,6 @@ pub use fault::Fault;
 pub use fault_kind::{FaultKind, InForce, TXN_STEPS};
 pub use group::{GroupError, TestGroup};
 pub use history::prng::Prng;
-pub use host::process::spawn_node;
 pub use kvserver::config::Config;
 pub use link::ClientHandle;
 pub use mode::{BINARY_VARIABLE, MODE_VARIABLE, Mode};

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use serde_json::Value as Json;
 use tests::kvctl;
 use tests::nodes::{Nodes, TIMEOUT, until};
-use tests::replacement::{Background, GROUPS, LOAD, LONG, assert_full_strength, cluster, crash, random};
+use tests::replacement::{GROUPS, LOAD, LONG, assert_full_strength, cluster, crash, random, start_kvctl};
 use tests::work::env_or;
 
 /// Waits until all voters have what their leaders have now, so that any node may fail.
@@ -31,8 +31,8 @@ fn await_caught_up(nodes: &Nodes) {
 fn change_among_kills(nodes: &mut Nodes, line: &str, random: &mut SmallRng) -> u32 {
     let began = Instant::now();
     let mut kills = 0;
-    assert!(Background::start(nodes, line).succeeds(), "{line}");
-    let mut command = Background::start(nodes, &format!("{line} --wait --wait-timeout 10m"));
+    assert!(start_kvctl(nodes, line).succeeds(), "{line}");
+    let mut command = start_kvctl(nodes, &format!("{line} --wait --wait-timeout 10m"));
     while command.is_running() {
         // The pauses grow, because a copy begins again when its source is killed.
         sleep(Duration::from_millis(random.random_range(0..1000)) * (kills + 1));
@@ -55,7 +55,7 @@ fn clients_get_no_error_while_all_nodes_are_replaced() {
     let clients = env_or("SYNOD_CLIENTS", 64);
     let line =
         format!("-o json bench --workload mixed --keys {keys} --clients {clients} --seconds 7200 --keep");
-    let mut bench = Background::start(&nodes, &line);
+    let mut bench = start_kvctl(&nodes, &line);
     until("all keys are written", LONG, || {
         sleep(Duration::from_millis(500));
         (nodes.replica(1, 1)?.keys + nodes.replica(1, 2)?.keys >= keys).then_some(())
@@ -67,7 +67,7 @@ fn clients_get_no_error_while_all_nodes_are_replaced() {
     nodes.destroy(1);
     let new = nodes.add_registered_node();
     let began = Instant::now();
-    assert!(Background::start(&nodes, &format!("node replace 1 --with {new} --wait")).succeeds());
+    assert!(start_kvctl(&nodes, &format!("node replace 1 --with {new} --wait")).succeeds());
     println!("a lost disk is replaced in {:.1?}", began.elapsed());
     assert_full_strength(&nodes);
 
@@ -81,7 +81,7 @@ fn clients_get_no_error_while_all_nodes_are_replaced() {
         kills += change_among_kills(&mut nodes, &format!("member remove --group {group} 2 3"), &mut random);
     }
     for old in [2, 3] {
-        assert!(Background::start(&nodes, &format!("node remove {old} --wait")).succeeds());
+        assert!(start_kvctl(&nodes, &format!("node remove {old} --wait")).succeeds());
         nodes.destroy(old);
     }
     for old in nodes.ids() {
@@ -95,7 +95,7 @@ fn clients_get_no_error_while_all_nodes_are_replaced() {
     let seen = running.finish();
     bench.signal(Signal::INT);
     let measured: Json =
-        serde_json::from_str(&read_to_string(bench.process.0.stdout.take().unwrap()).unwrap()).unwrap();
+        serde_json::from_str(&read_to_string(bench.0.stdout.take().unwrap()).unwrap()).unwrap();
     println!("{kills} leaders killed; bench: {measured}; other clients: {}", seen.summary());
     seen.assert_right();
     assert_eq!(measured["errors"], 0);

@@ -33,33 +33,25 @@ pub(crate) struct Process {
     is_paused: bool,
 }
 
-/// Starts a `kvserver` with this configuration file and these settings. It ends when its standard input is
-/// closed, and appends its messages to `log`.
-///
-/// # Errors
-/// If the log can't be written, or the program can't be started.
-pub fn spawn_node(mut program: Command, config: &Path, log: &Path, settings: &[String]) -> io::Result<Child> {
-    program.arg("--config").arg(config).arg("--exit-with-stdin").args(settings);
-    // Settings in the test's environment aren't meant for this node.
-    for (name, _) in std::env::vars_os().filter(|(name, _)| is_setting(&name.to_string_lossy())) {
-        program.env_remove(name);
-    }
-    let log = File::options().create(true).append(true).open(log)?;
-    program.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn()
-}
-
 impl NodeProcess {
-    /// Starts a node like [`spawn_node`].
+    /// Starts a `kvserver` with this configuration file and these settings. It ends when its standard input is
+    /// closed, and appends its messages to `log`.
     ///
     /// # Errors
-    /// The same as there.
+    /// If the log can't be written, or the program can't be started.
     pub fn spawn(
-        program: Command,
+        mut program: Command,
         config: &Path,
         log: &Path,
         settings: &[String],
     ) -> io::Result<NodeProcess> {
-        spawn_node(program, config, log, settings).map(NodeProcess)
+        program.arg("--config").arg(config).arg("--exit-with-stdin").args(settings);
+        // Settings in the test's environment aren't meant for this node.
+        for (name, _) in std::env::vars_os().filter(|(name, _)| is_setting(&name.to_string_lossy())) {
+            program.env_remove(name);
+        }
+        let log = File::options().create(true).append(true).open(log)?;
+        program.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn().map(NodeProcess)
     }
 
     /// Its process id.
