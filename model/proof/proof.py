@@ -27,7 +27,7 @@ class Proof:
         self.actions = specification.all_actions()
 
     def guards_of(self, action: str) -> list[str]:
-        function = self.actions[action]
+        function = self.specification.actions[action]
         return list(function(self.now, *variables(function)).guards)
 
     # ---- The proof
@@ -41,7 +41,7 @@ class Proof:
     def check_action(self, action: str, omitted: Omitted = None) -> str:
         arguments = variables(self.actions[action])
         if (base := self.specification.base) and action in self.specification.actions:
-            _, after = self.take(action, self.now, arguments, None)
+            after = self.specification.actions[action](self.now, *arguments).after
             if any(getattr(after, name) is not getattr(self.now, name) for name in columns_of(base.state)):
                 raise ProofError(f"{action} changes a relation of the base")
         if broken := self.find_broken_clause(action, arguments, omitted, list(self.specification.clauses)):

@@ -1,8 +1,9 @@
 """The parts of a specification. Each folder beside this file defines one `SPECIFICATION` in its `__init__.py`."""
 
+import functools
 import itertools
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, fields, replace
 from typing import Any, TypeVar
 
 import z3
@@ -92,12 +93,30 @@ class Specification:
     # The proof passes without each of these guards. The key is an action and its guard, and the value says why.
     spare_guards: dict[tuple[str, str], str]
     # A specification that this one extends. Its actions happen too, and its invariant may be assumed: the new actions
-    # must not change its relations.
+    # must not change its relations. An action with the name of one of the base adds its guards and changes to that one.
     base: "Specification | None" = None
 
     def all_actions(self) -> dict[str, Callable[..., Any]]:
-        return (self.base.all_actions() if self.base else {}) | self.actions
+        if not self.base:
+            return self.actions
+        inherited = self.base.all_actions()
+        shared = inherited.keys() & self.actions.keys()
+        extended = {name: extend(inherited[name], self.actions[name], self.base.state) for name in shared}
+        return inherited | self.actions | extended
 
     def invariant(self, now: Any) -> list[Term]:
         own = [formula for clause in self.clauses.values() for formula in clause(now)]
         return (self.base.invariant(now) if self.base else []) + own
+
+
+def extend(inherited: Callable[..., Step], own: Callable[..., Step], base_state: type) -> Callable[..., Step]:
+    """Both actions at once. The first one changes the relations of the base, and the second one the others."""
+
+    @functools.wraps(inherited)
+    def both(now: Any, *arguments: Term) -> Step:
+        first, second = inherited(now, *arguments), own(now, *arguments)
+        assert not first.guards.keys() & second.guards.keys(), "each guard has its own name"
+        after = replace(second.after, **{it.name: getattr(first.after, it.name) for it in fields(base_state)})
+        return Step(first.guards | second.guards, after, second.lemmas)
+
+    return both

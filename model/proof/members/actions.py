@@ -32,7 +32,7 @@ def has_log(now: State, c: Membership, end: Slot) -> dict[str, Term]:
 
 
 def is_reported(now: State, b: Ballot, q: Quorum, b1: Ballot, s: Slot) -> Term:
-    """A promise of the quorum for `b` has a vote at `b1`. `agreement` shows that promises have all lower votes."""
+    """A promise of the quorum for `b` has a vote at `b1`. `learning` shows that promises have all lower votes."""
     has_vote = exists(lambda n, c, e: member(n, q) & now.voted(n, c, b1, s, e) & ~now.dropped(n, c, b1, s, e))
     return below(b1, b) & has_vote
 
@@ -143,7 +143,7 @@ def adopt_vote(now: State, c: Membership, b: Ballot, q: Quorum, s: Slot, e: Entr
 
 @action
 def adopt_decided(now: State, c: Membership, b: Ballot, q: Quorum, s: Slot, e: Entry) -> Step:
-    """A promise reports `Known::Chosen`, which comes before all votes. Even a higher ballot may have decided it."""
+    """A promise reports `Known::Chosen`, which comes before all votes. `learning` shows that some ballot decided it."""
     guards = {"the entry is decided": exists(lambda c1, b1, q1: now.decided(c1, b1, s, e, q1))}
     return fill(now, c, b, q, s, e, guards)
 

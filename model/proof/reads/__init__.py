@@ -1,7 +1,7 @@
 """Reads that a quorum confirms are fresh, at a leader and at a follower, even while the members change."""
 
-import members
-from members.examples import SMALL_GROUP
+import learning
+from learning.examples import SMALL_GROUP
 from specification import Specification
 
 from .actions import action
@@ -10,8 +10,8 @@ from .invariant import clause, freshness, was_chosen
 from .state import State
 
 SPECIFICATION = Specification(
-    base=members.SPECIFICATION,
-    axioms=members.SPECIFICATION.axioms,
+    base=learning.SPECIFICATION,
+    axioms=learning.SPECIFICATION.axioms,
     state=State,
     actions=action,
     clauses=clause,

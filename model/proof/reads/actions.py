@@ -1,10 +1,11 @@
-"""The steps of a read. All actions of `members` may happen between them. Reads under a lease aren't covered.
+"""The steps of a read. All actions of `learning` may happen between them. Reads under a lease aren't covered.
 
 `testing/scripted/src/specification/members/reads.rs` checks the same guards on the shipped replicas.
 """
 
 from dataclasses import replace
 
+from learning.actions import leads
 from logic import Ballot, Node, Quorum, Slot, Term, below, exists, forall, implies
 from members.actions import is_filled, is_reported
 from members.axioms import Membership, is_change, member, quorum_of
@@ -31,20 +32,14 @@ def stops_below(now: State, c: Membership, b: Ballot, end: Slot) -> Term:
     return exists(lambda s, e: below(s, end) & now.proposed(c, b, s, e) & is_change(e))
 
 
-def waits_below(now: State, c: Membership, b: Ballot, q: Quorum, end: Slot) -> dict[str, Term]:
-    """A leader makes the read wait for the slots below `end`, the higher of its `barrier_end` and its `chosen_end`.
-
-    If a leader decides a slot and nobody has passed it yet, only this leader can be the first. So its `chosen_end` is
-    above all slots that are `chosen` at its ballot.
-    """
+def waits_below(now: State, n: Node, c: Membership, b: Ballot, q: Quorum, end: Slot) -> dict[str, Term]:
+    """A leader makes the read wait for the slots below `end`, the higher of its `barrier_end` and its `chosen_end`."""
     is_above_reports = forall(lambda b1, s: implies(is_reported(now, b, q, b1, s), below(s, end)))
     return {
-        "it leads": now.elected(c, b, q) & now.begun(c, end),
+        "it leads": leads(now, n, c, b) & now.elected(c, b, q) & now.begun(c, end),
         "it has filled these slots": is_filled_below(now, c, b, end),
         "the read waits for all reports": is_above_reports | stops_below(now, c, b, end),
-        "the read waits for the leader's decisions": forall(
-            lambda s, e, q1: implies(now.chosen(c, b, s, e, q1), below(s, end))
-        ),
+        "the read waits for its chosen_end": forall(lambda s: implies(now.reached(n, s), below(s, end))),
     }
 
 
@@ -52,9 +47,9 @@ def waits_below(now: State, c: Membership, b: Ballot, q: Quorum, end: Slot) -> d
 
 
 @action
-def begin_round(now: State, c: Membership, b: Ballot, q: Quorum, end: Slot) -> Step:
+def begin_round(now: State, n: Node, c: Membership, b: Ballot, q: Quorum, end: Slot) -> Step:
     """A leader sends heartbeats with a new round. If it prepares again, the read gets another round."""
-    guards = {"the read has arrived": now.arrived()} | waits_below(now, c, b, q, end)
+    guards = {"the read has arrived": now.arrived()} | waits_below(now, n, c, b, q, end)
     return Step(guards, replace(now, round=now.round.add(c, b, end)), why_reports_suffice(now, c, b, q))
 
 
@@ -90,7 +85,7 @@ def ask_leader(now: State, n: Node, b: Ballot) -> Step:
 @action
 def answer_follower(now: State, n: Node, m: Node, c: Membership, b: Ballot, q: Quorum, end: Slot, q1: Quorum) -> Step:
     """The leader `n` sends its `chosen_end` to the follower `m`, without a round. The two are the quorum `q1`."""
-    guards = waits_below(now, c, b, q, end) | {
+    guards = waits_below(now, n, c, b, q, end) | {
         "the follower has asked": now.acknowledged(m, b),
         "it has promised no higher ballot": ~now.left(n, b),
         "the two are a quorum": quorum_of(q1, c) & forall(lambda n1: implies(member(n1, q1), (n1 == n) | (n1 == m))),

@@ -1,5 +1,6 @@
-"""Runs of the small group of `members`. They show that the proof isn't empty, and that its guards are needed."""
+"""Runs of the small group of `learning`. They show that the proof isn't empty, and that its guards are needed."""
 
+from learning.examples import OWNERS
 from members.examples import N2_IS_ADDED, X_IS_DECIDED, choice, election
 from specification import Weakening
 
@@ -24,17 +25,19 @@ X_IS_ADOPTED = [*X_IS_CHOSEN, *election("c1", "b3", "s2"), "adopt_vote c1 b3 q12
 
 def round_of_both(b: str, end: str) -> list[str]:
     acknowledgements = [f"acknowledge {n} c1 {b} {end}" for n in ("n1", "n2")]
-    return [f"begin_round c1 {b} q12 {end}", *acknowledgements, f"confirm c1 {b} {end} q12"]
+    return [f"begin_round {OWNERS[b]} c1 {b} q12 {end}", *acknowledgements, f"confirm c1 {b} {end} q12"]
 
 
 def read_at_follower(b: str, end: str) -> list[str]:
-    return [f"ask_leader n2 {b}", f"answer_follower n1 n2 c1 {b} q12 {end} q12"]
+    follower = "n1" if OWNERS[b] == "n2" else "n2"
+    return [f"ask_leader {follower} {b}", f"answer_follower {OWNERS[b]} {follower} c1 {b} q12 {end} q12"]
 
 
 EVERY_ACTION = [*X_IS_ADOPTED, "arrive", *round_of_both("b3", "s3"), *read_at_follower("b3", "s3")]
 
-# n2 alone has had x chosen in s3. Then n1, which has missed both changes, elects itself.
-N1_LEADS_AGAIN = [*X_IS_DECIDED, "pass_slot c2 c2 b3 s3 x q2 c2", *election("c0", "b4", "s1")]
+# n2 alone has had x chosen in s3. Then n1 crashes, forgets that both changes are chosen, and elects itself.
+N1_CRASHES = ["step_down b1", "step_down b2", "restart n1 s1"]
+N1_LEADS_AGAIN = [*X_IS_DECIDED, "pass_slot c2 c2 b3 s3 x q2 c2", *N1_CRASHES, *election("c0", "b4", "s1")]
 N1_ADOPTS_U = [*N1_LEADS_AGAIN, "adopt_vote c0 b4 q1 s1 u c0 b1"]
 
 WEAKENINGS = [
@@ -47,7 +50,7 @@ WEAKENINGS = [
     ),
     Weakening(
         "begin_round",
-        "the read waits for the leader's decisions",
+        "the read waits for its chosen_end",
         "rounds_cover_the_past",
         [*X_IS_CHOSEN, "arrive", *round_of_both("b2", "s2")],
     ),
@@ -62,7 +65,7 @@ WEAKENINGS = [
         "confirm",
         "it has adopted no change",
         "confirmed_reads_are_fresh",
-        [*N1_ADOPTS_U, "arrive", "begin_round c0 b4 q1 s2", "acknowledge n1 c0 b4 s2", "confirm c0 b4 s2 q1"],
+        [*N1_ADOPTS_U, "arrive", "begin_round n1 c0 b4 q1 s2", "acknowledge n1 c0 b4 s2", "confirm c0 b4 s2 q1"],
     ),
     Weakening(
         "answer_follower",
@@ -72,7 +75,7 @@ WEAKENINGS = [
     ),
     Weakening(
         "answer_follower",
-        "the read waits for the leader's decisions",
+        "the read waits for its chosen_end",
         "confirmed_reads_are_fresh",
         [*X_IS_CHOSEN, "arrive", *read_at_follower("b2", "s2")],
     ),

@@ -1,4 +1,4 @@
-"""Fresh reads, and the clauses that imply them together with those of `members`.
+"""Fresh reads, and the clauses that imply them together with those of `learning`.
 
 `testing/scripted/src/specification/members/reads.rs` checks two of these clauses on the shipped replicas.
 """

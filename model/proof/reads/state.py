@@ -1,13 +1,13 @@
-"""The state of `members`, and one read. Reads don't affect each other, so this one stands for each of them."""
+"""The state of `learning`, and one read. Reads don't affect each other, so this one stands for each of them."""
 
 from dataclasses import dataclass
 
-from members import state as members
+from learning import state as learning
 from relation import Relation, relation
 
 
 @dataclass(frozen=True)
-class State(members.State):
+class State(learning.State):
     """`State()` is the first state."""
 
     # The read has arrived. This relation has no columns, so it is just true or false.

@@ -1,7 +1,7 @@
 """The rule of `Durable::replay`. Each function appends one record, and so continues the replays from all segments.
 
 A promise confirms nothing, so its record is left out. `testing/scripted/src/specification/recovery/replay.rs` has the
-same rule, and compares the shipped code with it. It lacks the records of joining and leaving.
+same rule, and compares the shipped code with it. For `Joined`, walks check only how the new replica begins.
 """
 
 from dataclasses import replace
