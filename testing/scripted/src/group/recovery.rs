@@ -35,7 +35,8 @@ impl Group {
         if node.learnt.is_none() {
             return Ok(());
         }
-        recovery::check_recovery(replica, node.disk.durable()).map_err(violation)
+        recovery::check_recovery(replica, node.disk.durable()).map_err(violation)?;
+        self.follow_restart(replica)
     }
 
     /// Checks the step that has changed the replica `before`. The disk doesn't have its writes yet.
@@ -78,6 +79,6 @@ impl Group {
     }
 }
 
-fn violation(deviation: Deviation) -> Violation {
+pub(super) fn violation(deviation: Deviation) -> Violation {
     Violation::new("P4", format!("{deviation} So the proof of recovery doesn't cover this run."))
 }

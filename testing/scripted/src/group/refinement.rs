@@ -35,7 +35,7 @@ impl Group {
             .map_err(violation)
     }
 
-    fn learnt_end(&self, id: NodeId) -> Slot {
+    pub(super) fn learnt_end(&self, id: NodeId) -> Slot {
         self.node(id).learnt.as_ref().map_or(Slot::default(), |learnt| learnt.end)
     }
 

@@ -1,4 +1,4 @@
-//! Checks that a step of a replica is a sequence of the actions in `model/proof/actions.py`.
+//! Checks that a step of a replica is a sequence of the actions in `model/proof/agreement/actions.py`.
 //!
 //! Each function takes the changes and messages that only its action can explain, and checks the guards. It reads only
 //! this step, so a model checks each different step once. Some guards need earlier messages, which the replica has
@@ -39,11 +39,17 @@ pub fn check_step<C: Command>(
     after: &Replica<C>,
     out: &Output<C>,
 ) -> Result<(), Deviation> {
-    let step = Step { before, input, after, out };
-    for (name, check) in Step::ACTIONS {
-        check(&step).map_err(|guard| Deviation::Action { node: after.node(), name, guard })?;
-    }
-    Ok(())
+    Step { before, input, after, out }.check(Step::ACTIONS)
+}
+
+/// Like [`check_step`], but without `elect`: a new leader adopts nothing above a change of the members.
+pub(super) fn check_step_of_any_members<C: Command>(
+    before: &Replica<C>,
+    input: &Input<C>,
+    after: &Replica<C>,
+    out: &Output<C>,
+) -> Result<(), Deviation> {
+    Step { before, input, after, out }.check(Step::ACTIONS.into_iter().filter(|(name, _)| *name != "elect"))
 }
 
 /// Checks the `trimmed_end` of a disk. `learnt_end` is a `chosen_end` that its node has had.
@@ -117,6 +123,13 @@ impl<C: Command> Step<'_, C> {
         ("sync_promise", Self::sync_promise),
         ("sync_vote", Self::sync_vote),
     ];
+
+    fn check(&self, actions: impl IntoIterator<Item = Action<Self>>) -> Result<(), Deviation> {
+        for (name, check) in actions {
+            check(self).map_err(|guard| Deviation::Action { node: self.after.node(), name, guard })?;
+        }
+        Ok(())
+    }
 
     fn raise_promise(&self) -> Allowed {
         require(self.after.promised() >= self.before.promised(), "the ballot is new")?;

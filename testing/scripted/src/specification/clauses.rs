@@ -1,4 +1,4 @@
-//! The clauses of the inductive invariant, evaluated on shipped replicas. `model/proof/invariant.py` explains each one.
+//! The clauses of `model/proof/agreement/invariant.py`, evaluated on shipped replicas. That file explains each one.
 //!
 //! The specification keeps all votes of a slot, and a replica only the highest. So here a higher vote also counts as
 //! keeping or reporting a vote.

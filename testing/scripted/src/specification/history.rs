@@ -23,7 +23,7 @@ pub(super) struct Proposal<C> {
     pub(super) entry: Entry<C>,
 }
 
-/// The history of a group. Its fields are named like those of `model/proof/state.py`.
+/// The history of a group. Its fields are named like those of `model/proof/agreement/state.py`.
 ///
 /// It needs every Prepare, Accept and Accepted. If other messages are missing, the clauses check less.
 #[derive(Clone, Debug, Hash)]

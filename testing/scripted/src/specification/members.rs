@@ -1,10 +1,11 @@
-//! Compares a group with the specifications in `model/proof/members` and `model/proof/reads` (P4, P7).
+//! Compares a group with the specifications in `model/proof/{members,learning,reads}` (P4, P7).
 //!
 //! A [`Shadow`] has the state of these specifications. It translates each step and each sync of a replica into actions,
 //! checks their guards, and carries them out. So a run that it accepts is a run of the specifications.
 
 mod actions;
 mod clauses;
+mod learning;
 mod reads;
 mod state;
 
@@ -17,12 +18,13 @@ use paxos::quorum::{Membership, NodeSet};
 use super::Deviation;
 pub use actions::ACTIONS;
 pub use clauses::{IMPLIED_CLAUSES, clause_names};
+pub use learning::LEARNING_ACTIONS;
 use reads::Reads;
 pub use reads::{IMPLIED_READ_CLAUSES, READ_ACTIONS, READ_CLAUSES};
 use state::State;
 
 /// The state of the specifications that corresponds to a group.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Shadow<C> {
     state: State<C>,
     reads: Reads,
@@ -60,7 +62,7 @@ impl<C: Command> Shadow<C> {
         Shadow { state: State::new(first), reads: Reads::default() }
     }
 
-    /// Follows a step in the specification of members. Its promises and votes happen later, in [`Shadow::sync`].
+    /// Follows a step in the specifications of members and learning. Promises and votes happen in [`Shadow::sync`].
     ///
     /// # Errors
     /// The first guard or clause that is false.
@@ -75,6 +77,7 @@ impl<C: Command> Shadow<C> {
         check_reported_ends(step)?;
         self.check_promise(step)?;
         self.lead(step)?;
+        learning::check_step(&self.state, step)?;
         // Other actions only make fewer entries choosable.
         if self.state.size() == size { Ok(()) } else { clauses::check(&self.state) }
     }
@@ -90,7 +93,7 @@ impl<C: Command> Shadow<C> {
     /// Follows the writes of a node that have become durable, and the promises that waited for them.
     ///
     /// # Errors
-    /// The first guard that is false.
+    /// The first guard or clause that is false.
     pub fn sync(
         &mut self,
         node: NodeId,
@@ -121,6 +124,7 @@ impl<C: Command> Shadow<C> {
                         self.state.campaign(ballot, end)?;
                     }
                     self.state.answer_prepare(node, ballot, end)?;
+                    clauses::check(&self.state)?;
                 }
             }
         }

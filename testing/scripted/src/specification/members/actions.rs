@@ -203,6 +203,9 @@ impl<C: Command> State<C> {
         let later = &self.begun[self.membership_of(ballot) + 1..];
         guards.require(later.contains(replica.membership()), "it joins later members")?;
         guards.require(!self.has_left(node, replica.promised()), "it has kept its promise")?;
+        // The action `join` of recovery. The replica is a copy of the replay, which `Recovered::joining` has begun.
+        let is_new = replica.log().first().is_none() && replica.chosen_end() == since.next();
+        Guards(node, "join").require(is_new, "it begins empty, after the change")?;
         for (_, proposal) in self.proposed.range_mut((since.next(), Ballot::ZERO)..) {
             if proposal.voted.contains(node) {
                 proposal.dropped.insert(node);

@@ -4,6 +4,7 @@
 
 use paxos::ids::{Ballot, Slot};
 use paxos::message::{Command, Entry};
+use paxos::quorum::NodeSet;
 use paxos::replica::FIRST_SLOT;
 
 use super::actions::replaces;
@@ -43,13 +44,13 @@ pub(super) fn check<C: Command>(state: &State<C>) -> Result<(), Deviation> {
     broken.map_or(Ok(()), |(name, _)| Err(Deviation::Clause(name)))
 }
 
-/// Only the formula about leaders. The one about promises needs the quorum of each decision, which isn't stored.
 fn ballots_grow_with_memberships<C: Command>(state: &State<C>) -> bool {
-    let mut leaders = state.ballots.iter().filter(|(_, prepared)| prepared.elected.is_some());
-    leaders.all(|(ballot, prepared)| {
-        (0..prepared.membership)
-            .filter_map(|earlier| state.ended(earlier))
-            .all(|(_, ending)| ending < *ballot)
+    state.ballots.iter().all(|(ballot, prepared)| {
+        (0..prepared.membership).filter_map(|earlier| state.ended(earlier)).all(|(slot, ending)| {
+            let mut deciders = state.proposed[&(slot, ending)].decided.iter().flat_map(NodeSet::iter);
+            let has_promise = deciders.any(|node| prepared.promises.contains(node));
+            ending < *ballot || (!has_promise && prepared.elected.is_none())
+        })
     })
 }
 
@@ -100,4 +101,36 @@ fn is_choosable<C: Command>(state: &State<C>, ballot: Ballot, proposal: &Proposa
     is_majority(state.voters_of(ballot), |node| {
         !state.has_left(node, ballot) || proposal.voted.contains(node)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use paxos::ids::NodeId;
+    use paxos::quorum::{Membership, Voters};
+
+    use super::super::state::Prepared;
+    use super::*;
+
+    /// The guards prevent this state, so no run can show it.
+    #[test]
+    fn a_voter_of_a_change_promises_no_lower_ballot_of_the_next_members() {
+        let node = NodeId(1);
+        let [lower, ending] = [1, 2].map(|round| Ballot { round, node });
+        let alone: NodeSet = [node].into_iter().collect();
+        let first = Membership::first(Voters::new([node]));
+        let mut state = State::<u8>::new(first.clone());
+        let nobody = NodeSet::default;
+        let change =
+            Proposal { entry: Entry::Noop, voted: nobody(), dropped: nobody(), decided: Some(alone) };
+        state.proposed.insert((FIRST_SLOT, ending), change);
+        state.chosen.push(ending);
+        state.begun.push(Membership { since: FIRST_SLOT, ..first });
+        let candidate =
+            Prepared { membership: 1, promises: nobody(), elected: None, skipped_end: Slot(2), last: None };
+        state.ballots.insert(lower, candidate);
+        assert!(ballots_grow_with_memberships(&state));
+
+        state.answer_prepare(node, lower, Slot(2)).unwrap();
+        assert!(!ballots_grow_with_memberships(&state));
+    }
 }

@@ -23,14 +23,14 @@ pub const IMPLIED_READ_CLAUSES: [&str; 4] =
 type Allowed = Result<(), Deviation>;
 
 /// The reads that their nodes haven't confirmed or refused yet. Their ids must differ in the whole group.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Reads {
     open: BTreeMap<ReadId, Read>,
     /// The highest round that each ballot has sent in a heartbeat.
     rounds: BTreeMap<Ballot, u64>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Read {
     node: NodeId,
     is_at_follower: bool,
@@ -40,13 +40,26 @@ struct Read {
     confirmed: Vec<Slot>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Round {
     ballot: Ballot,
     /// No heartbeat with this number or a higher one was sent before the round began.
     number: u64,
-    /// The end of the passed slots when the round began.
+    /// The leader's `chosen_end` when the round began.
+    chosen_end: Slot,
+    /// The end of the slots that any node had passed then.
     passed_end: Slot,
+}
+
+impl Round {
+    fn begin<C: Command>(state: &State<C>, leader: &Replica<C>, number: u64) -> Round {
+        Round {
+            ballot: leader.promised(),
+            number,
+            chosen_end: leader.chosen_end(),
+            passed_end: state.passed_end(),
+        }
+    }
 }
 
 impl Reads {
@@ -75,7 +88,7 @@ impl Reads {
         let number = self.rounds.get(&ballot).map_or(0, |sent| sent + 1);
         for read in self.open.values_mut().filter(|read| read.node == ballot.node && !read.is_at_follower) {
             if read.round.is_none_or(|round| round.ballot != ballot) {
-                read.round = Some(Round { ballot, number, passed_end: state.passed_end() });
+                read.round = Some(Round::begin(state, step.after, number));
                 // The leader has promised its own ballot, so it acknowledges at once.
                 read.acknowledged.insert((ballot.node, ballot));
             }
@@ -121,7 +134,7 @@ impl Read {
         let (node, ballot) = (leader.node(), leader.promised());
         let guards = Guards(node, "answer_follower");
         guards.require(leader.leading().is_some(), "it leads")?;
-        waits_below(state, guards, ballot, state.passed_end(), end)?;
+        waits_below(state, guards, Round::begin(state, leader, 0), end)?;
         guards.require(self.acknowledged.contains(&(self.node, ballot)), "the follower has asked")?;
         guards.require(!state.has_left(node, ballot), "it has promised no higher ballot")?;
         guards.require(
@@ -140,8 +153,9 @@ impl Read {
             guards.require(self.confirmed.contains(&end), "its leader has answered")?;
             return self.check_clauses(state, end);
         }
-        let Round { ballot, passed_end, .. } = self.round.ok_or(guards.missing("the round has begun"))?;
-        waits_below(state, Guards(self.node, "begin_round"), ballot, passed_end, end)?;
+        let round = self.round.ok_or(guards.missing("the round has begun"))?;
+        let ballot = round.ballot;
+        waits_below(state, Guards(self.node, "begin_round"), round, end)?;
         // So "it counts its own voters".
         let is_confirmed =
             is_majority(state.voters_of(ballot), |node| self.acknowledged.contains(&(node, ballot)));
@@ -161,22 +175,19 @@ impl Read {
     }
 }
 
-/// The leader has fixed `end` when the slots below `passed_end` were passed.
-fn waits_below<C: Command>(
-    state: &State<C>,
-    guards: Guards,
-    ballot: Ballot,
-    passed_end: Slot,
-    end: Slot,
-) -> Allowed {
+/// The leader has fixed `end` when the round began. An answer to a follower counts as a round without heartbeats.
+fn waits_below<C: Command>(state: &State<C>, guards: Guards, round: Round, end: Slot) -> Allowed {
+    let Round { ballot, chosen_end, passed_end, .. } = round;
     let leader = state.leader(ballot);
     guards.require(leader.is_some_and(|(it, _)| state.begun[it.membership].since < end), "it leads")?;
     guards.require(state.is_filled_below(ballot, end), "it has filled these slots")?;
     let is_above_reports = state.reports(ballot, end).next().is_none();
     guards.require(is_above_reports || stops_below(state, ballot, end), "the read waits for all reports")?;
-    let misses_own =
-        state.log().any(|(slot, chosen_at, _)| chosen_at == ballot && (end..passed_end).contains(&slot));
-    guards.require(!misses_own, "the read waits for the leader's decisions")
+    guards.require(chosen_end <= end, "the read waits for its chosen_end")?;
+    let misses_own = state
+        .log()
+        .any(|(slot, chosen_at, _)| chosen_at == ballot && (chosen_end..passed_end).contains(&slot));
+    if misses_own { Err(Deviation::Clause("leaders_learn_first")) } else { Ok(()) }
 }
 
 fn stops_below<C: Command>(state: &State<C>, ballot: Ballot, end: Slot) -> bool {

@@ -10,7 +10,7 @@ use paxos::replica::FIRST_SLOT;
 use crate::specification::is_majority;
 
 /// The state of the specification. A membership is an index of `begun`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct State<C> {
     /// The promise of each node. It has left all lower ballots.
     pub(super) promised: BTreeMap<NodeId, Ballot>,
@@ -25,7 +25,7 @@ pub(super) struct State<C> {
 }
 
 /// The relations about one ballot.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Prepared {
     pub(super) membership: usize,
     pub(super) promises: NodeSet,
@@ -36,7 +36,7 @@ pub(super) struct Prepared {
 }
 
 /// The relations about one slot of a ballot.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Proposal<C> {
     pub(super) entry: Entry<C>,
     pub(super) voted: NodeSet,
