@@ -52,3 +52,17 @@ impl<T> Hash for Hashed<T> {
         self.hash.hash(state);
     }
 }
+
+/// A part of a state that doesn't distinguish it from others. A search keeps the value of the first path to the state.
+#[derive(Clone, Debug)]
+pub struct Unhashed<T>(pub T);
+
+impl<T> PartialEq for Unhashed<T> {
+    fn eq(&self, _: &Unhashed<T>) -> bool {
+        true
+    }
+}
+
+impl<T> Hash for Unhashed<T> {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
+}

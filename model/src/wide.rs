@@ -117,7 +117,10 @@ impl Wide {
         let mut actions = Vec::new();
         for (state, round) in &run.steps {
             // The plain model meets a fault again.
-            let _played = self.play(state, round, |at, event| actions.push((at, event.clone())));
+            let _played = self.play(state, round, |node, event| {
+                actions.push((node.index(), event.clone()));
+                Ok(())
+            });
         }
         let (lines, run, _) = Search::new(self.plain.clone(), true).replay(actions);
         (lines, run)
@@ -145,7 +148,12 @@ impl Wide {
     }
 
     /// Plays a round, and calls `on_step` before each step.
-    fn play(&self, state: &State, round: &Round, mut on_step: impl FnMut(usize, &Event)) -> Checked<Played> {
+    fn play(
+        &self,
+        state: &State,
+        round: &Round,
+        mut on_step: impl FnMut(&Shared<Node>, &Event) -> Checked<()>,
+    ) -> Checked<Played> {
         let mut played = Played { nodes: state.group.nodes.clone(), sent: Vec::new() };
         let mut pending = VecDeque::new();
         if round.event == Event::Expired(Timer::Election) && self.bounds.replicas.pre_vote {
@@ -158,7 +166,7 @@ impl Wide {
             if played.nodes[at].away && !matches!(event, Event::Join(_)) {
                 continue;
             }
-            on_step(at, &event);
+            on_step(&played.nodes[at], &event)?;
             let Some((node, sent)) = self.step(&played.nodes[at], &event)? else { continue };
             played.nodes[at] = node;
             for message in sent.iter() {
@@ -219,7 +227,8 @@ impl World for Wide {
                 let round = Round { at, event: event.clone(), side, delayed: None };
                 rounds.push(round.clone());
                 if state.delayed.len() < self.bounds.delays {
-                    let messages = self.play(state, &round, |_, _| {}).map_or(0, |played| played.sent.len());
+                    let messages =
+                        self.play(state, &round, |_, _| Ok(())).map_or(0, |played| played.sent.len());
                     rounds.extend(
                         (0..messages).map(|position| Round { delayed: Some(position), ..round.clone() }),
                     );
@@ -229,7 +238,10 @@ impl World for Wide {
     }
 
     fn after(&self, state: &State, round: &Round) -> Checked<Option<State>> {
-        let Played { nodes, sent } = self.play(state, round, |_, _| {})?;
+        let mut shadow = state.group.shadow.clone();
+        let Played { nodes, sent } = self.play(state, round, |node, event| {
+            self.plain.shadows.follow(&self.bounds.replicas, &mut shadow, &state.group, node, event)
+        })?;
         let delayed = self.networks.send(&state.delayed, round.delayed.map(|position| &sent[position]));
         let read = sent.iter().filter(|sent| Facts::reads(&sent.message));
         let network = self.networks.send(&state.group.network, read);
@@ -238,7 +250,7 @@ impl World for Wide {
         }
         let crashes = state.group.crashes + u8::from(round.event == Event::Crash);
         Ok(Some(State {
-            group: replicas::State { nodes, facts: self.plain.facts(&network), network, crashes },
+            group: replicas::State { nodes, facts: self.plain.facts(&network), network, crashes, shadow },
             delayed,
             timeouts: state.timeouts + u8::from(is_timeout(&round.event)),
         }))

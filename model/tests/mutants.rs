@@ -524,6 +524,15 @@ fn walks_compare_members_and_reads() {
     }
 }
 
+#[test]
+fn models_compare_members() {
+    let _alone = alone();
+    let _on = switch_on(Mutant::OldMembershipElected);
+    let bounds = Bounds { compares_bugs: true, ..of_catalog("members-shrink-twice") };
+    let deviation = deviation_in_model(Kind::Replicas(bounds)).expect("a deviation");
+    assert!(deviation.contains("only if the candidate knows its members"), "{deviation}");
+}
+
 /// The first run that the proof with this name doesn't cover.
 fn deviation_in_walk(proof: &str) -> Option<String> {
     let mut walk = Walk::comparing_every_group(1);

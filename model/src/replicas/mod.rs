@@ -43,7 +43,7 @@
 //! - P6: the disks of a quorum hold every chosen entry, in a checkpoint or as a vote at that or a higher
 //!   ballot.
 //! - With fixed members, each step is allowed by the [specification](scripted::specification), and its inductive
-//!   invariant holds.
+//!   invariant holds. With changes of the members, each step is compared with a [shadow](shadows).
 
 use std::fmt;
 use std::sync::Arc;
@@ -62,6 +62,7 @@ use crate::replicas::bounds::{Before, Bounds, PerNode, bound_of, kind, node_id};
 use crate::replicas::facts::Facts;
 use crate::replicas::node::{Event, Node, end_of};
 use crate::replicas::properties::{Observe, View};
+use crate::replicas::shadows::{Shadows, StateShadow};
 use crate::search::{Run, Search, World};
 use crate::steps::{Checked, Steps};
 
@@ -69,6 +70,7 @@ pub mod bounds;
 pub mod facts;
 pub mod node;
 pub mod properties;
+pub mod shadows;
 
 /// A state.
 #[derive(Clone, PartialEq, Hash)]
@@ -81,6 +83,8 @@ pub struct State {
     pub facts: Shared<Facts>,
     /// Crashes so far.
     pub crashes: u8,
+    /// The state of the specification of members.
+    pub shadow: StateShadow,
 }
 
 /// An action, with the state before it.
@@ -96,6 +100,7 @@ pub struct Replicas {
     steps: Steps<Effect>,
     networks: Networks<Envelope<u8>>,
     facts: Memo<Shared<Facts>>,
+    pub(crate) shadows: Shadows,
     /// The messages before the search begins, including the lost ones. `None` unless the model is compared with the
     /// specification.
     opening_history: Option<History<u8>>,
@@ -111,6 +116,7 @@ impl Replicas {
             network: Arc::default(),
             facts: self.facts(&Arc::default()),
             crashes: 0,
+            shadow: Shadows::first(&self.bounds),
         };
         let mut steps = Vec::new();
         for (at, before) in self.bounds.before {
@@ -165,6 +171,7 @@ impl Replicas {
             return Ok(None);
         }
         let mut next = State { network, ..state.clone() };
+        self.shadows.follow(&self.bounds, &mut next.shadow, state, node, event)?;
         next.nodes[at] = after.clone();
         next.crashes += u8::from(*event == Event::Crash);
         for sent in sent.iter().filter(|sent| is_prompt(sent)) {
@@ -207,7 +214,9 @@ impl World for Replicas {
     fn new(bounds: Bounds) -> Replicas {
         let networks = Networks::default();
         let facts = Memo::default();
-        let model = Replicas { bounds, steps: Steps::default(), networks, facts, opening_history: None };
+        let shadows = Shadows::default();
+        let model =
+            Replicas { bounds, steps: Steps::default(), networks, facts, shadows, opening_history: None };
         if !model.bounds.is_specified() {
             return model;
         }

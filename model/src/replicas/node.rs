@@ -15,6 +15,7 @@ use paxos::io::{Input, Output, Reply, Timer, Write};
 use paxos::message::{Entry, Envelope, Message};
 use paxos::quorum::Membership;
 use paxos::replica::{Config, FIRST_SLOT, Recovered, RoleKind};
+use scripted::specification::members::{Shadow, Step};
 use scripted::specification::recovery::{self, NodeLog};
 use scripted::specification::{self, Deviation, NodeState};
 
@@ -93,7 +94,9 @@ pub struct Node {
     pub moves: u8,
     /// The ballots at which this node could dismiss others, with its membership then. They may receive the
     /// dismissal at any later time. Empty unless nodes may leave.
-    dismissals: BTreeMap<Ballot, Arc<Membership>>,
+    pub(super) dismissals: BTreeMap<Ballot, Arc<Membership>>,
+    /// `None` except within [`Node::follow`].
+    shadow: Option<Box<Shadow<u8>>>,
 }
 
 impl Node {
@@ -114,6 +117,7 @@ impl Node {
             changes: 0,
             moves: 0,
             dismissals: BTreeMap::new(),
+            shadow: None,
         }
     }
 
@@ -230,6 +234,13 @@ impl Node {
         Ok(self.handle(bounds, event)?.filter(|(node, sent)| node != self || !sent.is_empty()))
     }
 
+    /// The shadow of the group after an event at this node.
+    pub(super) fn follow(&self, bounds: &Bounds, event: &Event, shadow: &Shadow<u8>) -> Checked<Shadow<u8>> {
+        let node = Node { shadow: Some(Box::new(shadow.clone())), ..self.clone() };
+        let after = node.handle(bounds, event)?.and_then(|(node, _)| node.shadow);
+        Ok(after.map_or_else(|| shadow.clone(), |shadow| *shadow))
+    }
+
     /// Like [`Node::after`], but `None` only if the event leaves the bounds.
     pub(crate) fn handle(
         &self,
@@ -257,7 +268,7 @@ impl Node {
                 Some(Vec::new())
             }
             Event::Join(membership) => Some(node.join(bounds, membership)?),
-            Event::Sync => Some(node.sync()),
+            Event::Sync => Some(node.sync()?),
             Event::Crash => Some(node.crash(bounds)?),
             Event::Checkpoint => {
                 node.checkpoint.clone_from(&node.applied);
@@ -343,11 +354,14 @@ impl Node {
         if let Some(compared) = &compared {
             self.compare_records(compared, &input, &out).map_err(fault)?;
         }
+        if let (Some(shadow), Some(before)) = (&mut self.shadow, &compared) {
+            shadow.step(&Step { before, input: &input, after: &self.replica, out: &out }).map_err(fault)?;
+        }
         if bounds.changes.happen() {
             let unsent = unsent_proposals(&out);
             out.sends.extend(unsent);
         }
-        Ok(Some(self.carry_out(bounds, out)))
+        self.carry_out(bounds, out).map(Some)
     }
 
     /// Compares a step with the specification of recovery. The node hasn't carried out its output yet.
@@ -373,7 +387,7 @@ impl Node {
     }
 
     /// Carries out the output of a step, as a driver does. Returns the messages that are sent at once.
-    fn carry_out(&mut self, bounds: &Bounds, out: Output<u8>) -> Vec<Envelope<u8>> {
+    fn carry_out(&mut self, bounds: &Bounds, out: Output<u8>) -> Checked<Vec<Envelope<u8>>> {
         for (slot, entry) in out.chosen {
             assert_eq!(slot, end_of(&self.applied), "P5: entries are handed out in order, each once");
             self.applied.push(entry);
@@ -387,8 +401,8 @@ impl Node {
         let step = Waiting { writes: out.writes, after_sync: out.after_sync };
         let never_waits = bounds.queue == 0 || !bound_of(bounds.crashing, self.index());
         if never_waits || (step.writes.is_empty() && self.unsynced() == 0) {
-            sent.extend(self.reach_disk(step));
-            return sent;
+            sent.extend(self.reach_disk(step)?);
+            return Ok(sent);
         }
         match self.waiting.last_mut() {
             // Of writes that nobody waits for, only the latest matters.
@@ -396,7 +410,7 @@ impl Node {
             _ if step.writes.is_empty() && step.after_sync.is_empty() => {}
             Some(_) | None => self.waiting.push(step),
         }
-        sent
+        Ok(sent)
     }
 
     fn trims_to(&self, bounds: &Bounds) -> Slot {
@@ -405,17 +419,24 @@ impl Node {
     }
 
     /// Syncs the oldest step that someone waits for, and all before it.
-    fn sync(&mut self) -> Vec<Envelope<u8>> {
+    fn sync(&mut self) -> Checked<Vec<Envelope<u8>>> {
         let end = self.waiting.iter().position(|step| !step.is_lazy()).map_or(self.waiting.len(), |n| n + 1);
         let steps: Vec<Waiting> = self.waiting.drain(..end).collect();
-        steps.into_iter().flat_map(|step| self.reach_disk(step)).collect()
+        let mut sent = Vec::new();
+        for step in steps {
+            sent.extend(self.reach_disk(step)?);
+        }
+        Ok(sent)
     }
 
-    fn reach_disk(&mut self, step: Waiting) -> Vec<Envelope<u8>> {
+    fn reach_disk(&mut self, step: Waiting) -> Checked<Vec<Envelope<u8>>> {
+        if let Some(shadow) = &mut self.shadow {
+            shadow.sync(self.replica.node(), &step.writes, &step.after_sync).map_err(fault)?;
+        }
         for write in step.writes {
             self.durable.replay(write);
         }
-        step.after_sync
+        Ok(step.after_sync)
     }
 
     /// Only the disk is left. The state machine starts from its checkpoint.
@@ -448,9 +469,12 @@ impl Node {
         if bounds.compares_recovery() {
             recovery::check_recovery(&self.replica, &self.durable).map_err(fault)?;
         }
+        if let Some(shadow) = &mut self.shadow {
+            shadow.start(&self.replica).map_err(fault)?;
+        }
         let written = self.durable.clone();
         let (out, checked) = step(&mut self.replica, written, MonotonicTime::default(), &Input::Start);
-        checked.map(|()| self.carry_out(bounds, out))
+        checked.and_then(|()| self.carry_out(bounds, out))
     }
 
     /// Asks the leader for other members, after acknowledgements of all present ones. `None` if it proposes
@@ -521,7 +545,7 @@ impl Node {
     }
 }
 
-fn fault(deviation: Deviation) -> Arc<str> {
+pub(super) fn fault(deviation: Deviation) -> Arc<str> {
     format!("P4: {deviation}").into()
 }
 
