@@ -11,6 +11,7 @@ use kvstore::txn::{TxnCommand, TxnDuty};
 use paxos::codec;
 use paxos::ids::{Ballot, ClientId, Generation, GroupId, LogTime, NodeId, Sequence};
 use paxos::rsm::batch::BatchBuilder;
+use paxos::rsm::concerns::Memory;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::led_time::Tick;
 use paxos::rsm::state_machine::{RequestId, StateMachine};

@@ -160,7 +160,7 @@ seeded! {
         "A watcher whose next changes are gone gets the oldest ones that are kept." against "P11: a watcher is told when changes are missing";
     53 ResyncFromNewestPage "resync-from-newest-page" in "crates/kvstore/src/extensions/watch/resync.rs":
         "After a resync, a watcher gets only the changes after its newest page." against "P11: each page is brought up to date";
-    54 RepliesWhileClosed "replies-while-closed" in "crates/kvstore/src/apply.rs":
+    54 RepliesWhileClosed "replies-while-closed" in "crates/kvstore/src/concerns.rs":
         "A group that is closed for a cluster snapshot answers writes." against "P14: no client learns of a write after the snapshot until all groups are closed";
     55 DutiesWhileClosed "duties-while-closed" in "crates/kvstore/src/store.rs":
         "A group that is closed for a cluster snapshot sends messages to other groups." against "P14: no group learns of a step after the snapshot until all groups are closed";

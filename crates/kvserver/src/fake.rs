@@ -9,7 +9,7 @@ use kvstore::txn::TxnDuty;
 use parking_lot::Mutex;
 use paxos::ids::{Ballot, Generation, GroupId, NodeId, Slot};
 use paxos::quorum::{Membership, Voters};
-use paxos::rsm::state_machine::Counts;
+use paxos::rsm::concerns::Counts;
 use paxos::trace::{Event, Topic};
 use runtime::api::{
     CallResult, Counters, Handle, Health, LinkFaults, LogView, NodeStatus, ReplicaStatus, Sink, Trace,

@@ -4,27 +4,23 @@
 //! limits that it uses are part of the replicated state. A request is checked and executed in the same step
 //! (P9). A refused request leaves no trace.
 
-use std::ops::ControlFlow;
-
 use paxos::codec;
 use paxos::ids::{LogTime, Sequence, Slot};
 use paxos::mutants::{self, Mutant};
 use paxos::rsm::batch::BatchView;
 use paxos::rsm::formats::Formats;
-use paxos::rsm::room::{Room, Shortage};
-use paxos::rsm::state_machine::{Counts, Page, RequestId, RestoreError, StateMachine};
-use paxos::rsm::work::ValueUse;
+use paxos::rsm::room::Room;
+use paxos::rsm::state_machine::{Page, RequestId, RestoreError, StateMachine};
 use shardmaster::ids::ShardId;
 
 use crate::command::{BusyReason, NOBODY, Op, Refusal, Reply, Request, is_group_request};
 use crate::entry::{GroupCommand, GroupRequest, LARGE_REQUEST_BYTES};
 use crate::extensions;
-use crate::extensions::types::MirrorQuery;
 use crate::handoff::NotServing;
 use crate::legacy::Rules;
 use crate::limits::CHANGELOG_BYTES_MAX;
-use crate::prefetch::{prefetch_queries, prefetch_requests};
-use crate::query::{Answer, LARGE_BYTES, Query, Source, Subject};
+use crate::prefetch::prefetch_requests;
+use crate::query::{Answer, LARGE_BYTES, Query, Source};
 use crate::session::Head;
 use crate::store::Store;
 use crate::txn::{Parked, Step, TxnCommand, TxnDuty};
@@ -259,7 +255,7 @@ pub(crate) fn stored_reply(store: &Store, bytes: &[u8]) -> Option<Reply> {
 }
 
 /// Whether a request would be refused for lack of room. False for a transaction that needs other groups.
-fn exceeds_room(store: &Store, bytes: &[u8], room: Room) -> bool {
+pub(crate) fn exceeds_room(store: &Store, bytes: &[u8], room: Room) -> bool {
     let Ok(mut request) = Request::read(bytes) else { return false };
     if !request.is_valid(&store.limits, store.shard_count()) {
         return false;
@@ -389,35 +385,6 @@ impl StateMachine for Store {
         self.apply_each(batch, |id, reply| replies.push((id, reply)));
     }
 
-    /// A page of a scan or a chunk of a move takes long. A single value doesn't, nor do the changes of the last
-    /// moment.
-    fn is_long(query: &Query) -> bool {
-        match query {
-            Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } => true,
-            Query::State { .. } | Query::States { .. } => true,
-            Query::InClusterSnapshot(..) | Query::Usage(_) | Query::Range(_) => true,
-            Query::Changed(query) => matches!(query.subject, Subject::Count(..)),
-            Query::QuotaCounters | Query::QuotaCountersAndRounds | Query::Accounts => false,
-            Query::Mirror(query) => **query != MirrorQuery::Newest,
-            Query::Changes { .. } | Query::SharedChanges { .. } | Query::ClusterSnapshotCount => false,
-            Query::Get { .. }
-            | Query::Ttl { .. }
-            | Query::Keys(_)
-            | Query::KeysAndRevisions(..)
-            | Query::Duties
-            | Query::Copies => false,
-            Query::TxnDuties | Query::Txns | Query::Activity => false,
-        }
-    }
-
-    fn query_if_short(&self, query: &Query) -> Option<Answer> {
-        match query {
-            Query::Range(range) if query.may_be_short_scan() => read_range::read_if_short(self, range),
-            Query::States { shards, keys, after: None } => scan::states_if_short(self, shards, keys),
-            _ => scan::scan_if_short(self, query),
-        }
-    }
-
     fn query(&self, query: &Query) -> Answer {
         match query {
             Query::Get { shard, key } => scan::get(self, *shard, key),
@@ -476,173 +443,12 @@ impl StateMachine for Store {
         self.digest()
     }
 
-    fn trouble(&self) -> Option<String> {
-        (self.unreadable > 0).then(|| {
-            format!("{} batches of the log have a version that this release can't read", self.unreadable)
-        })
-    }
-
-    fn counts(&self) -> Counts {
-        Counts { keys: self.keys(), sessions: self.sessions(), shards: self.shards().count() as u64 }
-    }
-
     fn state_bytes(&self) -> u64 {
         self.digest_bytes()
     }
 
-    fn reclaimable_bytes(&self) -> u64 {
-        self.changelog_bytes()
-    }
-
-    fn allocated_bytes(&self) -> u64 {
-        let copies = self.shard_states().filter_map(|(_, state)| state.copy.as_ref());
-        copies.map(|copy| copy.shard.data().pairs.allocated_bytes()).sum()
-    }
-
-    fn allocated_in_process() -> u64 {
-        crate::btree::allocated_in_process()
-    }
-
-    fn checks_room(&self) -> bool {
-        true
-    }
-
-    fn is_standby(&self) -> bool {
-        self.owned_copies().next().is_some_and(|copy| copy.mirror_state().role.is_passive())
-    }
-
-    fn exceeds_room(&self, request: &[u8], room: &Room) -> bool {
-        exceeds_room(self, request, *room)
-    }
-
-    fn shortage(reply: &Reply) -> Option<Shortage> {
-        match reply {
-            Reply::Refused(Refusal::NoRoom(shortage)) => Some(*shortage),
-            _ => None,
-        }
-    }
-
-    fn keeps_needed_clone(&self) -> bool {
-        self.cluster_snapshots.has_state_for_client()
-    }
-
-    fn take_clones(&mut self) -> Option<Box<dyn Send>> {
-        let states = self.cluster_snapshots.take_states();
-        let pins = std::mem::take(&mut self.pins);
-        if states.is_empty() && pins.len() == 0 { None } else { Some(Box::new((states, pins))) }
-    }
-
-    fn in_progress_bytes(&self) -> u64 {
-        self.txn_bytes()
-    }
-
-    fn committed_bytes(&self) -> u64 {
-        txn::committed_bytes(self)
-    }
-
-    fn has_large_values(&self) -> bool {
-        self.large_values() > 0
-    }
-
-    fn value_uses(&self, request: &[u8]) -> Vec<ValueUse> {
-        work::value_uses(self, request)
-    }
-
-    fn wakes_in_ms(&self) -> Option<u64> {
-        [extensions::wakes_in_ms(self), txn::wakes_in_ms(self), txn::next_lapse_in_ms(self)]
-            .into_iter()
-            .flatten()
-            .min()
-    }
-
-    fn counts_time(&self) -> bool {
-        self.wakes_in_ms().is_some() || self.watched().next().is_some()
-    }
-
-    fn first_request(&self) -> Option<Vec<u8>> {
-        (!self.has_bundles()).then(|| GroupRequest::first().encode())
-    }
-
-    fn has_backlog(&self) -> bool {
-        backlog::exists(self)
-    }
-
-    fn is_watched(&self) -> bool {
-        self.watched().next().is_some()
-    }
-
-    fn discarded(&mut self) -> Option<Box<dyn Send>> {
-        self.discarded.take()
-    }
-
-    fn due(&mut self) -> Vec<TxnDuty> {
-        if self.withholds_duties() { Vec::new() } else { self.due.take() }
-    }
-
-    fn withholds(&self, reply: &Reply) -> bool {
-        self.is_closed()
-            && !matches!(reply, Reply::ClusterSnapshot(_))
-            && !mutants::is_on(Mutant::RepliesWhileClosed)
-    }
-
-    fn prefetch(&self, queries: &mut dyn Iterator<Item = &Query>) {
-        prefetch_queries(self, queries);
-    }
-
-    /// If the last batch granted a lock, the lock's transaction can't have been decided before that batch was
-    /// chosen. So a read that has been waiting since before that batch ignores the lock, and sees the state
-    /// before the transaction.
-    fn is_blocked(&self, query: &Query, waits_already: bool) -> bool {
-        if self.is_closed() {
-            return !matches!(query, Query::InClusterSnapshot(..) | Query::Mirror(_));
-        }
-        if self.is_idle() {
-            return false;
-        }
-        let reads_all_at_once = match query {
-            Query::Range(query) => query.page.is_none(),
-            _ => matches!(query, Query::Keys(_) | Query::KeysAndRevisions(..)),
-        };
-        let may_give_up = reads_all_at_once && !self.last_batch.granted_none();
-        if waits_already && self.last_batch.unlocked_none() && !may_give_up {
-            return true;
-        }
-        let counts = |shard, lock| !waits_already || !self.last_batch.has_granted(shard, lock);
-        match query {
-            Query::Get { shard, key } | Query::Ttl { shard, key } => {
-                let writer = self.shard(*shard).ok().and_then(|tables| tables.txns().locks().writer(key));
-                writer.is_some_and(|lock| counts(*shard, lock))
-            }
-            Query::Keys(keys) | Query::KeysAndRevisions(keys, _) => {
-                read_keys::is_blocked(self, keys, waits_already)
-            }
-            Query::Scan { shards, prefix, .. } | Query::ScanTtls { shards, prefix, .. } => {
-                scan::is_blocked(self, shards, prefix, counts)
-            }
-            Query::Range(query) => read_range::is_blocked(self, query, waits_already),
-            Query::Pull { .. }
-            | Query::Changed(_)
-            | Query::Duties
-            | Query::Copies
-            | Query::TxnDuties
-            | Query::Txns
-            | Query::Activity => false,
-            // The pending writes of a transaction come as later changes.
-            Query::Changes { .. }
-            | Query::SharedChanges { .. }
-            | Query::State { .. }
-            | Query::States { .. } => false,
-            Query::ClusterSnapshotCount | Query::InClusterSnapshot(..) | Query::Mirror(_) => false,
-            Query::QuotaCounters | Query::QuotaCountersAndRounds | Query::Usage(_) | Query::Accounts => false,
-        }
-    }
-
     fn pages(&self) -> Box<dyn Iterator<Item = Page> + '_> {
         Box::new(snapshot::pages(self))
-    }
-
-    fn into_pages(self, put: &mut dyn FnMut(Page) -> ControlFlow<()>) {
-        snapshot::into_pages(self, put);
     }
 
     fn restore(self, pages: &mut dyn Iterator<Item = Page>) -> Result<Store, RestoreError> {
@@ -655,6 +461,7 @@ mod tests {
     use paxos::codec;
     use paxos::ids::{ClientId, GroupId, LogTime, Sequence, Slot};
     use paxos::rsm::batch::BatchBuilder;
+    use paxos::rsm::concerns::Queries;
 
     use super::*;
     use crate::command::{Op, Request};

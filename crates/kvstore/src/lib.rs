@@ -21,6 +21,7 @@
 //! - `scan`, `read_keys`, `read_range`, `snapshot`: answer reads of keys, and convert a store to pages and back.
 //! - `prefetch`: loads what the next requests need into the processor's cache.
 //! - `apply`: applies the log entries of a shard group.
+//! - `concerns`: answers the questions of a node's policies, such as which reads must wait.
 //! - `explain`: describes log entries as text.
 //! - `machine`: the state machine of any group, either a store or the shardmaster.
 //! - `salvage`: finds the records in the last states of groups that lost their majority.
@@ -32,6 +33,7 @@
 mod apply;
 mod backlog;
 mod btree;
+mod concerns;
 mod digest;
 pub mod entry;
 pub mod explain;

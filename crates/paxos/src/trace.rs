@@ -6,7 +6,7 @@ use std::fmt;
 use crate::ids::{Ballot, NodeId, Slot};
 use crate::io::{Delay, Input, MembersProgress, Output, ReadId, Reply, Timer, TimerUpdate, Write};
 use crate::message::{CaughtUpEntry, Command, Entry, Envelope, Known, Message};
-use crate::rsm::state_machine::RequestSummary;
+use crate::rsm::concerns::RequestSummary;
 
 /// Maximum number of votes in a [`Detail`].
 const VOTES_MAX: usize = 32;

@@ -26,6 +26,7 @@ use std::path::{Path, PathBuf};
 use bincode::{Decode, Encode};
 use paxos::codec;
 use paxos::ids::{Generation, GroupId, Slot};
+use paxos::rsm::concerns::Snapshots;
 use paxos::rsm::state_machine::{Page, RestoreError, StateMachine};
 
 pub(crate) use self::store::SledStore;
@@ -155,7 +156,7 @@ impl Current {
 /// After an error the incomplete checkpoint is deleted, and the previous one is still valid. There is one
 /// exception: if `CURRENT` was replaced and only deleting the old directory failed, the new checkpoint is
 /// valid, and the next start deletes the old one.
-pub(crate) fn write<P: PageStore, S: StateMachine>(
+pub(crate) fn write<P: PageStore, S: Snapshots>(
     data_dir: &Path,
     states: Vec<GroupState<S>>,
     bytes_per_s: u64,
@@ -182,7 +183,7 @@ fn give_up(data_dir: &Path, number: u64) {
     }
 }
 
-fn write_new<P: PageStore, S: StateMachine>(
+fn write_new<P: PageStore, S: Snapshots>(
     data_dir: &Path,
     number: u64,
     mut states: Vec<GroupState<S>>,

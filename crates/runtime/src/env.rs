@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use paxos::ids::{Generation, GroupId, MonotonicTime, NodeId};
+use paxos::rsm::concerns::Snapshots;
 use paxos::rsm::state_machine::StateMachine;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -344,7 +345,7 @@ impl Env {
     }
 
     /// Writes a checkpoint, see [`checkpoint::write`].
-    pub(crate) fn write_checkpoint<S: StateMachine>(
+    pub(crate) fn write_checkpoint<S: Snapshots>(
         &self,
         data_dir: &Path,
         states: Vec<GroupState<S>>,

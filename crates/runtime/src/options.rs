@@ -10,6 +10,7 @@ use paxos::rsm::formats::Formats;
 use crate::env::Env;
 use crate::genesis::Genesis;
 use crate::log::SPARES_MAX;
+use crate::observe::Observer;
 
 /// A checkpoint is due when the live log reaches this fraction (1/n) of the state's size. A restart reads the
 /// live log into memory and applies it, which costs several times as much per byte as reading the state. A
@@ -73,6 +74,13 @@ pub struct NodeOptions {
 }
 
 impl NodeOptions {
+    /// Calls the observer with this node's id, if there is one.
+    pub(crate) fn observe(&self, report: impl FnOnce(&dyn Observer, NodeId)) {
+        if let Some(observer) = self.env.observer() {
+            report(observer, self.node);
+        }
+    }
+
     /// The nodes that create the cluster.
     pub(crate) fn founders(&self) -> Vec<NodeId> {
         if self.founders.is_empty() {

@@ -17,6 +17,8 @@ use paxos::message::{Entry, Payload};
 use paxos::quorum::{Membership, NodeSet};
 use paxos::replica::{Config, FIRST_SLOT, Recovered, Replica};
 use paxos::rsm::assembled::BatchedStateMachine;
+use paxos::rsm::concerns::Integrity;
+use paxos::rsm::concerns::NodeMachine;
 use paxos::rsm::state_machine::StateMachine;
 use paxos::salvage::{Remaining, remaining};
 
@@ -196,7 +198,7 @@ impl Survivors {
     ///
     /// # Errors
     /// [`SalvageError`] if a checkpoint is damaged, or this release can't read an entry.
-    pub fn take_group<S: StateMachine>(
+    pub fn take_group<S: NodeMachine>(
         &mut self,
         instance: (GroupId, Generation),
         machine: impl FnOnce(&GroupInit<'_>) -> S,
@@ -364,7 +366,7 @@ fn held_end(replica: &Replica<Payload>) -> Slot {
 }
 
 /// Loads the newest checkpoint of a group. Without one, this is the initial state.
-fn newest_state<S: StateMachine>(
+fn newest_state<S: NodeMachine>(
     nodes: &mut [&mut Survivor],
     instance: GroupInstance,
     fresh: BatchedStateMachine<S>,
@@ -383,14 +385,14 @@ fn newest_state<S: StateMachine>(
 }
 
 /// Applies entries. Nobody waits for replies, and messages to other groups aren't sent.
-fn apply<S: StateMachine>(state: &mut BatchedStateMachine<S>, entries: Vec<(Slot, Entry<Payload>)>) {
+fn apply<S: NodeMachine>(state: &mut BatchedStateMachine<S>, entries: Vec<(Slot, Entry<Payload>)>) {
     let mut replies = Vec::new();
     for (slot, entry) in entries {
         if let Entry::Batch(Payload(batch)) = entry {
             state.apply(slot, &batch, &mut replies);
             replies.clear();
-            drop(state.due());
-            drop(state.discarded());
+            drop(state.machine_mut().due());
+            drop(state.machine_mut().discarded());
         }
     }
 }

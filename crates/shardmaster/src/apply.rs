@@ -4,8 +4,9 @@
 
 use paxos::ids::{LogTime, NodeId, Slot};
 use paxos::rsm::batch::BatchView;
+use paxos::rsm::concerns::{Counts, Description, Integrity, Snapshots};
 use paxos::rsm::formats::Formats;
-use paxos::rsm::state_machine::{Counts, Page, RequestId, RestoreError, StateMachine};
+use paxos::rsm::state_machine::{Page, RequestId, RestoreError, StateMachine};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::command::{Command, NOBODY, Policy, Reply, Request};
@@ -188,21 +189,6 @@ impl StateMachine for Master {
         snapshot::state_hash(self)
     }
 
-    fn trouble(&self) -> Option<String> {
-        (self.unreadable > 0).then(|| {
-            format!("{} batches of the log have a version that this release can't read", self.unreadable)
-        })
-    }
-
-    /// `keys` is the number of ShardMaps, and `sessions` the number of stored requests.
-    fn counts(&self) -> Counts {
-        Counts {
-            keys: self.history.latest().0,
-            sessions: self.memory.len(),
-            shards: u64::from(self.shard_count()),
-        }
-    }
-
     fn state_bytes(&self) -> u64 {
         let entries = self.rows.len() + self.groups.len() + self.nodes.len() + self.moves.len();
         let entries = entries
@@ -220,5 +206,25 @@ impl StateMachine for Master {
 
     fn restore(self, pages: &mut dyn Iterator<Item = Page>) -> Result<Master, RestoreError> {
         snapshot::restore(self, pages)
+    }
+}
+
+impl Snapshots for Master {}
+impl Integrity for Master {
+    fn trouble(&self) -> Option<String> {
+        (self.unreadable > 0).then(|| {
+            format!("{} batches of the log have a version that this release can't read", self.unreadable)
+        })
+    }
+}
+
+impl Description for Master {
+    /// `keys` is the number of ShardMaps, and `sessions` the number of stored requests.
+    fn counts(&self) -> Counts {
+        Counts {
+            keys: self.history.latest().0,
+            sessions: self.memory.len(),
+            shards: u64::from(self.shard_count()),
+        }
     }
 }

@@ -13,6 +13,7 @@ use client::probe::SIMULATED_NETWORK;
 use history::prng::Prng;
 use paxos::ids::{GroupId, NodeId};
 use paxos::limits::Limits;
+use paxos::rsm::concerns::Plain;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use runtime::api::{
@@ -111,7 +112,7 @@ pub struct TestGroup<S: StateMachine> {
 }
 
 /// A running node.
-type Member<S> = Option<(Home, Handle<S>)>;
+type Member<S> = Option<(Home, Handle<Plain<S>>)>;
 
 /// The host of a node.
 enum Home {
@@ -325,7 +326,7 @@ impl<S: StateMachine> TestGroup<S> {
         member.ok_or(GroupError::Cluster(Error::NoSuchNode { node, nodes }))
     }
 
-    fn run(&self, node: u32) -> Result<(Home, Handle<S>), String> {
+    fn run(&self, node: u32) -> Result<(Home, Handle<Plain<S>>), String> {
         let own = self.nodes.iter().find(|it| it.id.0 == node).ok_or("no such node")?;
         let mut options = NodeOptions {
             node: own.id,
@@ -349,7 +350,7 @@ impl<S: StateMachine> TestGroup<S> {
             options.env = home.boot();
             options.bounds = small_disks(options.bounds);
             // The start of a simulated node never waits.
-            let started = now_or_never(node::start(options, move |_| machine()));
+            let started = now_or_never(node::start(options, move |_| Plain(machine())));
             let started = started.unwrap_or_else(|| unreachable!("the start of a simulated node waits"));
             let handle = started.map_err(|error| {
                 home.end();
@@ -369,7 +370,7 @@ impl<S: StateMachine> TestGroup<S> {
         Ok((Home::Thread(thread), handle))
     }
 
-    fn running(&self) -> impl Iterator<Item = (u32, &Handle<S>)> {
+    fn running(&self) -> impl Iterator<Item = (u32, &Handle<Plain<S>>)> {
         let members = self.nodes.iter().zip(&self.members);
         members.filter_map(|(node, member)| Some((node.id.0, &member.as_ref()?.1)))
     }
@@ -389,8 +390,8 @@ impl<S: StateMachine> TestGroup<S> {
     /// Asks the nodes one after another, beginning with the leader, until one answers.
     async fn ask<T>(
         &self,
-        call: impl Fn() -> Call<S>,
-        mut answer: impl FnMut(CallResult<S>) -> Result<T, String>,
+        call: impl Fn() -> Call<Plain<S>>,
+        mut answer: impl FnMut(CallResult<Plain<S>>) -> Result<T, String>,
     ) -> Result<T, GroupError> {
         let began = Instant::now();
         loop {
@@ -443,11 +444,11 @@ fn now_or_never<T>(future: impl Future<Output = T>) -> Option<T> {
 async fn start_node<S: StateMachine>(
     options: &NodeOptions,
     machine: &Arc<dyn Fn() -> S + Send + Sync>,
-) -> Result<Handle<S>, StartError> {
+) -> Result<Handle<Plain<S>>, StartError> {
     let mut tries = 0;
     loop {
         let machine = machine.clone();
-        match runtime::node::start(options.clone(), move |_| machine()).await {
+        match runtime::node::start(options.clone(), move |_| Plain(machine())).await {
             Err(StartError::Listen { .. } | StartError::Identity(_)) if tries < PORT_TRIES => tries += 1,
             ended => return ended,
         }
@@ -461,17 +462,20 @@ fn describe(refused: Refused) -> String {
 }
 
 /// Receives one answer.
-struct Answers<S: StateMachine>(mpsc::UnboundedSender<CallResult<S>>);
+struct Answers<S: StateMachine>(mpsc::UnboundedSender<CallResult<Plain<S>>>);
 
-impl<S: StateMachine> Sink<S> for Answers<S> {
-    fn answer(&self, _: u64, result: CallResult<S>, _: u64) {
+impl<S: StateMachine> Sink<Plain<S>> for Answers<S> {
+    fn answer(&self, _: u64, result: CallResult<Plain<S>>, _: u64) {
         let _nobody_waits_any_more = self.0.send(result);
     }
 }
 
-async fn once<S: StateMachine>(handle: &Handle<S>, call: Call<S>) -> Option<CallResult<S>> {
+async fn once<S: StateMachine>(
+    handle: &Handle<Plain<S>>,
+    call: Call<Plain<S>>,
+) -> Option<CallResult<Plain<S>>> {
     let (send, mut answers) = mpsc::unbounded_channel();
-    let sink: Arc<dyn Sink<S>> = Arc::new(Answers(send));
+    let sink: Arc<dyn Sink<Plain<S>>> = Arc::new(Answers(send));
     handle.call(GROUP, call, 1, &sink);
     drop(sink);
     answers.recv().await

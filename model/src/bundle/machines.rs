@@ -12,6 +12,7 @@ use kvstore::store::Store;
 use kvstore::txn::{Attempt, TxnDuty, TxnState};
 use paxos::codec;
 use paxos::ids::LogTime;
+use paxos::rsm::concerns::{Duties, Memory};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use shardmaster::tenants::{Tenant, TenantTable};

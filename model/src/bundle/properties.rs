@@ -9,6 +9,7 @@ use kvstore::entry::GroupCommand;
 use kvstore::query::{Answer, ChangeKind, Query, ShardChanges, Ttl, WatchedKeys};
 use kvstore::store::Store;
 use kvstore::usage::Usage;
+use paxos::rsm::concerns::Queries;
 use paxos::rsm::state_machine::StateMachine;
 use scripted::shard::cluster_snapshot::KeptClusterSnapshot;
 use stateright::Property;

@@ -17,6 +17,7 @@ use kvstore::store::Store;
 use kvstore::txn::{Compare, Condition, Relation, Txn, TxnOp, TxnReply};
 use paxos::codec;
 use paxos::ids::Sequence;
+use paxos::rsm::concerns::Time;
 use paxos::rsm::state_machine::StateMachine;
 use stateright::Property;
 

@@ -14,6 +14,7 @@ use kvstore::query::{Answer, Query};
 use kvstore::store::Store;
 use kvstore::txn::{TxnCommand, TxnState};
 use paxos::rsm::batch::BatchBuilder;
+use paxos::rsm::concerns::{Duties, Queries, Replies};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use shardmaster::orders::{Order, Report};

@@ -20,6 +20,7 @@ use kvstore::command::ShardId;
 use kvstore::handoff::HandoffCommand;
 use kvstore::query::{Answer, Query};
 use kvstore::txn::TxnCommand;
+use paxos::rsm::concerns::Time;
 use paxos::rsm::led_time::STEP_MS_MAX;
 use paxos::rsm::state_machine::StateMachine;
 use scripted::shard::cluster_snapshot::KeptClusterSnapshot;

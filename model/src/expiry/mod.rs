@@ -17,6 +17,7 @@ use kvstore::store::Store;
 use kvstore::txn::{self, Access, Age, Attempt, Changes, Decision, TxnCommand};
 use paxos::codec;
 use paxos::ids::{ClientId, LogTime, Sequence};
+use paxos::rsm::concerns::Time;
 use paxos::rsm::state_machine::StateMachine;
 use shardmaster::ids::Epoch;
 use shardmaster::orders::Order;

@@ -17,6 +17,7 @@ use kvstore::limits::Limits;
 use kvstore::mirror::{MirrorAnswer, MirrorQuery, Part, ShardReport, Side};
 use kvstore::query::{Answer, Query};
 use kvstore::store::Store;
+use paxos::rsm::concerns::Queries;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use shardmaster::ids::GroupRef;

@@ -24,6 +24,7 @@ use kvstore::txn::{TxnCommand, TxnState};
 use paxos::codec;
 use paxos::ids::LogTime;
 use paxos::mutants::{self, Mutant};
+use paxos::rsm::concerns::Time;
 use paxos::rsm::state_machine::StateMachine;
 use shardmaster::ids::Epoch;
 use shardmaster::orders::Order;

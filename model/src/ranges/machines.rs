@@ -12,6 +12,7 @@ use kvstore::store::Store;
 use kvstore::txn::{TxnCommand, TxnDuty};
 use paxos::codec;
 use paxos::ids::LogTime;
+use paxos::rsm::concerns::{Duties, Memory, Queries};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 

@@ -24,6 +24,7 @@ use kvstore::query::{Answer, Query};
 use kvstore::reader::Reader;
 use kvstore::txn::{Attempt, TxnCommand, TxnOp};
 use paxos::codec;
+use paxos::rsm::concerns::{Queries, Time};
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use stateright::Property;
 

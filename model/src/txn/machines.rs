@@ -11,6 +11,7 @@ use kvstore::store::Store;
 use kvstore::txn::{Access, Attempt, Decision, TxnAnswer, TxnCommand, TxnDuty, TxnState, TxnStatus};
 use paxos::codec;
 use paxos::ids::LogTime;
+use paxos::rsm::concerns::{Duties, Queries};
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 
 use crate::bugs::Bug;

@@ -195,6 +195,7 @@ mod tests {
     use paxos::codec;
     use paxos::ids::Slot;
     use paxos::rsm::batch::BatchBuilder;
+    use paxos::rsm::concerns::Description;
     use paxos::rsm::state_machine::StateMachine;
 
     use super::*;

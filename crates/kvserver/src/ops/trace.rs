@@ -6,7 +6,7 @@ use std::sync::Arc;
 use daemon::lifecycle::Phase;
 use kvstore::explain::Step;
 use paxos::ids::{Ballot, GroupId, Slot};
-use paxos::rsm::state_machine::RequestSummary;
+use paxos::rsm::concerns::RequestSummary;
 use paxos::trace::{Detail, Event, Topic, Vote};
 use runtime::api::{TraceLine, TraceReader};
 use tokio::sync::broadcast::error::RecvError;

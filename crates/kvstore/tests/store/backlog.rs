@@ -10,6 +10,7 @@ use kvstore::store::Store;
 use kvstore::txn::{Access, Condition, Conflict, Decision, TxnAnswer, TxnCommand};
 use paxos::codec;
 use paxos::ids::{Generation, GroupId};
+use paxos::rsm::concerns::Duties;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 use shardmaster::ids::{Epoch, GroupRef};

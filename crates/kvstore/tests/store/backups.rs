@@ -13,6 +13,7 @@ use kvstore::store::Store;
 use kvstore::txn::{Conflict, Txn, TxnAnswer, TxnOp};
 use paxos::codec;
 use paxos::ids::{Generation, GroupId, LogTime};
+use paxos::rsm::concerns::Time;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 use shardmaster::ids::GroupRef;

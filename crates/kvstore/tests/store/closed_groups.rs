@@ -5,6 +5,7 @@ use kvstore::command::ShardId;
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query, ShardCursor};
 use kvstore::store::Store;
+use paxos::rsm::concerns::Queries;
 use paxos::rsm::state_machine::StateMachine;
 
 use crate::backups::{close, command};

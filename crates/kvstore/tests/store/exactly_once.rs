@@ -12,6 +12,7 @@ use kvstore::query::{Answer, Query};
 use kvstore::store::Store;
 use paxos::codec;
 use paxos::ids::Sequence;
+use paxos::rsm::concerns::Replies;
 use paxos::rsm::state_machine::StateMachine;
 
 fn refused(refusal: Refusal) -> Reply {

@@ -14,6 +14,7 @@ use kvstore::txn::{
 use paxos::codec;
 use paxos::ids::{Ballot, ClientId, Generation, GroupId, LogTime, MonotonicTime, NodeId, Sequence, Slot};
 use paxos::rsm::batch::BatchBuilder;
+use paxos::rsm::concerns::Time;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::led_time::LeaderClock;
 use paxos::rsm::state_machine::{RequestId, StateMachine};

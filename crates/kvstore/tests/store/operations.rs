@@ -11,6 +11,7 @@ use kvstore::limits::Limits;
 use kvstore::query::{Answer, Query};
 use kvstore::store::Store;
 use paxos::ids::{ClientId, Generation, GroupId, Sequence};
+use paxos::rsm::concerns::{Memory, Queries};
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use proptest::prelude::*;
 use shardmaster::ids::{Epoch, GroupRef};

@@ -22,6 +22,7 @@ use kvstore::txn::{
 };
 use paxos::codec;
 use paxos::ids::{Generation, GroupId};
+use paxos::rsm::concerns::{Duties, Queries, Time};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 use proptest::prelude::*;

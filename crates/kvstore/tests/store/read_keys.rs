@@ -7,6 +7,7 @@ use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, KeyState, KeysAnswer, LARGE_BYTES, Query, Values};
 use kvstore::txn::{Attempt, Decision, TxnCommand};
 use paxos::codec;
+use paxos::rsm::concerns::Queries;
 use paxos::rsm::state_machine::StateMachine;
 
 use crate::common::{SHARDS, between_groups, key, store};

@@ -7,6 +7,7 @@ use kvstore::txn::TxnOp;
 use paxos::codec;
 use paxos::ids::LogTime;
 use paxos::rsm::batch::BatchBuilder;
+use paxos::rsm::concerns::{Duties, Growth};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::room::{Room, Shortage};
 use paxos::rsm::state_machine::StateMachine;

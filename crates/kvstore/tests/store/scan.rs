@@ -11,6 +11,7 @@ use kvstore::query::{Answer, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, ShardCursor,
 use kvstore::store::Store;
 use kvstore::txn::{Access, Age, Attempt, Decision, TxnAnswer, TxnCommand};
 use paxos::ids::{ClientId, LogTime, Sequence};
+use paxos::rsm::concerns::Queries;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use proptest::prelude::*;
 

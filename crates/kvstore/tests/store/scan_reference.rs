@@ -17,6 +17,7 @@ use kvstore::txn::{Access, Age, Attempt, TxnAnswer, TxnCommand};
 use paxos::codec;
 use paxos::ids::{ClientId, Generation, GroupId, LogTime, Sequence};
 use paxos::rsm::batch::BatchBuilder;
+use paxos::rsm::concerns::Queries;
 use paxos::rsm::state_machine::StateMachine;
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;

@@ -14,6 +14,7 @@ use kvstore::limits::Limits;
 use kvstore::limits::VALUE_BYTES_MAX;
 use kvstore::store::Store;
 use paxos::codec;
+use paxos::rsm::concerns::Snapshots;
 use paxos::rsm::state_machine::{Page, RestoreError, StateMachine};
 use proptest::prelude::*;
 

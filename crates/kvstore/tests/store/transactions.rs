@@ -12,6 +12,7 @@ use kvstore::txn::{
 use paxos::codec;
 use paxos::ids::{ClientId, LogTime, Sequence};
 use paxos::rsm::batch::BatchBuilder;
+use paxos::rsm::concerns::{Duties, Growth};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 

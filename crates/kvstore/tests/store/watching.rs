@@ -13,6 +13,7 @@ use kvstore::query::{Answer, Change, ChangeKind, KeyFilter, Query, ShardChanges,
 use kvstore::store::Store;
 use kvstore::txn::{Txn, TxnOp};
 use paxos::ids::{Generation, GroupId};
+use paxos::rsm::concerns::{Memory, Time};
 use paxos::rsm::state_machine::StateMachine;
 use proptest::prelude::*;
 use shardmaster::ids::{Epoch, GroupRef};

@@ -4,6 +4,7 @@ use kvstore::command::{BusyReason, Op, Refusal, Reply, ShardId};
 use kvstore::limits::Limits;
 use kvstore::txn::{Access, Decision, TxnCommand, TxnOp};
 use paxos::codec;
+use paxos::rsm::concerns::{Time, Work};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 use paxos::rsm::work::{BATCH_WORK_BYTES, Effect, LARGE_VALUE_BYTES};

@@ -19,9 +19,8 @@ use crate::codec;
 use crate::ids::{LogTime, Slot};
 use crate::quorum::{Membership, MembershipChange};
 use crate::rsm::batch::{HEADER_BYTES, Name, Piece, split_number};
-use crate::rsm::room::{Room, Shortage};
-use crate::rsm::state_machine::{Counts, Page, RequestId, RequestSummary, RestoreError, StateMachine};
-use crate::rsm::work::ValueUse;
+use crate::rsm::concerns::{Integrity, Snapshots};
+use crate::rsm::state_machine::{Page, RequestId, RestoreError, StateMachine};
 
 /// Maximum size of a reassembled request, in bytes. Larger than every limit on requests, and small enough for
 /// a page.
@@ -72,6 +71,11 @@ impl<S> BatchedStateMachine<S> {
     /// Mutable access to the wrapped state machine.
     pub fn machine_mut(&mut self) -> &mut S {
         &mut self.machine
+    }
+
+    /// Size of the pieces that have arrived, in bytes.
+    pub fn incomplete_bytes(&self) -> u64 {
+        self.arrived.len() as u64
     }
 
     /// Returns the batch for the state machine. A batch without a piece is returned unchanged. Otherwise the
@@ -155,86 +159,6 @@ impl<S: StateMachine> StateMachine for BatchedStateMachine<S> {
         self.machine.query(query)
     }
 
-    fn is_blocked(&self, query: &S::Query, waits_already: bool) -> bool {
-        self.machine.is_blocked(query, waits_already)
-    }
-
-    fn withholds(&self, reply: &S::Reply) -> bool {
-        self.machine.withholds(reply)
-    }
-
-    fn foresee(&self, request: &[u8]) -> Option<S::Reply> {
-        self.machine.foresee(request)
-    }
-
-    fn checks_room(&self) -> bool {
-        self.machine.checks_room()
-    }
-
-    fn is_standby(&self) -> bool {
-        self.machine.is_standby()
-    }
-
-    fn exceeds_room(&self, request: &[u8], room: &Room) -> bool {
-        self.machine.exceeds_room(request, room)
-    }
-
-    fn shortage(reply: &S::Reply) -> Option<Shortage> {
-        S::shortage(reply)
-    }
-
-    fn describe(&self, batch: &[u8]) -> Option<String> {
-        self.machine.describe(batch)
-    }
-
-    fn describe_requests(&self, batch: &[u8], max: usize) -> (Vec<RequestSummary>, usize) {
-        self.machine.describe_requests(batch, max)
-    }
-
-    fn describe_fields(&self, batch: &[u8], max: usize) -> Vec<u8> {
-        self.machine.describe_fields(batch, max)
-    }
-
-    fn due(&mut self) -> Vec<S::Due> {
-        self.machine.due()
-    }
-
-    fn wakes_in_ms(&self) -> Option<u64> {
-        self.machine.wakes_in_ms()
-    }
-
-    fn counts_time(&self) -> bool {
-        self.machine.counts_time()
-    }
-
-    fn first_request(&self) -> Option<Vec<u8>> {
-        self.machine.first_request()
-    }
-
-    fn has_backlog(&self) -> bool {
-        self.machine.has_backlog()
-    }
-
-    fn is_watched(&self) -> bool {
-        self.machine.is_watched()
-    }
-
-    fn age(answer: &mut S::Answer, idle_ms: u64) {
-        S::age(answer, idle_ms);
-    }
-
-    fn is_long(query: &S::Query) -> bool {
-        S::is_long(query)
-    }
-
-    fn query_if_short(&self, query: &S::Query) -> Option<S::Answer> {
-        self.machine.query_if_short(query)
-    }
-
-    fn prefetch(&self, queries: &mut dyn Iterator<Item = &S::Query>) {
-        self.machine.prefetch(queries);
-    }
-
     fn log_time(&self) -> LogTime {
         self.machine.log_time()
     }
@@ -244,71 +168,12 @@ impl<S: StateMachine> StateMachine for BatchedStateMachine<S> {
         self.machine.state_hash().wrapping_add(own)
     }
 
-    fn trouble(&self) -> Option<String> {
-        self.machine.trouble()
-    }
-
-    fn counts(&self) -> Counts {
-        self.machine.counts()
-    }
-
     fn state_bytes(&self) -> u64 {
-        self.machine.state_bytes() + self.arrived.len() as u64
-    }
-
-    fn reclaimable_bytes(&self) -> u64 {
-        self.machine.reclaimable_bytes()
-    }
-
-    fn allocated_bytes(&self) -> u64 {
-        self.machine.allocated_bytes()
-    }
-
-    fn allocated_in_process() -> u64 {
-        S::allocated_in_process()
-    }
-
-    fn keeps_needed_clone(&self) -> bool {
-        self.machine.keeps_needed_clone()
-    }
-
-    fn take_clones(&mut self) -> Option<Box<dyn Send>> {
-        self.machine.take_clones()
-    }
-
-    fn in_progress_bytes(&self) -> u64 {
-        self.machine.in_progress_bytes() + self.arrived.len() as u64
-    }
-
-    fn committed_bytes(&self) -> u64 {
-        self.machine.committed_bytes()
-    }
-
-    fn has_large_values(&self) -> bool {
-        self.machine.has_large_values()
-    }
-
-    fn value_uses(&self, request: &[u8]) -> Vec<ValueUse> {
-        self.machine.value_uses(request)
-    }
-
-    fn discarded(&mut self) -> Option<Box<dyn Send>> {
-        self.machine.discarded()
-    }
-
-    fn check_pages(&self) -> Result<(), String> {
-        self.machine.check_pages()
+        self.machine.state_bytes() + self.incomplete_bytes()
     }
 
     fn pages(&self) -> Box<dyn Iterator<Item = Page> + '_> {
         Box::new(self.own_page().into_iter().chain(self.machine.pages()))
-    }
-
-    fn into_pages(self, put: &mut dyn FnMut(Page) -> ControlFlow<()>) {
-        match self.own_page().map_or(ControlFlow::Continue(()), &mut *put) {
-            ControlFlow::Continue(()) => self.machine.into_pages(put),
-            ControlFlow::Break(()) => {}
-        }
     }
 
     fn restore(self, pages: &mut dyn Iterator<Item = Page>) -> Result<BatchedStateMachine<S>, RestoreError> {
@@ -335,6 +200,33 @@ impl<S: StateMachine> StateMachine for BatchedStateMachine<S> {
     }
 }
 
+impl<S: Snapshots> Snapshots for BatchedStateMachine<S> {
+    fn check_pages(&self) -> Result<(), String> {
+        self.machine.check_pages()
+    }
+
+    fn into_pages(self, put: &mut dyn FnMut(Page) -> ControlFlow<()>) {
+        match self.own_page().map_or(ControlFlow::Continue(()), &mut *put) {
+            ControlFlow::Continue(()) => self.machine.into_pages(put),
+            ControlFlow::Break(()) => {}
+        }
+    }
+}
+
+impl<S: Integrity> Integrity for BatchedStateMachine<S> {
+    fn trouble(&self) -> Option<String> {
+        self.machine.trouble()
+    }
+
+    fn is_request_for_repair(&self, request: &[u8]) -> bool {
+        self.machine.is_request_for_repair(request)
+    }
+
+    fn is_query_for_repair(query: &S::Query) -> bool {
+        S::is_query_for_repair(query)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;
@@ -348,6 +240,8 @@ mod tests {
     /// Records the requests that it applies.
     #[derive(Clone, Debug, Default, PartialEq)]
     struct Journal(Vec<Vec<u8>>);
+
+    impl Snapshots for Journal {}
 
     impl StateMachine for Journal {
         type Reply = ();

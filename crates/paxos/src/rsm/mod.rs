@@ -2,6 +2,7 @@
 
 pub mod assembled;
 pub mod batch;
+pub mod concerns;
 pub mod led_time;
 pub mod state_machine;
 pub mod work;

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use paxos::codec;
 use paxos::ids::{Generation, GroupId};
+use paxos::rsm::concerns::Snapshots;
 use paxos::rsm::state_machine::StateMachine;
 
 use super::store::{Pages, Record, StoreError, records_of};
@@ -36,7 +37,7 @@ impl Pages for Records {
 }
 
 /// Like [`super::write()`].
-pub(crate) fn write<S: StateMachine>(
+pub(crate) fn write<S: Snapshots>(
     fs: &dyn Fs,
     data_dir: &Path,
     states: Vec<GroupState<S>>,

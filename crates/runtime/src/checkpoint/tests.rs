@@ -5,6 +5,9 @@ use std::fs;
 use std::io::{self, ErrorKind};
 
 use paxos::ids::LogTime;
+use paxos::rsm::concerns::{
+    Description, Duties, Growth, Integrity, Memory, Queries, Replies, Snapshots, Time, Work,
+};
 use paxos::rsm::state_machine::RequestId;
 
 use super::store::Record;
@@ -53,6 +56,17 @@ impl StateMachine for Machine {
     }
 }
 
+impl Queries for Machine {}
+impl Replies for Machine {}
+impl Duties for Machine {}
+impl Time for Machine {}
+impl Growth for Machine {}
+impl Work for Machine {}
+impl Memory for Machine {}
+impl Snapshots for Machine {}
+impl Integrity for Machine {}
+impl Description for Machine {}
+
 fn machine(seed: u64, sizes: &[usize]) -> Machine {
     let body = |at: usize, size: usize| {
         (0..size).map(|n| (seed as usize + at * 31 + n * 7 + n / 251) as u8).collect::<Vec<u8>>()
@@ -82,10 +96,7 @@ fn fresh(_: GroupId, generation: Generation) -> Option<Machine> {
     (generation == GENERATION).then(Machine::default)
 }
 
-pub(crate) fn save<S: StateMachine>(
-    dir: &Path,
-    states: Vec<GroupState<S>>,
-) -> Result<Current, CheckpointError> {
+pub(crate) fn save<S: Snapshots>(dir: &Path, states: Vec<GroupState<S>>) -> Result<Current, CheckpointError> {
     write::<SledStore, _>(dir, states, FAST)
 }
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{io, mem, slice, thread};
 
-use paxos::rsm::state_machine::StateMachine;
+use paxos::rsm::concerns::Snapshots;
 
 use super::store::{ChunkWriter, PageStore, Pages, Record, StoreError, records_of};
 use super::{CheckpointError, Current, FileSum, GroupMeta, GroupState};
@@ -56,10 +56,7 @@ impl<P: PageStore> Writer<P> {
     }
 
     /// Writes the pages of a group.
-    pub(super) fn write_group<S: StateMachine>(
-        &mut self,
-        state: GroupState<S>,
-    ) -> Result<(), CheckpointError> {
+    pub(super) fn write_group<S: Snapshots>(&mut self, state: GroupState<S>) -> Result<(), CheckpointError> {
         let GroupState { group, generation, applied_end, state } = state;
         let state_hash = state.state_hash();
         let mut pages = 0;

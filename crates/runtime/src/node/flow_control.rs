@@ -5,13 +5,19 @@
 
 use paxos::ids::{Generation, GroupId, MonotonicTime, NodeId};
 use paxos::io::Input;
+use paxos::quorum::NodeSet;
+use paxos::rsm::concerns::NodeMachine;
 use paxos::rsm::state_machine::StateMachine;
 use wire::v1;
 
-use crate::node::Node;
+use crate::node::api::RefusedReason;
+use crate::node::capacity::Remedy;
 use crate::node::catch_up::laggards::Budget;
+use crate::node::checkpointing::Checkpoints;
+use crate::node::driver::Driver;
 use crate::node::group_replica::GroupReplica;
 use crate::node::overload::{Cause, Limit};
+use crate::node::{admin, write_path};
 
 /// Time between two reports of a catch-up, and between two measurements of the states, in µs. The write rate is spread over
 /// half a second, so it follows five reports.
@@ -29,55 +35,29 @@ const SCARCE_RATE_MIN: u64 = 16 << 10;
 /// third of the headroom at which memory becomes scarce.
 const SCARCE_LOG_PART: u64 = 32;
 
-impl<S: StateMachine> Node<S> {
-    pub(crate) fn on_peer_catch_up(&mut self, from: NodeId, report: v1::CatchUp) {
-        let instance = (GroupId(report.group), Generation(report.generation));
-        let Some(index) = self.index_of_instance(instance) else { return };
-        if self.hosted[index].replica.membership().contains(from) {
-            let budget = self.budget(index);
-            let now = self.env().now();
-            self.hosted[index].catch_up.laggards.on_report(from, report, budget, now);
-            self.hold_entries(index, now);
-        }
-    }
+/// Decides when catch-ups and memory are reviewed.
+pub(super) struct FlowControl {
+    reviewed_at: MonotonicTime,
+}
 
-    fn budget(&self, index: usize) -> Budget {
-        let hosted = &self.hosted[index];
-        let useful = hosted.machine.state_bytes().max(BUDGET_BYTES);
-        Budget {
-            applied_before: hosted.catch_up.applied_bytes,
-            bytes: useful.min(self.capacity.room_for_entries()).max(self.options.limits.keep_bytes_max),
-            slack: self.options.bounds.queue_bytes as u64,
-        }
-    }
-
-    /// Sets how many applied entries a replica keeps for its peers.
-    fn hold_entries(&mut self, index: usize, now: MonotonicTime) {
-        let share = self.options.bounds.memory_bytes / SCARCE_LOG_PART / self.hosted.len() as u64;
-        let share = share.min(self.options.limits.keep_bytes_max);
-        let catch_up = &mut self.hosted[index].catch_up;
-        catch_up.laggards.expire(now, |peer| self.links.get(peer).is_some_and(|link| link.is_connected()));
-        let bytes = catch_up.laggards.hold_bytes();
-        // Slower writes wouldn't free the entries that are kept for a node that is down.
-        let bytes = if bytes == 0 && self.network.rooms.headroom().is_some() { share } else { bytes };
-        if std::mem::replace(&mut catch_up.hold_bytes, bytes) != bytes {
-            self.step(index, Input::HoldBytes(bytes));
-        }
+impl FlowControl {
+    pub(super) fn new(now: MonotonicTime) -> Self {
+        FlowControl { reviewed_at: now }
     }
 
     /// Sets the write rates for this turn.
-    pub(crate) fn control_flow(&mut self) {
-        let now = self.env().now();
+    pub(super) fn set_rates<S: NodeMachine>(&mut self, driver: &mut Driver<S>) {
+        let now = driver.env().now();
         if now >= self.reviewed_at.plus(REVIEW_US) {
             self.reviewed_at = now;
-            self.review(now);
+            review(driver, now);
         }
-        let scarce = self.network.rooms.scarce(self.options.node);
-        let parts = HEADROOM_PART * self.hosted.len() as u64;
-        for GroupReplica { replica, machine, catch_up, overload, .. } in &mut self.hosted {
+        let scarce = driver.network.rooms.scarce(driver.options.node);
+        let parts = HEADROOM_PART * driver.hosted.len() as u64;
+        for GroupReplica { replica, machine, catch_up, overload, .. } in driver.hosted.iter_mut() {
             let members = scarce.iter().filter(|(node, _)| replica.membership().contains(*node));
-            let is_used_up = members.clone().any(|(_, headroom)| self.capacity.is_used_up(*headroom));
-            let stops_growth = is_used_up && machine.keeps_needed_clone();
+            let is_used_up = members.clone().any(|(_, headroom)| driver.capacity.is_used_up(*headroom));
+            let stops_growth = is_used_up && machine.machine().keeps_needed_clone();
             let for_memory = members
                 .map(|(node, headroom)| ((headroom / parts).max(SCARCE_RATE_MIN), Cause::Memory(*node)));
             let for_laggard = catch_up.laggards.rate(catch_up.applied_bytes, now);
@@ -87,27 +67,99 @@ impl<S: StateMachine> Node<S> {
             overload.begin_turn(limit, now);
         }
     }
+}
 
-    /// Does the work that takes too long for every turn.
-    fn review(&mut self, now: MonotonicTime) {
-        self.capacity.measure_overhead(&self.hosted);
-        self.network.rooms.expire_pre_votes(now);
-        let drops_clones = if self.hosted.iter().any(|hosted| hosted.machine.keeps_needed_clone()) {
-            self.capacity.is_overdrawn()
-        } else {
-            self.capacity.needs_clones_dropped(self.checkpoints.is_writing)
-        };
-        for index in 0..self.hosted.len() {
-            self.review_catch_up(index, now);
-            self.hold_entries(index, now);
-            self.name_peers(index);
-            self.hand_over_if_full(index, now);
-            if drops_clones && let Some(clones) = self.hosted[index].machine.take_clones() {
-                let group = self.hosted[index].instance.0;
-                tracing::warn!(%group, "memory is scarce: dropped this node's copies of the cluster snapshots and of long scans");
-                self.env().drop_in_background(clones);
-            }
+/// Measures memory and disk, and rejects the queued writes that add data if the disk is full, unless `apply` does that.
+pub(super) fn check_room<S: NodeMachine>(driver: &mut Driver<S>, checkpoints: &mut Checkpoints<S>) {
+    // No checkpoint trims the log meanwhile, and a restart would have to read it all into memory.
+    let reserved = if driver.fetches.postpones_checkpoints(&driver.hosted) {
+        checkpoints.live_bytes(&driver.storage)
+    } else {
+        0
+    };
+    driver.capacity.measure_states(&driver.hosted, reserved);
+    if driver.storage.genesis.is_some()
+        && driver.capacity.check_volume(&mut driver.storage.log) == Remedy::Checkpoint
+    {
+        checkpoints.begin(driver);
+    }
+    let disk_full = driver.capacity.disk_is_full(&driver.storage.log);
+    driver.capacity.publish(disk_full);
+    if disk_full {
+        for index in 0..driver.hosted.len() {
+            write_path::refuse_queued(driver, index, RefusedReason::DiskFull, |flags| {
+                flags.grows && flags.growth_max == 0
+            });
         }
-        self.fetch_next();
+    }
+}
+
+pub(super) fn on_peer_catch_up<S: NodeMachine>(driver: &mut Driver<S>, from: NodeId, report: v1::CatchUp) {
+    let instance = (GroupId(report.group), Generation(report.generation));
+    let Some(index) = driver.hosted.index_of_instance(instance) else { return };
+    if driver.hosted[index].replica.membership().contains(from) {
+        let budget = budget(driver, index);
+        let now = driver.env().now();
+        driver.hosted[index].catch_up.laggards.on_report(from, report, budget, now);
+        hold_entries(driver, index, now);
+    }
+}
+
+fn budget<S: NodeMachine>(driver: &Driver<S>, index: usize) -> Budget {
+    let hosted = &driver.hosted[index];
+    let useful = hosted.machine.state_bytes().max(BUDGET_BYTES);
+    Budget {
+        applied_before: hosted.catch_up.applied_bytes,
+        bytes: useful.min(driver.capacity.room_for_entries()).max(driver.options.limits.keep_bytes_max),
+        slack: driver.options.bounds.queue_bytes as u64,
+    }
+}
+
+/// Sets how many applied entries a replica keeps for its peers.
+fn hold_entries<S: NodeMachine>(driver: &mut Driver<S>, index: usize, now: MonotonicTime) {
+    let share = driver.options.bounds.memory_bytes / SCARCE_LOG_PART / driver.hosted.len() as u64;
+    let share = share.min(driver.options.limits.keep_bytes_max);
+    let catch_up = &mut driver.hosted[index].catch_up;
+    catch_up.laggards.expire(now, |peer| driver.links.get(peer).is_some_and(|link| link.is_connected()));
+    let bytes = catch_up.laggards.hold_bytes();
+    // Slower writes wouldn't free the entries that are kept for a node that is down.
+    let bytes = if bytes == 0 && driver.network.rooms.headroom().is_some() { share } else { bytes };
+    if std::mem::replace(&mut catch_up.hold_bytes, bytes) != bytes {
+        driver.step(index, Input::HoldBytes(bytes));
+    }
+}
+
+/// Does the work that takes too long for every turn.
+fn review<S: NodeMachine>(driver: &mut Driver<S>, now: MonotonicTime) {
+    driver.capacity.measure_overhead(&driver.hosted);
+    driver.network.rooms.expire_pre_votes(now);
+    let drops_clones = if driver.hosted.iter().any(|hosted| hosted.state().keeps_needed_clone()) {
+        driver.capacity.is_overdrawn()
+    } else {
+        driver.capacity.needs_clones_dropped(driver.storage.is_checkpointing)
+    };
+    for index in 0..driver.hosted.len() {
+        driver.fetcher().review(index, now);
+        hold_entries(driver, index, now);
+        name_peers(driver, index);
+        admin::hand_over_if_full(driver, index, now);
+        if drops_clones && let Some(clones) = driver.hosted[index].machine.machine_mut().take_clones() {
+            let group = driver.hosted[index].instance.0;
+            tracing::warn!(%group, "memory is scarce: dropped this node's copies of the cluster snapshots and of long scans");
+            driver.env().drop_in_background(clones);
+        }
+    }
+    driver.fetcher().start_next();
+}
+
+/// Gives a replica without a leader the list of all peers. Any of them may have the state of its group (P10).
+fn name_peers<S: NodeMachine>(driver: &mut Driver<S>, index: usize) {
+    let replica = &driver.hosted[index].replica;
+    if replica.leader_hint().is_some() {
+        return;
+    }
+    let peers: NodeSet = driver.links.all.iter().map(|link| link.peer).collect();
+    if peers != *replica.peers() {
+        driver.step(index, Input::Peers(peers));
     }
 }

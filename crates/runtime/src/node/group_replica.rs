@@ -6,13 +6,14 @@ use paxos::io::{Delay, Input, MembersProgress, Output, ReadId, Timer, TimerUpdat
 use paxos::message::{Entry, Envelope, Message, Payload};
 use paxos::replica::Replica;
 use paxos::rsm::assembled::BatchedStateMachine;
+use paxos::rsm::concerns::NodeMachine;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::room::Room;
 use paxos::rsm::state_machine::StateMachine;
 use rand::Rng;
 
 use crate::env::Env;
-use crate::node::api::{CallResult, LeaderChanges, Refused, RefusedReason};
+use crate::node::api::{CallResult, Divergence, LeaderChanges, Refused, RefusedReason};
 use crate::node::calls::caller::Caller;
 use crate::node::calls::follower_reads::FollowerReads;
 use crate::node::calls::lease::Lease;
@@ -29,7 +30,7 @@ use crate::options::Bounds;
 use crate::record::{GroupInstance, LogRecord};
 
 /// A replica and all data that belongs to it alone.
-pub(crate) struct GroupReplica<S: StateMachine> {
+pub(crate) struct GroupReplica<S: NodeMachine> {
     env: Env,
     pub(crate) instance: GroupInstance,
     pub(crate) replica: Replica<Payload>,
@@ -47,6 +48,8 @@ pub(crate) struct GroupReplica<S: StateMachine> {
     pub(crate) digests: Digests,
     /// The result of the last comparison.
     pub(crate) standing: Standing,
+    /// Why the replica has stopped, if a majority has another state.
+    pub(crate) verdict: Option<Divergence>,
     /// The last known change of the members.
     pub(crate) members_since: Slot,
     /// The answer to the last request to change the members.
@@ -84,7 +87,7 @@ pub(crate) struct LogPositions {
     pub(crate) checkpoint_end: Slot,
 }
 
-impl<S: StateMachine> GroupReplica<S> {
+impl<S: NodeMachine> GroupReplica<S> {
     pub(crate) fn new(
         env: Env,
         instance: GroupInstance,
@@ -109,12 +112,27 @@ impl<S: StateMachine> GroupReplica<S> {
             backlog: Backlog::default(),
             digests: Digests::default(),
             standing: Standing::default(),
+            verdict: None,
             members_since: Slot::default(),
             members_progress: None,
             was_leading: None,
             leader_changes: LeaderChanges::default(),
             succession: Succession::default(),
         }
+    }
+
+    /// The state machine, without the membership and the pieces of a long request.
+    pub(crate) fn state(&self) -> &S {
+        self.machine.machine()
+    }
+
+    pub(crate) fn is_outvoted(&self) -> bool {
+        self.verdict.is_some()
+    }
+
+    /// The verdict on this replica, or else its dispute with a peer.
+    pub(crate) fn divergence(&self) -> Option<Divergence> {
+        self.verdict.clone().or_else(|| self.digests.dispute(self.env.now()))
     }
 
     /// Steps the replica. The caller carries out the output.
@@ -149,13 +167,13 @@ impl<S: StateMachine> GroupReplica<S> {
     /// The reply to this request, if the state machine can predict it and the lease still holds afterwards.
     fn foresee(&self, request: &[u8]) -> Option<S::Reply> {
         // Nearly always `None`.
-        let reply = self.machine.foresee(request)?;
+        let reply = self.state().foresee(request)?;
         (self.env.now() < self.lease.until(&self.replica)?).then_some(reply)
     }
 
     /// Whether a request is known to exceed the room. Without a lease, the state may lack the data that it replaces.
     pub(crate) fn exceeds_room(&self, request: &[u8], room: &Room) -> bool {
-        self.lease.until(&self.replica).is_some() && self.machine.exceeds_room(request, room)
+        self.lease.until(&self.replica).is_some() && self.state().exceeds_room(request, room)
     }
 
     /// Builds a batch of about `bytes_max` bytes or less from the queue, and assigns its log time. Its
@@ -183,7 +201,7 @@ impl<S: StateMachine> GroupReplica<S> {
             batch.limit(room);
         }
         let requests = batch.requests();
-        if let Some(request) = self.machine.first_request() {
+        if let Some(request) = self.state().first_request() {
             batch.push_first(&request);
         }
         let stamp = self.clock.stamp(sent_at, time, now);
@@ -198,7 +216,7 @@ impl<S: StateMachine> GroupReplica<S> {
     /// batch. After its first tick, a leader adds one to every batch.
     fn needs_clock(&self) -> bool {
         self.clock.has_ticked(&self.replica)
-            || self.machine.counts_time()
+            || self.state().counts_time()
             || self.writes.queue.formats() >= Formats::EXPIRY
     }
 
@@ -214,7 +232,7 @@ impl<S: StateMachine> GroupReplica<S> {
     /// if other batches are on their way.
     pub(crate) fn wakes_at(&self) -> Option<MonotonicTime> {
         let ballot = self.replica.leading()?;
-        let ends_in_ms = self.machine.wakes_in_ms()?;
+        let ends_in_ms = self.state().wakes_in_ms()?;
         let is_idle =
             self.writes.queue.is_empty() && self.replica.in_flight() == 0 && self.replica.can_propose();
         is_idle.then(|| self.clock.next_tick_at(ballot, ends_in_ms))
@@ -245,17 +263,17 @@ impl<S: StateMachine> GroupReplica<S> {
                 Entry::Batch(payload) => {
                     self.machine.apply(*slot, &payload.0, &mut replies);
                     // No caller may get an answer from a state that lacks an entry (P7).
-                    if self.machine.trouble().is_some() {
+                    if self.state().trouble().is_some() {
                         break;
                     }
                     // Every replica computes the replies, but only the one that proposed the batch has callers for
                     // them.
-                    self.writes.send_replies(*slot, &mut replies, &self.machine, now);
+                    self.writes.send_replies(*slot, &mut replies, self.machine.machine(), now);
                     answered_reads += self.read_handler().serve_unblocked();
                 }
             }
             // Replicas compare hashes of their states at the same slots, to detect a divergence (P5).
-            let pending_bytes = || self.machine.state_bytes() - self.machine.machine().state_bytes();
+            let pending_bytes = || self.machine.incomplete_bytes();
             self.digests.on_applied(*slot, pending_bytes, || self.machine.state_hash());
         }
         self.clock.on_applied(self.machine.log_time(), now);
@@ -270,7 +288,7 @@ impl<S: StateMachine> GroupReplica<S> {
             self.replica.can_propose() && self.replica.in_flight() == 0 && self.writes.queue.is_empty();
         if is_idle
             && self.replica.voters().len() > 1
-            && self.machine.is_watched()
+            && self.state().is_watched()
             && let Some(round) = self.reads.begin_announcement(chosen_end)
         {
             return Some(round);
@@ -280,7 +298,7 @@ impl<S: StateMachine> GroupReplica<S> {
 
     pub(crate) fn read_handler(&mut self) -> ReadHandler<'_, S> {
         let GroupReplica { reads, env, replica, machine, clock, lease, .. } = self;
-        ReadHandler { reads, env, replica, machine, clock, lease }
+        ReadHandler { reads, env, replica, machine: machine.machine(), clock, lease }
     }
 
     /// Answers from the current state, ignoring locks. Refuses the read while the replica waits for a state.
@@ -383,6 +401,9 @@ mod tests {
     use paxos::quorum::Voters;
     use paxos::replica::Config;
     use paxos::rsm::batch::BatchView;
+    use paxos::rsm::concerns::{
+        Description, Duties, Growth, Integrity, Memory, Queries, Replies, Snapshots, Time, Work,
+    };
     use paxos::rsm::led_time::LedTime;
     use paxos::rsm::state_machine::{Page, RequestId, RestoreError};
 
@@ -398,7 +419,7 @@ mod tests {
     #[derive(Default)]
     struct Lost(Mutex<Vec<u64>>);
 
-    impl<S: StateMachine> Sink<S> for Lost {
+    impl<S: NodeMachine> Sink<S> for Lost {
         fn answer(&self, call: u64, result: CallResult<S>, _log_time: u64) {
             assert!(matches!(result, CallResult::Refused(refused) if refused.outcome_unknown));
             self.0.lock().push(call);
@@ -407,7 +428,7 @@ mod tests {
 
     /// Steps the only replica of a group, and delivers all messages that it sends to itself. Returns the
     /// chosen entries.
-    fn react<S: StateMachine>(
+    fn react<S: NodeMachine>(
         hosted: &mut GroupReplica<S>,
         input: Input<Payload>,
     ) -> Vec<(Slot, Entry<Payload>)> {
@@ -422,7 +443,7 @@ mod tests {
     }
 
     /// The leader of a group with one replica.
-    fn leader<S: StateMachine + Default>() -> GroupReplica<S> {
+    fn leader<S: NodeMachine + Default>() -> GroupReplica<S> {
         let config = Config { me: ME, voters: Voters::new([ME]), limits: Limits::default() };
         let instance = (GroupId(1), Generation(1));
         let machine = BatchedStateMachine::new(S::default());
@@ -439,7 +460,7 @@ mod tests {
         hosted
     }
 
-    fn queue<S: StateMachine>(hosted: &mut GroupReplica<S>, lost: &Arc<Lost>, number: u64, formats: Formats) {
+    fn queue<S: NodeMachine>(hosted: &mut GroupReplica<S>, lost: &Arc<Lost>, number: u64, formats: Formats) {
         let caller = Caller { sink: lost.clone(), number };
         let caller = hosted.begin_write(&number.to_le_bytes(), caller, MonotonicTime(0)).unwrap();
         let flags = WriteFlags { formats, ..WriteFlags::default() };
@@ -508,22 +529,6 @@ mod tests {
 
         fn query(&self, (): &()) {}
 
-        fn is_long((): &()) -> bool {
-            true
-        }
-
-        fn query_if_short(&self, (): &()) -> Option<()> {
-            Some(())
-        }
-
-        fn is_blocked(&self, (): &(), waits_already: bool) -> bool {
-            self.is_locked && !waits_already
-        }
-
-        fn wakes_in_ms(&self) -> Option<u64> {
-            self.led.runs.then_some(5_000)
-        }
-
         fn log_time(&self) -> LogTime {
             self.log_time
         }
@@ -544,6 +549,35 @@ mod tests {
             Ok(self)
         }
     }
+
+    impl Queries for Times {
+        fn is_blocked(&self, (): &(), waits_already: bool) -> bool {
+            self.is_locked && !waits_already
+        }
+
+        fn is_long((): &()) -> bool {
+            true
+        }
+
+        fn query_if_short(&self, (): &()) -> Option<()> {
+            Some(())
+        }
+    }
+
+    impl Replies for Times {}
+    impl Duties for Times {}
+    impl Time for Times {
+        fn wakes_in_ms(&self) -> Option<u64> {
+            self.led.runs.then_some(5_000)
+        }
+    }
+
+    impl Growth for Times {}
+    impl Work for Times {}
+    impl Memory for Times {}
+    impl Snapshots for Times {}
+    impl Integrity for Times {}
+    impl Description for Times {}
 
     #[test]
     fn both_times_keep_pace_however_long_batches_take() {

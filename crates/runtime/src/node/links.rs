@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use paxos::ids::{GroupId, NodeId};
+use paxos::ids::{GroupId, Incarnation, NodeId};
 use paxos::rsm::formats::Formats;
 use wire::v1;
 
@@ -31,6 +31,43 @@ pub(crate) struct Links {
 impl Links {
     pub(super) fn get(&self, peer: NodeId) -> Option<&Link> {
         self.all.iter().find(|link| link.peer == peer)
+    }
+
+    pub(super) fn is_connected(&self, peer: NodeId) -> bool {
+        self.get(peer).is_some_and(Link::is_connected)
+    }
+
+    /// Accepts a node as a peer, unless its id belongs to another data directory. Returns whether it is one.
+    pub(super) fn admit(&mut self, node: NodeId, incarnation: Incarnation) -> bool {
+        if node == self.network.myself.node {
+            return false;
+        }
+        match self.network.incarnation_of(node) {
+            Some(known) if known != incarnation => {
+                tracing::error!(target: "runtime::node::group_lifecycle", %node, "ignoring a peer: its data directory differs from the one known for this node id");
+                return false;
+            }
+            Some(_) => {}
+            None => {
+                self.network.later.lock().insert(node, incarnation);
+            }
+        }
+        if self.get(node).is_none() {
+            let link = Link::new(node);
+            if self.network.genesis.lock().is_some() {
+                link.open(&self.network);
+            }
+            self.all.push(link);
+        }
+        true
+    }
+
+    /// Disconnects from a node that is gone for good.
+    pub(super) fn remove(&mut self, peer: NodeId) {
+        self.network.addresses.forget(peer);
+        for link in self.all.extract_if(.., |link| link.peer == peer) {
+            link.close();
+        }
     }
 
     /// The peer whose turn comes after `peer`. It is `peer` itself if there is no other.

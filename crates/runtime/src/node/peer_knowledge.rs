@@ -7,7 +7,7 @@ use std::sync::Arc;
 use paxos::ids::{MonotonicTime, NodeId, Slot};
 use paxos::message::{Envelope, Payload};
 use paxos::replica::Replica;
-use paxos::rsm::state_machine::StateMachine;
+use paxos::rsm::concerns::NodeMachine;
 use wire::v1;
 
 use crate::hosting::Peer;
@@ -68,7 +68,7 @@ impl PeerKnowledge {
     }
 
     /// Like [`PeerKnowledge::record_votes`], for the votes and promises that were recovered from disk.
-    pub(crate) fn record_recovered_votes<S: StateMachine>(&self, replicas: &[GroupReplica<S>]) {
+    pub(crate) fn record_recovered_votes<S: NodeMachine>(&self, replicas: &[GroupReplica<S>]) {
         let mut held = self.network.held.lock();
         for GroupReplica { instance, replica, .. } in replicas {
             let votes = replica.log().from(Slot::default()).filter(|(_, held)| held.vote.is_some());
@@ -102,7 +102,7 @@ impl PeerKnowledge {
     }
 
     /// Records how long a peer's lease grants last. A lease counts only that long.
-    pub(crate) fn on_lease<S: StateMachine>(
+    pub(crate) fn on_lease<S: NodeMachine>(
         &mut self,
         replicas: &mut [GroupReplica<S>],
         from: NodeId,

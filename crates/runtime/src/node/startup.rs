@@ -2,15 +2,14 @@
 
 mod first_start;
 #[cfg(any(test, feature = "mutants"))]
-mod manual;
+pub(crate) mod manual;
+mod restoring;
 
-use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use paxos::ids::{Incarnation, NodeId, Slot};
-use paxos::io::Input;
-use paxos::rsm::state_machine::StateMachine;
+use paxos::rsm::concerns::NodeMachine;
 use tokio::sync::mpsc;
 use tonic::Status;
 use tonic::service::Routes;
@@ -21,23 +20,28 @@ use crate::checkpoint::{self, CheckpointError};
 use crate::env::Listening;
 use crate::file_format::SealError;
 use crate::fs::{PHYSICAL_SECTOR_BYTES, Space};
-use crate::genesis::Genesis;
 use crate::hosting::{GroupInit, Peer};
 use crate::identity::{Identity, IdentityError};
-use crate::log::{self, Committed, FatalError, Hooks, Log, LogError, LogOptions, SegmentNo};
+use crate::log::{self, FatalError, Hooks, Log, LogError, LogOptions, SegmentNo};
 use crate::node::api::{Counters, Handle, Inbox, InboxGuard, Shared, Trace};
 use crate::node::capacity::{Capacity, Volume};
 use crate::node::checkpointing::Checkpoints;
 use crate::node::disputes::SavedDisputes;
 use crate::node::divergence::Comparisons;
+use crate::node::driver::Driver;
 use crate::node::fetching::Fetches;
+use crate::node::flow_control::FlowControl;
+use crate::node::group_lifecycle::Lifecycle;
+use crate::node::intake::Intake;
 use crate::node::links::Links;
+use crate::node::marking::DataDirectory;
 use crate::node::peer_knowledge::PeerKnowledge;
+use crate::node::replicas::{Factory, Replicas};
+use crate::node::storage::Storage;
 use crate::node::timers::pauses::Pauses;
-use crate::node::trace::slot_events::SlotEvents;
 use crate::node::trace::steps::StepTracer;
 use crate::node::verdicts::Verdicts;
-use crate::node::{Factory, Node};
+use crate::node::{Node, checkpointing, divergence};
 use crate::options::NodeOptions;
 use crate::peers::addresses::AddressSource;
 use crate::peers::inbound::PeerService;
@@ -46,7 +50,7 @@ use crate::peers::outbound::Link;
 use crate::peers::snapshot::{SnapshotSource, send_state};
 use crate::peers::spool::Spool;
 use crate::peers::{LocalNode, Network, granted_us, joined};
-use crate::record::{GroupInstance, GroupInstances, LogRecord, NODE, Replayed};
+use crate::record::{GroupInstance, Replayed};
 use crate::upgrade::{Hold, Upgrade};
 
 /// Number of lines by which a reader of the trace may fall behind. That is seconds of a sample, in a few MiB.
@@ -97,7 +101,7 @@ pub enum StartError {
 ///
 /// # Errors
 /// [`StartError`] if the directory can't be used, or the peer port can't be bound.
-pub async fn start<S: StateMachine>(
+pub async fn start<S: NodeMachine>(
     options: NodeOptions,
     machine: impl Fn(&GroupInit<'_>) -> S + Send + Sync + 'static,
 ) -> Result<Handle<S>, StartError> {
@@ -108,7 +112,7 @@ pub async fn start<S: StateMachine>(
 ///
 /// # Errors
 /// Like [`start`].
-pub async fn start_with<S: StateMachine>(
+pub async fn start_with<S: NodeMachine>(
     options: NodeOptions,
     machine: impl Fn(&GroupInit<'_>) -> S + Send + Sync + 'static,
     services: Routes,
@@ -123,7 +127,7 @@ pub async fn start_with<S: StateMachine>(
 }
 
 /// Recovers a node from its data directory, and binds its peer port. The node takes no turn yet.
-async fn open<S: StateMachine>(
+async fn open<S: NodeMachine>(
     mut options: NodeOptions,
     factory: Factory<S>,
     services: Routes,
@@ -149,7 +153,6 @@ async fn open<S: StateMachine>(
     if let Some(platform) = env.platform() {
         env.spawn(log.task(platform.clone()));
     }
-    let first_frame = log.durable();
     let oldest_segment = SegmentNo((log.newest_segment().0 + 1).saturating_sub(log.segments() as u64));
     let volume = Volume::new(checkpoint::disk_bytes(&*env.fs(), &options.data_dir), oldest_segment);
 
@@ -186,6 +189,7 @@ async fn open<S: StateMachine>(
         leaders: Default::default(),
         updates: Default::default(),
         identity: (options.node, identity.incarnation()),
+        started,
         genesis: Default::default(),
         faults: Default::default(),
         knows_group_reads: Default::default(),
@@ -198,17 +202,13 @@ async fn open<S: StateMachine>(
         .max_encoding_message_size(wire::MESSAGE_BYTES_MAX);
     let port = env.listen(&options.listen_peer, services.add_service(service)).await;
     let port = port.map_err(|reason| StartError::Listen { address: options.listen_peer.clone(), reason })?;
-    let mut node = Node {
-        factory,
-        identity,
-        saved_hold,
-        log,
-        genesis: None,
-        instances: GroupInstances::default(),
-        hosted: Vec::new(),
-        pending_changes: VecDeque::new(),
-        _closes_inbox: InboxGuard(inbox.clone()),
-        inbox,
+
+    // Create the parts of the node.
+    let options = Arc::new(options);
+    let directory = DataDirectory::new(options.clone(), network.clone(), identity, saved_hold);
+    let driver = Driver {
+        storage: Storage::new(options.clone(), shared.clone(), directory, log, replayed.bytes, verdicts),
+        hosted: Replicas::new(options.clone(), shared.clone(), factory),
         task_queue: handle.task_queue.clone(),
         tracer: StepTracer::new(env.clone(), options.node, shared.clone()),
         shared,
@@ -216,31 +216,32 @@ async fn open<S: StateMachine>(
         peer_knowledge: PeerKnowledge::new(network.clone(), joined),
         capacity: Capacity::new(options.clone(), network.clone(), volume),
         network,
-        after_sync: VecDeque::new(),
-        watched: VecDeque::new(),
-        rng: env.rng(),
-        checkpoints: Checkpoints::new(replayed.bytes, oldest_segment),
-        fetches: Fetches::default(),
-        comparisons: Comparisons::new(verdicts, disputes),
-        reviewed_at: started,
-        events: SlotEvents::default(),
+        fetches: Fetches::new(inbox.clone()),
         pauses: Pauses::default(),
-        stop_reason: None,
-        stopping: None,
-        started,
-        first_frame,
+        rng: env.rng(),
+        stop_deadline: None,
         options,
+    };
+    let mut node = Node {
+        driver,
+        lifecycle: Lifecycle::default(),
+        intake: Intake::new(),
+        checkpoints: Checkpoints::new(inbox.clone(), oldest_segment),
+        comparisons: Comparisons::new(disputes),
+        flow_control: FlowControl::new(started),
+        stop_waiters: Vec::new(),
+        inbox: InboxGuard(inbox),
     };
 
     // With Genesis in its log, the node restarts its replicas. A new node must find Genesis first.
-    match (replayed.genesis.clone(), node.identity.cluster()) {
+    match (replayed.genesis.clone(), node.driver.storage.directory.identity.cluster()) {
         (Some(genesis), _) => {
-            node.identity.set_cluster(genesis.cluster)?;
-            node.start_replicas(genesis, replayed, true)?;
+            node.driver.storage.directory.identity.set_cluster(genesis.cluster)?;
+            restoring::start_replicas(&mut node, genesis, replayed, true)?;
         }
         // This directory belongs to a cluster, but its log, which contains the node's votes, is missing.
-        (None, Some(_)) => return Err(StartError::LogLost(node.options.data_dir.join("log"))),
-        (None, None) => node.seek_genesis(),
+        (None, Some(_)) => return Err(StartError::LogLost(node.driver.options.data_dir.join("log"))),
+        (None, None) => restoring::seek_genesis(&node),
     }
     Ok((node, handle, port))
 }
@@ -261,7 +262,7 @@ fn myself(options: &NodeOptions, identity: &Identity) -> LocalNode {
 fn open_log(
     options: &NodeOptions,
     identity: &Identity,
-    inbox: Arc<Inbox<impl StateMachine>>,
+    inbox: Arc<Inbox<impl NodeMachine>>,
 ) -> Result<(Log, Replayed), StartError> {
     let mut replayed = Replayed::default();
     let mut malformed = None;
@@ -304,7 +305,7 @@ fn open_log(
 
 /// The replicas' current states.
 #[tonic::async_trait]
-impl<S: StateMachine> SnapshotSource for Handle<S> {
+impl<S: NodeMachine> SnapshotSource for Handle<S> {
     async fn stream(
         &self,
         to: NodeId,
@@ -312,137 +313,17 @@ impl<S: StateMachine> SnapshotSource for Handle<S> {
         at_least: u64,
     ) -> Result<mpsc::Receiver<Result<v1::SnapshotChunk, Status>>, Status> {
         let group = instance.0;
-        let take = move |node: &mut Node<S>| match node.snapshot_of(instance, Slot(at_least)) {
+        let take = move |node: &mut Node<S>| match checkpointing::snapshot_of(
+            &node.driver,
+            instance,
+            Slot(at_least),
+        ) {
             None => Err(format!("no state of {group} at s{at_least} here")),
-            Some(state) if node.may_supply(instance, to) => Ok(state),
+            Some(state) if divergence::may_supply(&node.driver, instance, to) => Ok(state),
             Some(_) => Err(format!("no peer has confirmed the state of {group} here yet")),
         };
         let state = self.inbox.ask(take).await.ok_or_else(|| Status::unavailable("the node has stopped"))?;
         let (end, state) = state.map_err(Status::unavailable)?;
         Ok(send_state(&self.shared.network.env, state, end))
-    }
-}
-
-impl<S: StateMachine> Node<S> {
-    /// Starts the replicas once Genesis is known. The options of a founder must match Genesis.
-    fn start_replicas(
-        &mut self,
-        genesis: Genesis,
-        replayed: Replayed,
-        restarted: bool,
-    ) -> Result<(), StartError> {
-        debug_assert!(self.genesis.is_none(), "a node starts its replicas once");
-        let me = self.options.node;
-        let founder = genesis.incarnation_of(me);
-        // A founder with another data directory has lost its votes, so it must not vote again (P1, P6).
-        if !genesis.admits(me, self.identity.incarnation()) {
-            self.stop_reason = Some(format!(
-                "{me} is a voter with a different data directory; the cluster doesn't know this one"
-            ));
-        }
-        if founder.is_some() {
-            self.check_options(&genesis)?;
-        }
-        // Combine the checkpoint with the replayed log.
-        self.recover_replicas(&genesis, replayed, restarted)?;
-        if founder.is_some() {
-            self.check_addresses(&genesis, restarted)?;
-        }
-        self.peer_knowledge.record_recovered_votes(&self.hosted);
-        *self.network.genesis.lock() = Some(genesis.clone());
-        self.shared.genesis.send_replace(Some(Arc::new(genesis.clone())));
-        self.genesis = Some(genesis);
-        let lease_us = self.network.memory.lock().lease_us();
-        // The first steps may add links to nodes that joined later, and open them.
-        let links = self.links.all.len();
-        for index in 0..self.hosted.len() {
-            // The first step applies the chosen entries that follow the checkpoint.
-            self.step(index, Input::Start);
-            // The last process may have granted longer leases than this one does, and they must end first (P7).
-            if restarted && lease_us > self.options.limits.lease_us {
-                let now = self.env().now();
-                self.hosted[index].wait_out(lease_us, now, &mut self.rng);
-            }
-        }
-        if restarted {
-            self.restore_verdicts();
-        }
-        self.commit();
-        self.checkpoints.loaded_at = self.env().now();
-        // Connect to the peers last. The replicas then catch up on what was chosen while the node was down.
-        for link in self.links.all.iter().take(links) {
-            link.open(&self.network);
-        }
-        Ok(())
-    }
-
-    fn check_options(&self, genesis: &Genesis) -> Result<(), StartError> {
-        let contradiction = match &self.options.genesis_check {
-            Some(check) => check.contradiction(genesis),
-            None => (genesis.groups != self.options.groups || genesis.config != self.options.genesis)
-                .then(|| "the cluster was created with other settings, or by another program".to_string()),
-        };
-        contradiction.map_or(Ok(()), |why| Err(StartError::OtherGenesis(why)))
-    }
-
-    /// Checks that each initial voter has an address in the configuration, unless it isn't a member of any group
-    /// here any more. After a restart that is only a warning: the voter may have been replaced while this node was
-    /// down.
-    fn check_addresses(&self, genesis: &Genesis, restarted: bool) -> Result<(), StartError> {
-        let is_member =
-            |id: NodeId| self.hosted.iter().any(|hosted| hosted.replica.membership().contains(id));
-        let is_known = |id: NodeId| self.options.nodes.iter().any(|node| node.id == id);
-        let mut voters = genesis.voters.iter().map(|(node, _)| *node);
-        match voters.find(|node| is_member(*node) && !is_known(*node)) {
-            Some(voter) if restarted => {
-                tracing::warn!(%voter, "a voter has no address in the configuration");
-                Ok(())
-            }
-            Some(voter) => {
-                Err(StartError::Options(format!("voter {voter} has no address in the configuration")))
-            }
-            None => Ok(()),
-        }
-    }
-
-    /// Looks for Genesis in a task of its own.
-    fn seek_genesis(&self) {
-        let me = (self.options.node, self.identity.incarnation());
-        let options = self.options.clone();
-        let inbox = self.inbox.clone();
-        let network = self.network.clone();
-        let mut stopping = self.network.stopping.subscribe();
-        self.env().spawn(async move {
-            let found = tokio::select! {
-                biased;
-                found = first_start::seek(&options, &network, me) => found,
-                _ = stopping.wait_for(|stop| *stop) => return,
-            };
-            inbox.run(|node| match found {
-                Ok(genesis) => node.on_genesis(genesis),
-                Err(reason) => node.stop_voting(reason),
-            });
-        });
-    }
-
-    fn on_genesis(&mut self, genesis: Genesis) {
-        if self.genesis.is_some() {
-            return;
-        }
-        self.append(NODE, None, &LogRecord::Genesis(genesis.clone()), false);
-        // Genesis must be durable before it is sent to other nodes. The node has nothing else to do in the
-        // meantime.
-        let Committed::Durable(_) = self.log.commit_and_wait(Vec::new) else {
-            return self.stop_voting("Genesis couldn't be written".to_string());
-        };
-        // With the mark in place, the first batch doesn't make all links begin again.
-        let saved = self.identity.set_cluster(genesis.cluster);
-        if let Err(reason) = saved.and_then(|()| self.mark(self.options.previous_formats)) {
-            return self.stop_voting(format!("the identity couldn't be written: {reason}"));
-        }
-        tracing::info!(cluster = %format_args!("{:032x}", genesis.cluster), "joined the cluster");
-        if let Err(reason) = self.start_replicas(genesis, Replayed::default(), false) {
-            self.stop_voting(reason.to_string());
-        }
     }
 }

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use paxos::ids::{NodeId, Slot};
-use paxos::rsm::state_machine::{Page, StateMachine};
+use paxos::rsm::concerns::{Integrity, Snapshots};
+use paxos::rsm::state_machine::Page;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 use wire::v1::{self, CatchUpPhase};
@@ -41,7 +42,7 @@ pub(crate) trait SnapshotSource: Send + Sync {
 }
 
 /// Streams a clone of a state. A background thread creates the chunks.
-pub(crate) fn send_state<S: StateMachine>(
+pub(crate) fn send_state<S: Snapshots>(
     env: &Env,
     state: S,
     applied_end: Slot,
@@ -78,7 +79,7 @@ pub(crate) fn send_state<S: StateMachine>(
 }
 
 /// Splits the pages of a state into chunks, and stops if `take` returns false.
-fn make_chunks<S: StateMachine>(
+fn make_chunks<S: Snapshots>(
     state: S,
     applied_end: Slot,
     mut take: impl FnMut(Result<v1::SnapshotChunk, Status>) -> bool,
@@ -163,14 +164,14 @@ impl Download {
     }
 
     /// Builds the state while its pages arrive.
-    pub(crate) async fn restore<S: StateMachine>(self, fresh: S) -> Result<(Slot, S), FetchError> {
+    pub(crate) async fn restore<S: Integrity>(self, fresh: S) -> Result<(Slot, S), FetchError> {
         let env = self.network.env.clone();
         let (summary, state) = self.consume(|chunks| restore(fresh, chunks)).await?;
         env.run_blocking(move || check(summary, state)).await.map_err(FetchError::Transfer)?
     }
 
     /// Writes the pages to a file in `dir`, frees the result of `unload`, and then builds the state.
-    pub(crate) async fn restore_from_disk<S: StateMachine, F: Future<Output: Send + 'static>>(
+    pub(crate) async fn restore_from_disk<S: Integrity, F: Future<Output: Send + 'static>>(
         self,
         fresh: S,
         dir: PathBuf,
@@ -284,11 +285,11 @@ fn count(progress: &Progress, pages: &[Page]) {
     progress.lock().done_bytes += pages.iter().map(|page| page.body.len() as u64).sum::<u64>();
 }
 
-fn restore<S: StateMachine>(fresh: S, chunks: &mut dyn Iterator<Item = Vec<Page>>) -> Result<S, FetchError> {
+fn restore<S: Integrity>(fresh: S, chunks: &mut dyn Iterator<Item = Vec<Page>>) -> Result<S, FetchError> {
     fresh.restore(&mut chunks.flatten()).map_err(|error| FetchError::Invalid(error.to_string()))
 }
 
-fn check<S: StateMachine>(summary: Summary, state: S) -> Result<(Slot, S), FetchError> {
+fn check<S: Integrity>(summary: Summary, state: S) -> Result<(Slot, S), FetchError> {
     if state.state_hash() != summary.hash {
         return Err(FetchError::Invalid("the snapshot's hash doesn't match its state".to_string()));
     }

@@ -5,8 +5,11 @@ use std::collections::VecDeque;
 use paxos::codec;
 use paxos::ids::{ClientId, LogTime, Sequence, Slot};
 use paxos::rsm::batch::BatchView;
+use paxos::rsm::concerns::{
+    Description, Duties, Growth, Integrity, Memory, Queries, Replies, RequestSummary, Snapshots, Time, Work,
+};
 use paxos::rsm::formats::Formats;
-use paxos::rsm::state_machine::{Page, RequestId, RequestSummary, RestoreError, StateMachine};
+use paxos::rsm::state_machine::{Page, RequestId, RestoreError, StateMachine};
 use runtime::api::{Call, ReadConsistency, WriteFlags};
 
 /// A state machine that stores each request once, in order. The reply to a request marked [`HOLD`] is sent
@@ -103,32 +106,8 @@ impl StateMachine for Journal {
         }
     }
 
-    fn describe_requests(&self, batch: &[u8], max: usize) -> (Vec<RequestSummary>, usize) {
-        let all: Vec<RequestSummary> = BatchView::new(batch)
-            .unwrap()
-            .map(|request| {
-                let number = u64::from_le_bytes(*request.unwrap().first_chunk().unwrap());
-                RequestSummary { id: Some(id_of(number)), text: format!("store {number}") }
-            })
-            .collect();
-        (all.iter().take(max).cloned().collect(), all.len().saturating_sub(max))
-    }
-
     fn query(&self, (): &()) -> Vec<u64> {
         self.entries.clone()
-    }
-
-    fn is_blocked(&self, (): &(), waits_already: bool) -> bool {
-        let ignored = if waits_already { self.newly_held } else { 0 };
-        self.held.len() > ignored
-    }
-
-    fn withholds(&self, _: &usize) -> bool {
-        self.entries.last() == Some(&WITHHOLD)
-    }
-
-    fn due(&mut self) -> Vec<u64> {
-        std::mem::take(&mut self.due)
     }
 
     fn log_time(&self) -> LogTime {
@@ -142,16 +121,8 @@ impl StateMachine for Journal {
             .fold(u128::from(self.time), |h, n| h.wrapping_mul(31).wrapping_add(u128::from(*n)))
     }
 
-    fn trouble(&self) -> Option<String> {
-        self.has_skipped.then(|| "an entry can't be read".to_owned())
-    }
-
     fn state_bytes(&self) -> u64 {
         8 * self.entries.len() as u64 + u64::from(self.ballast) * BALLAST_BYTES as u64
-    }
-
-    fn keeps_needed_clone(&self) -> bool {
-        !self.held.is_empty()
     }
 
     fn pages(&self) -> Box<dyn Iterator<Item = Page> + '_> {
@@ -164,6 +135,54 @@ impl StateMachine for Journal {
         let page = pages.next().ok_or(RestoreError("no page".into()))?;
         let (entries, time, held) = codec::decode(&page.body).map_err(|e| RestoreError(e.to_string()))?;
         Ok(Journal { entries, time, held, ballast: pages.count() as u8, ..self })
+    }
+}
+
+impl Queries for Journal {
+    fn is_blocked(&self, (): &(), waits_already: bool) -> bool {
+        let ignored = if waits_already { self.newly_held } else { 0 };
+        self.held.len() > ignored
+    }
+}
+
+impl Replies for Journal {
+    fn withholds(&self, _: &usize) -> bool {
+        self.entries.last() == Some(&WITHHOLD)
+    }
+}
+
+impl Duties for Journal {
+    fn due(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.due)
+    }
+}
+
+impl Time for Journal {}
+impl Growth for Journal {}
+impl Work for Journal {}
+impl Memory for Journal {
+    fn keeps_needed_clone(&self) -> bool {
+        !self.held.is_empty()
+    }
+}
+
+impl Snapshots for Journal {}
+impl Integrity for Journal {
+    fn trouble(&self) -> Option<String> {
+        self.has_skipped.then(|| "an entry can't be read".to_owned())
+    }
+}
+
+impl Description for Journal {
+    fn describe_requests(&self, batch: &[u8], max: usize) -> (Vec<RequestSummary>, usize) {
+        let all: Vec<RequestSummary> = BatchView::new(batch)
+            .unwrap()
+            .map(|request| {
+                let number = u64::from_le_bytes(*request.unwrap().first_chunk().unwrap());
+                RequestSummary { id: Some(id_of(number)), text: format!("store {number}") }
+            })
+            .collect();
+        (all.iter().take(max).cloned().collect(), all.len().saturating_sub(max))
     }
 }
 

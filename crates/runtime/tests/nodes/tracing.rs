@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use paxos::ids::NodeId;
-use paxos::rsm::state_machine::RequestSummary;
+use paxos::rsm::concerns::RequestSummary;
 use paxos::trace::Event;
 use runtime::api::{TraceLine, TraceReader};
 use runtime::options::Bounds;

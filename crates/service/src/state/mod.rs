@@ -23,8 +23,11 @@ use parking_lot::Mutex;
 use paxos::codec;
 use paxos::ids::{Incarnation, LogTime, NodeId, Slot};
 use paxos::rsm::batch::BatchView;
+use paxos::rsm::concerns::{
+    Counts, Description, Duties, Growth, Integrity, Memory, Queries, Replies, Snapshots, Time, Work,
+};
 use paxos::rsm::led_time::LedTime;
-use paxos::rsm::state_machine::{Counts, Page, RequestId, RestoreError, StateMachine};
+use paxos::rsm::state_machine::{Page, RequestId, RestoreError, StateMachine};
 use serde::{Deserialize, Serialize};
 use wire::service::Kind;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -300,28 +303,6 @@ impl StateMachine for Machine {
         }
     }
 
-    /// A request with a known idempotency key gets its reply even if the state is full. The retry of a large
-    /// command isn't replicated again.
-    fn foresee(&self, request: &[u8]) -> Option<JsonResult> {
-        let entry = Entry::decode(request).filter(|entry| {
-            entry.id.client.0 & KEYED != 0
-                || (entry.kind == Kind::Command && request.len() >= LARGE_COMMAND_BYTES)
-        })?;
-        self.books.sessions.known_reply(&entry).filter(Result::is_ok)
-    }
-
-    fn is_request_for_repair(&self, request: &[u8]) -> bool {
-        Entry::decode(request).is_some_and(|entry| matches!(entry.kind, Kind::Members | Kind::Control))
-    }
-
-    fn is_query_for_repair(query: &Query) -> bool {
-        matches!(query, Query::Inspect(_))
-    }
-
-    fn wakes_in_ms(&self) -> Option<u64> {
-        Some(TICK_MS)
-    }
-
     fn log_time(&self) -> LogTime {
         LogTime(self.time.ms)
     }
@@ -330,26 +311,9 @@ impl StateMachine for Machine {
         self.books.hash.into()
     }
 
-    fn counts(&self) -> Counts {
-        Counts { sessions: self.books.sessions.len() as u64, ..Counts::default() }
-    }
-
     fn state_bytes(&self) -> u64 {
         let app_bytes = self.size_offset.load(Ordering::Relaxed).wrapping_add(self.command_bytes);
         app_bytes.saturating_add(self.books.sessions.bytes())
-    }
-
-    fn discarded(&mut self) -> Option<Box<dyn Send>> {
-        Some(Box::new(self.expired.take()?))
-    }
-
-    fn check_pages(&self) -> Result<(), String> {
-        let result = self.read_back().map_err(|reason| {
-            let problem = "the state can't be saved, so the log grows until you change the state or the code";
-            printable(&format!("{problem}: {reason}"))
-        });
-        *self.unreadable.lock() = result.clone().err();
-        result
     }
 
     fn pages(&self) -> Box<dyn Iterator<Item = Page> + '_> {
@@ -359,12 +323,6 @@ impl StateMachine for Machine {
             ControlFlow::Continue(())
         });
         Box::new(pages.into_iter())
-    }
-
-    fn into_pages(self, put: &mut dyn FnMut(Page) -> ControlFlow<()>) {
-        if let Err(reason) = self.write_pages(put) {
-            fatal(&format!("the state can't be serialized: {reason}"), RECOVERY);
-        }
     }
 
     fn restore(mut self, pages: &mut dyn Iterator<Item = Page>) -> Result<Machine, RestoreError> {
@@ -380,5 +338,66 @@ impl StateMachine for Machine {
             // The data is whole, so another attempt or another node's copy wouldn't help.
             Err(reason) => fatal(&reason, OTHER_BUILD),
         }
+    }
+}
+
+impl Queries for Machine {}
+impl Replies for Machine {
+    /// A request with a known idempotency key gets its reply even if the state is full. The retry of a large
+    /// command isn't replicated again.
+    fn foresee(&self, request: &[u8]) -> Option<JsonResult> {
+        let entry = Entry::decode(request).filter(|entry| {
+            entry.id.client.0 & KEYED != 0
+                || (entry.kind == Kind::Command && request.len() >= LARGE_COMMAND_BYTES)
+        })?;
+        self.books.sessions.known_reply(&entry).filter(Result::is_ok)
+    }
+}
+
+impl Duties for Machine {}
+impl Time for Machine {
+    fn wakes_in_ms(&self) -> Option<u64> {
+        Some(TICK_MS)
+    }
+}
+
+impl Growth for Machine {}
+impl Work for Machine {}
+impl Memory for Machine {
+    fn discarded(&mut self) -> Option<Box<dyn Send>> {
+        Some(Box::new(self.expired.take()?))
+    }
+}
+
+impl Snapshots for Machine {
+    fn check_pages(&self) -> Result<(), String> {
+        let result = self.read_back().map_err(|reason| {
+            let problem = "the state can't be saved, so the log grows until you change the state or the code";
+            printable(&format!("{problem}: {reason}"))
+        });
+        *self.unreadable.lock() = result.clone().err();
+        result
+    }
+
+    fn into_pages(self, put: &mut dyn FnMut(Page) -> ControlFlow<()>) {
+        if let Err(reason) = self.write_pages(put) {
+            fatal(&format!("the state can't be serialized: {reason}"), RECOVERY);
+        }
+    }
+}
+
+impl Integrity for Machine {
+    fn is_request_for_repair(&self, request: &[u8]) -> bool {
+        Entry::decode(request).is_some_and(|entry| matches!(entry.kind, Kind::Members | Kind::Control))
+    }
+
+    fn is_query_for_repair(query: &Query) -> bool {
+        matches!(query, Query::Inspect(_))
+    }
+}
+
+impl Description for Machine {
+    fn counts(&self) -> Counts {
+        Counts { sessions: self.books.sessions.len() as u64, ..Counts::default() }
     }
 }

@@ -4,6 +4,7 @@
 use crate::common::{come_to_rest, command, info, master, member, run, work};
 use paxos::ids::{ClientId, GroupId, Incarnation, LogTime, NodeId, Sequence, Slot};
 use paxos::rsm::batch::BatchBuilder;
+use paxos::rsm::concerns::{Description, Integrity};
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use shardmaster::command::{Command, Measure, NOBODY, Policy, Reply, Request, ShardChange};
 use shardmaster::group::{GroupState, NodeInfo};

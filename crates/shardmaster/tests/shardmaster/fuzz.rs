@@ -10,6 +10,7 @@ use paxos::codec;
 use paxos::ids::{ClientId, Generation, GroupId, LogTime, NodeId, Sequence, Slot};
 use paxos::quorum::{Membership, Voters};
 use paxos::rsm::batch::BatchBuilder;
+use paxos::rsm::concerns::Description;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{Page, RequestId, StateMachine};
 use shardmaster::command::{Command, Measure, Policy, Reply, Request, ShardChange};

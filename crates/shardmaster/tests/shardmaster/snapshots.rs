@@ -3,6 +3,7 @@
 use crate::common::{command, master, member, work};
 use paxos::ids::{ClientId, GroupId, LogTime, NodeId, Sequence, Slot};
 use paxos::rsm::batch::BatchBuilder;
+use paxos::rsm::concerns::Description;
 use paxos::rsm::state_machine::{Page, RequestId, StateMachine};
 use shardmaster::command::{Command, Reply, Request};
 use shardmaster::ids::ShardId;

@@ -21,6 +21,7 @@ use kvstore::query::{Answer, Pair, Query, ShardCursor, ShardPage};
 use kvstore::store::Store;
 use kvstore::txn::{TxnState, TxnStatus};
 use paxos::ids::{ClientId, Sequence};
+use paxos::rsm::concerns::Queries;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use shardmaster::ids::{Epoch, GroupRef, Owner, ShardId};
 use shardmaster::master::Master;

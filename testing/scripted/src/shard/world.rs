@@ -13,6 +13,7 @@ use kvstore::store::Store;
 use kvstore::txn::{TxnAnswer, TxnCommand, TxnDuty};
 use paxos::ids::{Ballot, ClientId, GroupId, Incarnation, LogTime, MonotonicTime, NodeId, Sequence, Slot};
 use paxos::rsm::batch::BatchBuilder;
+use paxos::rsm::concerns::{Duties, Queries, Time};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::led_time::LeaderClock;
 use paxos::rsm::state_machine::{RequestId, StateMachine};

@@ -10,7 +10,7 @@ use paxos::ids::NodeId;
 use paxos::invariants::Violation;
 use paxos::io::Input;
 use paxos::message::Message;
-use paxos::rsm::state_machine::StateMachine;
+use paxos::rsm::concerns::Snapshots;
 use shardmaster::ids::GroupRef;
 
 use super::{Checker, violation};

@@ -2,6 +2,7 @@
 
 use kvstore::query::{Answer, Query};
 use kvstore::store::Store;
+use paxos::rsm::concerns::Memory;
 use paxos::rsm::state_machine::StateMachine;
 
 /// Maximum memory of a pair beside its key and value, in bytes.

@@ -19,6 +19,7 @@ use paxos::message::{Entry, Payload};
 use paxos::quorum::Membership;
 use paxos::rsm::assembled::BatchedStateMachine;
 use paxos::rsm::batch::{BatchBuilder, BatchView};
+use paxos::rsm::concerns::{Duties, Memory};
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use shardmaster::ids::{Epoch, GroupRef, SHARDMASTER};
 use shardmaster::orders::Order;

@@ -3,6 +3,7 @@
 use kvstore::command::{Op, Refusal, Reply};
 use kvstore::limits::{LARGE_TXN_ITEM_BYTES, Limits, TXN_BYTES_MAX};
 use kvstore::txn::{Compare, Condition, Relation, Txn, TxnError, TxnOp, TxnResult};
+use paxos::rsm::concerns::Duties;
 use paxos::rsm::state_machine::StateMachine;
 
 use super::{Cluster, entry};

@@ -18,6 +18,7 @@ use kvstore::txn::{
 };
 use paxos::codec;
 use paxos::ids::LogTime;
+use paxos::rsm::concerns::{Duties, Growth, Time};
 use paxos::rsm::state_machine::StateMachine;
 use paxos::rsm::work::BATCH_WORK_BYTES;
 use shardmaster::tenants::{Tenant, TenantTable};

@@ -4,7 +4,7 @@ use kvstore::command::{Refusal, Reply, ShardId};
 use kvstore::entry::GroupCommand;
 use kvstore::limits::Limits;
 use kvstore::txn::{Access, Conflict, Decision, TxnAnswer, TxnCommand};
-use paxos::rsm::state_machine::StateMachine;
+use paxos::rsm::concerns::Duties;
 
 use super::{Cluster, count, entry};
 use crate::common::{between_groups, key};

@@ -13,6 +13,7 @@ use kvstore::salvage::Salvage;
 use kvstore::store::Store;
 use kvstore::txn::{Compare, Condition, Decision, Relation, Txn, TxnCommand, TxnOp, TxnResult};
 use paxos::ids::{Generation, GroupId};
+use paxos::rsm::concerns::Duties;
 use paxos::rsm::state_machine::StateMachine;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};

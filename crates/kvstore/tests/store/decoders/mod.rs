@@ -18,6 +18,7 @@ use kvstore::store::Store;
 use paxos::codec;
 use paxos::ids::{GroupId, LogTime};
 use paxos::rsm::batch::BatchBuilder;
+use paxos::rsm::concerns::{Description, Integrity, Queries};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{Page, RequestId, StateMachine};
 use seeds::{

@@ -8,6 +8,9 @@ use paxos::message::{Entry, Payload};
 use paxos::quorum::Membership;
 use paxos::replica::FIRST_SLOT;
 use paxos::rsm::assembled::BatchedStateMachine;
+use paxos::rsm::concerns::{
+    Description, Duties, Growth, Integrity, Memory, Queries, Replies, Snapshots, Time, Work,
+};
 use paxos::rsm::state_machine::{Page, RequestId, RestoreError, StateMachine};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -92,3 +95,14 @@ impl StateMachine for HashChain {
         codec::decode(&page.body).map(HashChain).map_err(|error| RestoreError(error.to_string()))
     }
 }
+
+impl Queries for HashChain {}
+impl Replies for HashChain {}
+impl Duties for HashChain {}
+impl Time for HashChain {}
+impl Growth for HashChain {}
+impl Work for HashChain {}
+impl Memory for HashChain {}
+impl Snapshots for HashChain {}
+impl Integrity for HashChain {}
+impl Description for HashChain {}

@@ -25,7 +25,8 @@ use crate::fs::sim::Loss;
 use crate::genesis::Genesis;
 use crate::hosting::{Dismissal, HostSpec, JoinSpec};
 use crate::log::{self, FrameNo};
-use crate::node::{Node, StartError};
+use crate::node::StartError;
+use crate::node::startup::manual::ManualNode;
 use crate::options::{Bounds, NodeAddress, NodeOptions};
 use crate::record::{GroupInstance, LogRecord};
 
@@ -49,7 +50,7 @@ struct Run {
     machine: Machine,
     groups: Arc<Groups>,
     /// `None` only during a restart.
-    node: Option<Node<HashChain>>,
+    node: Option<ManualNode<HashChain>>,
     incarnation: Incarnation,
     /// Number of proposals so far, which makes each one unique.
     proposals: u64,
@@ -135,7 +136,7 @@ impl Run {
         }
     }
 
-    fn node(&mut self) -> &mut Node<HashChain> {
+    fn node(&mut self) -> &mut ManualNode<HashChain> {
         self.node.as_mut().expect("the node runs between events")
     }
 
@@ -281,9 +282,9 @@ impl Run {
         }
     }
 
-    fn open(&mut self) -> Result<Node<HashChain>, StartError> {
+    fn open(&mut self) -> Result<ManualNode<HashChain>, StartError> {
         let setup = self.setup;
-        let starting = pin!(Node::start_manually(options(setup, &self.machine), |incarnation| {
+        let starting = pin!(ManualNode::start(options(setup, &self.machine), |incarnation| {
             self.incarnation = incarnation;
             Genesis::new(directories(setup, incarnation), setup.groups().collect(), Vec::new())
         }));
@@ -294,7 +295,7 @@ impl Run {
         outcome
     }
 
-    fn check_replicas(&mut self, node: &Node<HashChain>) {
+    fn check_replicas(&mut self, node: &ManualNode<HashChain>) {
         for (instance, group) in self.groups.0.lock().iter_mut() {
             let Some((replica, hash)) = node.replica(*instance) else {
                 group.ledger.check_presence(Presence::Absent);

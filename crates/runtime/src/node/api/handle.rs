@@ -1,13 +1,11 @@
 //! The [`Handle`] with which other threads use a node.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::Mutex;
 use paxos::ids::{Generation, GroupId, Incarnation, NodeId, Slot};
 use paxos::quorum::DesiredMembers;
-use paxos::rsm::state_machine::StateMachine;
-use tokio::sync::{Notify, oneshot};
+use paxos::rsm::concerns::NodeMachine;
+use tokio::sync::oneshot;
 use wire::channel::Channel;
 use wire::ordered_watch;
 
@@ -17,86 +15,30 @@ use crate::hosting::{
     Dismissal, HostError, HostSpec, JoinSpec, MembersError, MembersReport, Peer, TransferError,
 };
 use crate::node::api::inbox::{Inbox, Submitted};
+use crate::node::api::shared::{Shared, TaskQueue};
 use crate::node::api::status::{Counters, LogView, NodeStatus};
-use crate::node::api::trace::{PastLine, Trace, TraceReader};
+use crate::node::api::trace::{PastLine, TraceReader};
 use crate::node::api::{Call, Sink};
+use crate::node::{admin, reporting};
 use crate::peers::addresses::AddressSource;
-use crate::peers::{LinkFaults, Network, dialing};
-use crate::record::GroupInstance;
+use crate::peers::{LinkFaults, dialing};
 use crate::routing_file::RoutingFile;
 use crate::upgrade::{Hold, Upgrade};
 
-/// Queue of tasks that state machines created in groups led by this node.
-pub(crate) struct TaskQueue<S: StateMachine> {
-    queue: Mutex<Vec<(GroupId, S::Due)>>,
-    changed: Notify,
-}
-
-/// Maximum number of queued tasks: those of four queues of the default length. Further ones are dropped, since all
-/// tasks can also be derived from the state.
-const TASKS_MAX: usize = 65_536;
-
-impl<S: StateMachine> Default for TaskQueue<S> {
-    fn default() -> Self {
-        TaskQueue { queue: Mutex::default(), changed: Notify::new() }
-    }
-}
-
-impl<S: StateMachine> TaskQueue<S> {
-    pub(crate) fn push(&self, group: GroupId, due: Vec<S::Due>) {
-        let mut queue = self.queue.lock();
-        let room = TASKS_MAX.saturating_sub(queue.len());
-        queue.extend(due.into_iter().take(room).map(|due| (group, due)));
-        drop(queue);
-        self.changed.notify_one();
-    }
-}
-
 /// Access to a node. Cheap to clone, and usable from any thread.
-pub struct Handle<S: StateMachine> {
+pub struct Handle<S: NodeMachine> {
     pub(crate) inbox: Arc<Inbox<S>>,
     pub(crate) task_queue: Arc<TaskQueue<S>>,
     pub(crate) shared: Arc<Shared>,
 }
 
-/// Data that the node shares with its handles.
-pub(crate) struct Shared {
-    pub(crate) counters: Counters,
-    pub(crate) trace: Trace,
-    pub(crate) leaders: Mutex<Vec<PublishedReplica>>,
-    /// Notified when a state or `leaders` changed.
-    pub(crate) updates: ordered_watch::Sender<()>,
-    pub(crate) identity: (NodeId, Incarnation),
-    pub(crate) genesis: ordered_watch::Sender<Option<Arc<Genesis>>>,
-    pub(crate) faults: Mutex<LinkFaults>,
-    pub(crate) knows_group_reads: AtomicBool,
-    pub(crate) network: Arc<Network>,
-}
-
-impl Shared {
-    pub(crate) fn knows_group_reads(&self) -> bool {
-        self.knows_group_reads.load(Ordering::Relaxed)
-    }
-}
-
-/// The facts about a replica that handles read without a call.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct PublishedReplica {
-    pub(crate) instance: GroupInstance,
-    pub(crate) leader: Option<NodeId>,
-    pub(crate) is_outvoted: bool,
-    pub(crate) is_disputed: bool,
-    pub(crate) may_supply: bool,
-    pub(crate) reads_as_follower: bool,
-}
-
-impl<S: StateMachine> Clone for Handle<S> {
+impl<S: NodeMachine> Clone for Handle<S> {
     fn clone(&self) -> Self {
         Handle { inbox: self.inbox.clone(), task_queue: self.task_queue.clone(), shared: self.shared.clone() }
     }
 }
 
-impl<S: StateMachine> Handle<S> {
+impl<S: NodeMachine> Handle<S> {
     /// Submits a call. `sink` receives exactly one answer, with this `number`.
     pub fn call(&self, group: GroupId, call: Call<S>, number: u64, sink: &Arc<dyn Sink<S>>) {
         self.call_many([(group, call, number)], sink);
@@ -131,13 +73,16 @@ impl<S: StateMachine> Handle<S> {
 
     /// The status of the node; `None` once it has stopped. Doesn't wait for a quorum.
     pub async fn status(&self) -> Option<NodeStatus> {
-        self.inbox.ask(|node| node.status()).await
+        self.inbox.ask(|node| reporting::status(&node.driver)).await
     }
 
     /// The slots `from..to` (at most 1,000) of a group's log on this node; `None` if it has no replica of the
     /// group.
     pub async fn log(&self, group: GroupId, from: Slot, to: Slot, with_batches: bool) -> Option<LogView> {
-        self.inbox.ask(move |node| node.log_view(group, from, to, with_batches)).await.flatten()
+        self.inbox
+            .ask(move |node| reporting::log_view(&node.driver, group, from, to, with_batches))
+            .await
+            .flatten()
     }
 
     /// Asks this node, if it leads the group, to transfer leadership to `to`, or to the most advanced
@@ -146,7 +91,7 @@ impl<S: StateMachine> Handle<S> {
     /// # Errors
     /// [`TransferError`].
     pub async fn transfer(&self, group: GroupId, to: Option<NodeId>) -> Result<(), TransferError> {
-        let started = self.inbox.ask(move |node| node.transfer(group, to)).await;
+        let started = self.inbox.ask(move |node| admin::transfer(&mut node.driver, group, to)).await;
         started.unwrap_or(Err(TransferError::Stopped))
     }
 
@@ -211,7 +156,7 @@ impl<S: StateMachine> Handle<S> {
         last: usize,
         with_slots: bool,
     ) -> Option<Vec<PastLine>> {
-        self.inbox.ask(move |node| node.past_trace(group, last, with_slots)).await
+        self.inbox.ask(move |node| reporting::past_trace(&node.driver, group, last, with_slots)).await
     }
 
     /// Counters of this node.
@@ -223,8 +168,8 @@ impl<S: StateMachine> Handle<S> {
     pub fn set_faults(&self, faults: LinkFaults) {
         *self.shared.faults.lock() = faults.clone();
         self.inbox.run(|node| {
-            node.links.has_faults = faults != LinkFaults::default();
-            *node.network.faults.lock() = faults;
+            node.driver.links.has_faults = faults != LinkFaults::default();
+            *node.driver.network.faults.lock() = faults;
         });
     }
 
@@ -250,7 +195,7 @@ impl<S: StateMachine> Handle<S> {
     /// [`HostError`].
     pub async fn host(&self, spec: HostSpec) -> Result<(), HostError> {
         let (answer, wait) = oneshot::channel();
-        self.inbox.run(|node| node.host(spec, answer));
+        self.inbox.run(|node| node.lifecycle.host(&mut node.driver, spec, answer));
         wait.await.unwrap_or(Err(HostError::Stopping))
     }
 
@@ -262,7 +207,9 @@ impl<S: StateMachine> Handle<S> {
     /// [`HostError::NoGenesis`] or [`HostError::Stopping`].
     pub async fn unhost(&self, group: GroupId, generation: Generation) -> Result<(), HostError> {
         let (answer, wait) = oneshot::channel();
-        self.inbox.run(move |node| node.unhost((group, generation), answer));
+        self.inbox.run(move |node| {
+            node.lifecycle.unhost(&mut node.driver, &mut node.checkpoints, (group, generation), answer)
+        });
         wait.await.unwrap_or(Err(HostError::Stopping))
     }
 
@@ -273,7 +220,7 @@ impl<S: StateMachine> Handle<S> {
     /// [`HostError`].
     pub async fn join(&self, spec: JoinSpec) -> Result<(), HostError> {
         let (answer, wait) = oneshot::channel();
-        self.inbox.run(|node| node.join(spec, answer));
+        self.inbox.run(|node| node.lifecycle.join(&mut node.driver, spec, answer));
         wait.await.unwrap_or(Err(HostError::Stopping))
     }
 
@@ -285,7 +232,9 @@ impl<S: StateMachine> Handle<S> {
     /// [`HostError::StillNeeded`] or [`HostError::Stopping`].
     pub async fn leave(&self, dismissal: Dismissal) -> Result<(), HostError> {
         let (answer, wait) = oneshot::channel();
-        self.inbox.run(move |node| node.leave(dismissal, answer));
+        self.inbox.run(move |node| {
+            node.lifecycle.leave(&mut node.driver, &mut node.checkpoints, dismissal, answer)
+        });
         wait.await.unwrap_or(Err(HostError::Stopping))
     }
 
@@ -300,21 +249,21 @@ impl<S: StateMachine> Handle<S> {
         group: GroupId,
         desired: Option<DesiredMembers>,
     ) -> Result<MembersReport, MembersError> {
-        let asked = self.inbox.ask(move |node| node.change_members(group, desired)).await;
+        let asked = self.inbox.ask(move |node| admin::change_members(&mut node.driver, group, desired)).await;
         asked.unwrap_or(Err(MembersError::NotLeader(None)))
     }
 
     /// Starts a checkpoint, if the one on disk doesn't contain the present members of the group yet. They must
     /// be on the disks of a majority before nodes that left the group drop their replicas.
     pub fn save_members(&self, group: GroupId) {
-        self.inbox.run(move |node| node.save_members(group));
+        self.inbox.run(move |node| node.checkpoints.save_members(&mut node.driver, group));
     }
 
     /// Sets identities and addresses of peers. The node connects to new peers and admits them, and updates
     /// the addresses of known ones. Peers that aren't in the list stay unchanged. The list is kept only in
     /// memory, so it must be set again after a restart.
     pub fn set_peers(&self, peers: Vec<Peer>) {
-        self.inbox.run(|node| node.set_peers(peers));
+        self.inbox.run(|node| node.driver.set_peers(peers));
     }
 
     /// Reads the bytes of the last [`Handle::save_routing`] in this data directory.
@@ -340,10 +289,10 @@ impl<S: StateMachine> Handle<S> {
         let network = &self.shared.network;
         let turn = network.routing_file.clone().lock_owned().await;
         let file = self.inbox.ask(|node| RoutingFile {
-            fs: node.options.env.fs(),
-            dir: node.options.data_dir.clone(),
-            incarnation: node.identity.incarnation(),
-            _lock: node.identity.lock(),
+            fs: node.driver.options.env.fs(),
+            dir: node.driver.options.data_dir.clone(),
+            incarnation: node.driver.storage.directory.identity.incarnation(),
+            _lock: node.driver.storage.directory.identity.lock(),
         });
         let file = file.await.ok_or("the node has stopped")?;
         let in_turn = move || {
@@ -372,7 +321,7 @@ impl<S: StateMachine> Handle<S> {
 
     /// Disconnects from a node that is gone for good.
     pub fn remove_peer(&self, peer: NodeId) {
-        self.inbox.run(move |node| node.remove_peer(peer));
+        self.inbox.run(move |node| node.driver.links.remove(peer));
     }
 
     /// The other nodes whose addresses are known.
@@ -417,7 +366,7 @@ impl<S: StateMachine> Handle<S> {
     /// # Errors
     /// The reason why the decision couldn't be saved.
     pub async fn set_hold(&self, hold: Hold) -> Result<Upgrade, String> {
-        let saved = self.inbox.ask(move |node| node.set_hold(hold)).await;
+        let saved = self.inbox.ask(move |node| node.driver.storage.directory.set_hold(hold)).await;
         saved.ok_or("the node has stopped")?.map_err(|error| error.to_string())
     }
 

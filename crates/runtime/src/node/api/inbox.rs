@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
-use paxos::rsm::state_machine::StateMachine;
+use paxos::rsm::concerns::NodeMachine;
 use tokio::sync::{Notify, oneshot};
 
 use crate::node::Node;
 use crate::node::api::{Call, CallResult, ReadConsistency, Refused, RefusedReason, Sink};
 
 /// A submitted call.
-pub(crate) struct Submitted<S: StateMachine> {
+pub(crate) struct Submitted<S: NodeMachine> {
     pub(crate) group: GroupId,
     pub(crate) call: Call<S>,
     pub(crate) number: u64,
@@ -25,7 +25,7 @@ pub(crate) struct Submitted<S: StateMachine> {
 type Task<S> = Box<dyn FnOnce(&mut Node<S>) + Send>;
 
 /// Calls and orders that wait for the node's next turn.
-pub(crate) struct Inbox<S: StateMachine> {
+pub(crate) struct Inbox<S: NodeMachine> {
     /// `None` once the node has ended, like `tasks`. New calls are then rejected immediately.
     pub(crate) calls: Mutex<Option<VecDeque<Submitted<S>>>>,
     pub(crate) tasks: Mutex<Option<VecDeque<Task<S>>>>,
@@ -38,9 +38,9 @@ pub(crate) struct Inbox<S: StateMachine> {
 
 /// Closes the inbox when its node is dropped, also by a crash. Waiting calls can refer to the inbox through
 /// their sinks, so they would never be freed.
-pub(crate) struct InboxGuard<S: StateMachine>(pub(crate) Arc<Inbox<S>>);
+pub(crate) struct InboxGuard<S: NodeMachine>(pub(crate) Arc<Inbox<S>>);
 
-impl<S: StateMachine> Drop for InboxGuard<S> {
+impl<S: NodeMachine> Drop for InboxGuard<S> {
     fn drop(&mut self) {
         // They are dropped without the locks, because a sink may use the inbox when it is dropped.
         let calls = self.0.calls.lock().take();
@@ -58,7 +58,7 @@ const CALL_BYTES: usize = 512;
 /// answers while the node computes the next ones.
 const READS_PER_TURN: usize = 32;
 
-impl<S: StateMachine> Inbox<S> {
+impl<S: NodeMachine> Inbox<S> {
     pub(crate) fn new() -> Inbox<S> {
         Inbox {
             calls: Mutex::new(Some(VecDeque::new())),

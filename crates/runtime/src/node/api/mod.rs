@@ -7,6 +7,7 @@
 mod handle;
 mod inbox;
 mod leader_changes;
+mod shared;
 mod status;
 mod trace;
 
@@ -15,15 +16,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use paxos::ids::{GroupId, MonotonicTime, NodeId, Slot};
+use paxos::rsm::concerns::NodeMachine;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::room::Shortage;
-use paxos::rsm::state_machine::{RequestId, StateMachine};
+use paxos::rsm::state_machine::RequestId;
 use tokio::time::Instant;
 
 pub use self::handle::Handle;
-pub(crate) use self::handle::{PublishedReplica, Shared, TaskQueue};
 pub(crate) use self::inbox::{Inbox, InboxGuard, Submitted};
 pub use self::leader_changes::LeaderChanges;
+pub(crate) use self::shared::{PublishedReplica, Shared, TaskQueue};
 pub use self::status::{
     Counters, Divergence, FIRST_START, Health, LogView, NodeStatus, Refusals, ReplicaStatus, SlotView,
 };
@@ -36,7 +38,7 @@ const GRACE: Duration = Duration::from_millis(250);
 
 /// A request of a client to a group.
 #[derive(Clone)]
-pub enum Call<S: StateMachine> {
+pub enum Call<S: NodeMachine> {
     /// Appends a request to the log.
     Write {
         /// Identifies the request. The caller gets the reply when the request has been applied.
@@ -105,7 +107,7 @@ pub enum ReadConsistency {
 }
 
 /// The result of a call.
-pub enum CallResult<S: StateMachine> {
+pub enum CallResult<S: NodeMachine> {
     /// The reply to a write that was applied.
     Reply(S::Reply),
     /// The answer to a read.
@@ -174,7 +176,7 @@ impl From<Shortage> for RefusedReason {
 
 /// Receives the answers for one client stream. Called on the node's thread, and on other threads for long
 /// reads. Must not block.
-pub trait Sink<S: StateMachine>: Send + Sync {
+pub trait Sink<S: NodeMachine>: Send + Sync {
     /// Passes the answer to `call`, and the group's log time.
     fn answer(&self, call: u64, result: CallResult<S>, log_time: u64);
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use paxos::ids::{Ballot, Generation, GroupId, Incarnation, NodeId, Slot};
 use paxos::quorum::{Membership, NodeSet};
-use paxos::rsm::state_machine::Counts;
+use paxos::rsm::concerns::Counts;
 use wire::v1;
 
 use crate::fs::Space;

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use paxos::ids::LogTime;
-use paxos::rsm::state_machine::StateMachine;
+use paxos::rsm::concerns::NodeMachine;
 
 use crate::node::api::{CallResult, Refused, Sink};
 
 /// The sink of a client and the number of its call.
-pub(crate) struct Caller<S: StateMachine> {
+pub(crate) struct Caller<S: NodeMachine> {
     pub(crate) sink: Arc<dyn Sink<S>>,
     pub(crate) number: u64,
 }
 
-impl<S: StateMachine> Caller<S> {
+impl<S: NodeMachine> Caller<S> {
     /// Sends the answer, together with the group's log time.
     pub(crate) fn answer(&self, result: CallResult<S>, time: LogTime) {
         self.sink.answer(self.number, result, time.0);

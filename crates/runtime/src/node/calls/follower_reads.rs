@@ -6,7 +6,7 @@
 use paxos::ids::{MonotonicTime, Slot};
 use paxos::io::ReadId;
 use paxos::limits::Limits;
-use paxos::rsm::state_machine::StateMachine;
+use paxos::rsm::concerns::NodeMachine;
 
 use crate::node::calls::reads::{PendingRead, ROUNDS_MAX};
 
@@ -15,7 +15,7 @@ use crate::node::calls::reads::{PendingRead, ROUNDS_MAX};
 const PAUSE_FACTOR: u64 = 20;
 
 /// The reads of one question.
-struct Question<S: StateMachine> {
+struct Question<S: NodeMachine> {
     id: ReadId,
     /// The leader's answer.
     needs: Option<Slot>,
@@ -24,7 +24,7 @@ struct Question<S: StateMachine> {
 }
 
 /// The unanswered reads of a follower.
-pub(crate) struct FollowerReads<S: StateMachine> {
+pub(crate) struct FollowerReads<S: NodeMachine> {
     /// Reads that wait for the next question.
     waiting: Vec<PendingRead<S>>,
     questions: Vec<Question<S>>,
@@ -32,7 +32,7 @@ pub(crate) struct FollowerReads<S: StateMachine> {
     paused_until: MonotonicTime,
 }
 
-impl<S: StateMachine> Default for FollowerReads<S> {
+impl<S: NodeMachine> Default for FollowerReads<S> {
     fn default() -> Self {
         FollowerReads {
             waiting: Vec::new(),
@@ -43,7 +43,7 @@ impl<S: StateMachine> Default for FollowerReads<S> {
     }
 }
 
-impl<S: StateMachine> FollowerReads<S> {
+impl<S: NodeMachine> FollowerReads<S> {
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.questions.is_empty()
     }

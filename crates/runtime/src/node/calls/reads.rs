@@ -19,8 +19,7 @@ use paxos::ids::{LogTime, NodeId, Slot};
 use paxos::io::ReadId;
 use paxos::message::Payload;
 use paxos::replica::Replica;
-use paxos::rsm::assembled::BatchedStateMachine;
-use paxos::rsm::state_machine::StateMachine;
+use paxos::rsm::concerns::NodeMachine;
 
 use crate::env::Env;
 use crate::node::api::{CallResult, Counters, Refused, RefusedReason};
@@ -36,13 +35,13 @@ pub(super) const ROUNDS_MAX: usize = 2;
 pub(crate) const SHORT_TRIES_MAX: usize = 128;
 
 /// A read that hasn't been answered yet.
-pub(crate) struct PendingRead<S: StateMachine> {
+pub(crate) struct PendingRead<S: NodeMachine> {
     pub(crate) query: S::Query,
     pub(crate) caller: Caller<S>,
 }
 
 /// The unanswered reads of a replica, in the order of their stages.
-pub(crate) struct Reads<S: StateMachine> {
+pub(crate) struct Reads<S: NodeMachine> {
     /// Reads that wait for the next round of heartbeats.
     waiting: Vec<PendingRead<S>>,
     /// The rounds in progress.
@@ -56,7 +55,7 @@ pub(crate) struct Reads<S: StateMachine> {
     announced_end: Slot,
 }
 
-impl<S: StateMachine> Default for Reads<S> {
+impl<S: NodeMachine> Default for Reads<S> {
     fn default() -> Self {
         Reads {
             waiting: Vec::new(),
@@ -69,7 +68,7 @@ impl<S: StateMachine> Default for Reads<S> {
     }
 }
 
-impl<S: StateMachine> Reads<S> {
+impl<S: NodeMachine> Reads<S> {
     /// Adds a read to the next round. Returns the read if `waiting_max` others are waiting already.
     pub(crate) fn push(&mut self, read: PendingRead<S>, waiting_max: usize) -> Result<(), PendingRead<S>> {
         if self.waiting.len() >= waiting_max {
@@ -135,16 +134,16 @@ impl<S: StateMachine> Reads<S> {
 }
 
 /// Borrows the reads of a replica, and the parts that it needs to answer them.
-pub(crate) struct ReadHandler<'a, S: StateMachine> {
+pub(crate) struct ReadHandler<'a, S: NodeMachine> {
     pub(crate) reads: &'a mut Reads<S>,
     pub(crate) env: &'a Env,
     pub(crate) replica: &'a Replica<Payload>,
-    pub(crate) machine: &'a BatchedStateMachine<S>,
+    pub(crate) machine: &'a S,
     pub(crate) clock: &'a Clock,
     pub(crate) lease: &'a Lease,
 }
 
-impl<S: StateMachine> ReadHandler<'_, S> {
+impl<S: NodeMachine> ReadHandler<'_, S> {
     /// Answers a read under the leader's lease. Reads the state first and the clock afterwards: the answer is
     /// valid only if the lease still holds then. Returns the read if there is no lease or if it is blocked.
     /// It then waits for a round of heartbeats.
@@ -216,9 +215,7 @@ impl<S: StateMachine> ReadHandler<'_, S> {
         let mut tries_left = SHORT_TRIES_MAX;
         let mut answered = 0;
         for read in reads {
-            if self.machine.is_blocked(&read.query, false)
-                || self.machine.machine().is_for_leader(&read.query)
-            {
+            if self.machine.is_blocked(&read.query, false) || self.machine.is_for_leader(&read.query) {
                 let refused = Refused::not_executed(RefusedReason::NotLeader, self.replica.leader_hint());
                 read.caller.refuse(refused, self.machine.log_time());
             } else {
@@ -275,7 +272,7 @@ impl<S: StateMachine> ReadHandler<'_, S> {
 
     fn answer_from_clone(&self, read: PendingRead<S>) {
         let unapplied_ms = self.unapplied_ms();
-        let machine = self.machine.machine().clone();
+        let machine = self.machine.clone();
         self.env.spawn_blocking(move || answer_from(&machine, &read, unapplied_ms));
     }
 
@@ -285,7 +282,7 @@ impl<S: StateMachine> ReadHandler<'_, S> {
 }
 
 /// Answers a read. Times to live are reduced by `unapplied_ms`, which has passed but isn't in the state yet.
-fn answer_from<S: StateMachine>(machine: &S, read: &PendingRead<S>, unapplied_ms: u64) {
+fn answer_from<S: NodeMachine>(machine: &S, read: &PendingRead<S>, unapplied_ms: u64) {
     let mut found = machine.query(&read.query);
     S::age(&mut found, unapplied_ms);
     read.caller.answer(CallResult::Found(found), machine.log_time());

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use paxos::ids::{Ballot, LogTime, MonotonicTime, NodeId, Slot};
 use paxos::message::{Entry, Payload};
-use paxos::rsm::assembled::BatchedStateMachine;
-use paxos::rsm::state_machine::{RequestId, StateMachine};
+use paxos::rsm::concerns::NodeMachine;
+use paxos::rsm::state_machine::RequestId;
 use paxos::rsm::work::ValueUse;
 
 use crate::env::Env;
@@ -34,7 +34,7 @@ use crate::options::Bounds;
 pub(crate) const REFUSALS_US: u64 = 4_000_000;
 
 /// The caller of a write's first attempt at this leader.
-pub(crate) struct Writer<S: StateMachine> {
+pub(crate) struct Writer<S: NodeMachine> {
     caller: Caller<S>,
     write: Fingerprint,
     pub(crate) queued_at: MonotonicTime,
@@ -50,7 +50,7 @@ struct Proposal {
 }
 
 /// The unanswered writes of a replica.
-pub(crate) struct Writes<S: StateMachine> {
+pub(crate) struct Writes<S: NodeMachine> {
     env: Env,
     /// Writes that wait to be proposed.
     pub(crate) queue: Queue<Writer<S>>,
@@ -67,7 +67,7 @@ pub(crate) struct Writes<S: StateMachine> {
     refusals: (Refusals, MonotonicTime),
 }
 
-impl<S: StateMachine> Writes<S> {
+impl<S: NodeMachine> Writes<S> {
     pub(crate) fn new(env: Env) -> Self {
         Writes {
             env,
@@ -102,7 +102,7 @@ impl<S: StateMachine> Writes<S> {
     }
 
     /// Sets the work of a new write. Most states have no large value, and then their writes needn't be decoded.
-    pub(crate) fn estimate_work(&mut self, write: &mut Queued<Writer<S>>, machine: &BatchedStateMachine<S>) {
+    pub(crate) fn estimate_work(&mut self, write: &mut Queued<Writer<S>>, machine: &S) {
         if write.flags.may_be_costly || machine.has_large_values() || !self.growing.is_empty() {
             let uses = machine.value_uses(&write.request);
             write.flags.work_bytes = self.growing.work_bytes(&uses);
@@ -166,7 +166,7 @@ impl<S: StateMachine> Writes<S> {
         &mut self,
         slot: Slot,
         replies: &mut Vec<(RequestId, S::Reply)>,
-        machine: &BatchedStateMachine<S>,
+        machine: &S,
         chosen_at: MonotonicTime,
     ) {
         let time = machine.log_time();

@@ -6,6 +6,7 @@
 //! A *clone* is a copy-on-write copy of a state, for a checkpoint, a snapshot or a backup. Clones and kept entries need
 //! memory only for a while. They reduce the *headroom*, and writes slow down when that is scarce.
 
+use paxos::rsm::concerns::NodeMachine;
 use paxos::rsm::state_machine::StateMachine;
 
 use crate::node::api::{RefusedReason, WriteFlags};
@@ -50,7 +51,7 @@ pub(super) struct MemoryUse {
 
 impl MemoryUse {
     /// Measures the states. The node has `memory_bytes`, or 0 if that isn't known, and `reserved` bytes must stay free.
-    pub(super) fn measure<S: StateMachine>(
+    pub(super) fn measure<S: NodeMachine>(
         &mut self,
         replicas: &[GroupReplica<S>],
         memory_bytes: u64,
@@ -63,8 +64,8 @@ impl MemoryUse {
         let mut entries = 0;
         for hosted in replicas {
             total += hosted.catch_up.own.unloaded.unwrap_or_else(|| hosted.machine.state_bytes());
-            reclaimable += hosted.machine.reclaimable_bytes();
-            in_progress += hosted.machine.in_progress_bytes();
+            reclaimable += hosted.state().reclaimable_bytes();
+            in_progress += hosted.state().in_progress_bytes() + hosted.machine.incomplete_bytes();
             unapplied += hosted.writes.pending_bytes();
             entries += hosted.replica.log().bytes();
         }
@@ -72,7 +73,7 @@ impl MemoryUse {
         self.reclaimable_bytes = reclaimable;
         self.pending_bytes = in_progress + unapplied;
         self.in_progress_bytes = in_progress;
-        self.is_standby = replicas.iter().any(|hosted| hosted.machine.is_standby());
+        self.is_standby = replicas.iter().any(|hosted| hosted.state().is_standby());
         let allocated = S::allocated_in_process().max(self.data_bytes) + reclaimable + in_progress + entries;
         let allowed = memory_bytes / 100 * ALLOCATED_PERCENT;
         self.headroom = (allowed > 0).then(|| allowed.saturating_sub(allocated + reserved));
@@ -80,9 +81,10 @@ impl MemoryUse {
     }
 
     /// Compares the states with their allocated memory.
-    pub(super) fn measure_overhead<S: StateMachine>(&mut self, replicas: &[GroupReplica<S>]) {
+    pub(super) fn measure_overhead<S: NodeMachine>(&mut self, replicas: &[GroupReplica<S>]) {
         let overhead = |GroupReplica { machine, .. }: &GroupReplica<S>| {
-            (machine.allocated_bytes() / 100 * COUNTED_PERCENT).saturating_sub(machine.state_bytes())
+            (machine.machine().allocated_bytes() / 100 * COUNTED_PERCENT)
+                .saturating_sub(machine.state_bytes())
         };
         self.overhead_bytes = replicas.iter().map(overhead).sum();
     }

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use paxos::ids::Slot;
 use paxos::message::{CaughtUpEntry, Message, Payload};
 use paxos::quorum::Voters;
+use paxos::rsm::concerns::NodeMachine;
 use paxos::rsm::room::Room;
 use paxos::rsm::state_machine::StateMachine;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -61,7 +62,7 @@ struct OfVoters {
 
 /// The room in the memory and on the disk of a node.
 pub(crate) struct Capacity {
-    options: NodeOptions,
+    options: Arc<NodeOptions>,
     network: Arc<Network>,
     memory: MemoryUse,
     volume: Volume,
@@ -70,7 +71,7 @@ pub(crate) struct Capacity {
 }
 
 impl Capacity {
-    pub(crate) fn new(options: NodeOptions, network: Arc<Network>, volume: Volume) -> Capacity {
+    pub(crate) fn new(options: Arc<NodeOptions>, network: Arc<Network>, volume: Volume) -> Capacity {
         Capacity { options, network, memory: MemoryUse::default(), volume, of_voters: Vec::new() }
     }
 
@@ -94,14 +95,14 @@ impl Capacity {
     }
 
     /// Measures the states at the beginning of a turn. `reserved` bytes of memory must stay free.
-    pub(super) fn measure_states<S: StateMachine>(&mut self, replicas: &[GroupReplica<S>], reserved: u64) {
+    pub(super) fn measure_states<S: NodeMachine>(&mut self, replicas: &[GroupReplica<S>], reserved: u64) {
         self.of_voters.clear();
         self.of_voters.resize(replicas.len(), None);
         self.memory.measure(replicas, self.options.bounds.memory_bytes, reserved);
     }
 
     /// Compares the states with their allocated memory. This takes too long for every turn.
-    pub(super) fn measure_overhead<S: StateMachine>(&mut self, replicas: &[GroupReplica<S>]) {
+    pub(super) fn measure_overhead<S: NodeMachine>(&mut self, replicas: &[GroupReplica<S>]) {
         if self.options.bounds.counts_overhead {
             self.memory.measure_overhead(replicas);
         }
@@ -203,7 +204,7 @@ impl Capacity {
     }
 
     /// The room of `hosted[index]`, without a share.
-    pub(crate) fn room<S: StateMachine>(
+    pub(crate) fn room<S: NodeMachine>(
         &mut self,
         log: &Log,
         hosted: &[GroupReplica<S>],
@@ -222,7 +223,7 @@ impl Capacity {
         room.bytes = least.min(on_disk);
         if !room.is_disk {
             // Voters don't report their limits. The lowest one is at least this high.
-            let limit = least.saturating_add(machine.state_bytes() - machine.reclaimable_bytes());
+            let limit = least.saturating_add(machine.state_bytes() - machine.machine().reclaimable_bytes());
             room.reserve_bytes = (limit / RESERVE_PART).min(RESERVE_BYTES_MAX);
         }
         room
@@ -271,7 +272,7 @@ impl Capacity {
 
     /// Decides whether a replica that had to drop a message should fetch a state, which may be smaller than its own.
     /// Otherwise it catches up from the log of the others, after a checkpoint has freed space here.
-    pub(crate) fn on_dropped<S: StateMachine>(&mut self, log: &Log, hosted: &mut GroupReplica<S>) -> Remedy {
+    pub(crate) fn on_dropped<S: NodeMachine>(&mut self, log: &Log, hosted: &mut GroupReplica<S>) -> Remedy {
         let now = self.options.env.now();
         // A large entry may never fit, although a checkpoint does. Only a newer state gets past it then.
         let is_too_large =
@@ -296,7 +297,7 @@ impl Capacity {
 
     /// Whether an incoming message has entries that this node can't store, because the disk is full or too
     /// much of the log is unsynced.
-    pub(crate) fn has_no_room_for<S: StateMachine>(
+    pub(crate) fn has_no_room_for<S: NodeMachine>(
         &self,
         log: &Log,
         hosted: &[GroupReplica<S>],
@@ -390,7 +391,7 @@ impl Capacity {
 
 /// The size of the votes that leaders still wait for, when an Accept for `hosted[index]` arrives. Their windows limit
 /// these votes, and a group would stall if they made its followers drop the Accept (P18).
-fn bytes_in_flight<S: StateMachine>(
+fn bytes_in_flight<S: NodeMachine>(
     hosted: &[GroupReplica<S>],
     index: usize,
     message: &Message<Payload>,

@@ -11,11 +11,11 @@
 //! | reason | until | code |
 //! |---|---|---|
 //! | Many reads are ahead of it in the inbox | a later turn | `api::inbox` |
-//! | `limits.pipeline` batches are in flight | one is chosen and applied | `Node::may_propose` |
+//! | `limits.pipeline` batches are in flight | one is chosen and applied | `write_path::may_propose` |
 //! | The replica's window of unchosen entries, or its log in memory, is full | entries are chosen | `Replica::can_propose` |
 //! | The leader prepares again, proposes adopted entries, changes the members or hands over | that is done | `Replica::can_propose` |
 //! | The leader must begin to count time (see `clock`) | all earlier slots are applied | `GroupReplica::may_read_clock` |
-//! | Too much of the log is unsynced | the disk has synced it | `Node::propose` |
+//! | Too much of the log is unsynced | the disk has synced it | `write_path::propose` |
 //! | The batch is full of bytes or of work, or so much is queued that it goes in two halves | the next turn | `calls::queue` |
 //! | It is long or uses a large value, and short writes or another long one are queued | its last piece is proposed | `calls::queue` |
 //! | Lane 0 or other tenants have queued writes | its lane's turn | `calls::lanes` |
@@ -53,7 +53,7 @@ mod shedding;
 mod throttle;
 
 use paxos::ids::MonotonicTime;
-use paxos::rsm::state_machine::StateMachine;
+use paxos::rsm::concerns::NodeMachine;
 use wire::v1;
 
 use self::linger::Linger;
@@ -97,7 +97,7 @@ impl Overload {
     }
 
     /// Removes the writes that must not wait any longer from the queue. They are to be refused as busy.
-    pub(crate) fn shed<S: StateMachine>(
+    pub(crate) fn shed<S: NodeMachine>(
         &mut self,
         writes: &mut Writes<S>,
         now: MonotonicTime,
@@ -113,7 +113,7 @@ impl Overload {
     }
 
     /// Removes the queued writes that have expired, or have waited too long under overload.
-    fn take_late<S: StateMachine>(&mut self, writes: &mut Writes<S>, now: MonotonicTime) -> Vec<Writer<S>> {
+    fn take_late<S: NodeMachine>(&mut self, writes: &mut Writes<S>, now: MonotonicTime) -> Vec<Writer<S>> {
         self.shedding.on_check(now);
         self.queue_wait_us = 0;
         writes.take_queued(|queued, has_expired| {

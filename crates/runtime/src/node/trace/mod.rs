@@ -3,5 +3,5 @@
 
 pub(super) mod past;
 mod sampler;
-pub(super) mod slot_events;
+mod slot_events;
 pub(super) mod steps;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use paxos::ids::NodeId;
-use paxos::io::{Input, Output};
+use paxos::ids::{GroupId, NodeId, Slot};
+use paxos::io::{Input, Output, Write};
 use paxos::message::{Command, Envelope, Payload};
 use paxos::replica::RoleKind;
-use paxos::rsm::state_machine::StateMachine;
+use paxos::rsm::concerns::NodeMachine;
 use paxos::trace::{Event, Topic, Writer};
 
 use crate::env::Env;
@@ -14,6 +14,7 @@ use crate::node::api::{PastLine, Shared, TraceLine};
 use crate::node::group_replica::GroupReplica;
 use crate::node::trace::past::{self, PastEvents};
 use crate::node::trace::sampler::Sampler;
+use crate::node::trace::slot_events::{SlotEventKind, SlotEvents};
 
 /// Maximum number of requests that are described for a proposed batch. A batch may have thousands, and a reader
 /// looks at a few.
@@ -27,6 +28,7 @@ pub(crate) struct StepTracer {
     /// Chooses what readers of a sample of the trace get.
     sampler: Sampler,
     pub(crate) past: PastEvents,
+    pub(crate) slots: SlotEvents,
     /// Whether the present step belongs to an election, so that its events are kept.
     keeps_step: bool,
 }
@@ -39,6 +41,7 @@ impl StepTracer {
             shared,
             sampler: Sampler::default(),
             past: PastEvents::default(),
+            slots: SlotEvents::default(),
             keeps_step: false,
         }
     }
@@ -46,7 +49,7 @@ impl StepTracer {
     /// Reports the input of a step. Returns the replica's role before the step.
     pub(crate) fn on_input(
         &mut self,
-        hosted: &GroupReplica<impl StateMachine>,
+        hosted: &GroupReplica<impl NodeMachine>,
         input: &Input<Payload>,
     ) -> RoleKind {
         self.keeps_step = past::is_kept(input);
@@ -54,14 +57,14 @@ impl StepTracer {
             return hosted.replica.role_kind();
         }
         self.sampler.on_time(self.env.unix_us());
-        let GroupReplica { replica, machine, .. } = hosted;
+        let replica = &hosted.replica;
         self.report(hosted, Topic::of_input(input, replica.next_slot()), |writer| {
             let mut event = writer.input(input);
             if let (Input::Propose(batch), Event::Proposed { requests, more_requests, fields, .. }) =
                 (input, &mut event)
             {
-                (*requests, *more_requests) = machine.describe_requests(&batch.0, REQUESTS_MAX);
-                *fields = machine.describe_fields(&batch.0, REQUESTS_MAX);
+                (*requests, *more_requests) = hosted.state().describe_requests(&batch.0, REQUESTS_MAX);
+                *fields = hosted.state().describe_fields(&batch.0, REQUESTS_MAX);
             }
             event
         });
@@ -72,7 +75,7 @@ impl StepTracer {
     /// of [`StepTracer::on_input`].
     pub(crate) fn on_output(
         &mut self,
-        hosted: &GroupReplica<impl StateMachine>,
+        hosted: &GroupReplica<impl NodeMachine>,
         role_before: RoleKind,
         out: &Output<Payload>,
     ) {
@@ -105,7 +108,7 @@ impl StepTracer {
     /// Reports messages that had to wait for the disk, and are sent now.
     pub(crate) fn on_released(
         &mut self,
-        hosted: &GroupReplica<impl StateMachine>,
+        hosted: &GroupReplica<impl NodeMachine>,
         envelopes: &[Envelope<Payload>],
     ) {
         self.keeps_step = envelopes.iter().any(|sent| Topic::of_message(&sent.message) == Topic::Other);
@@ -117,18 +120,35 @@ impl StepTracer {
         }
     }
 
+    /// Records the event of a slot that a write stands for.
+    pub(crate) fn on_write(&mut self, group: GroupId, write: &Write<Payload>) {
+        match write {
+            Write::Accepted { slot, ballot, .. } => self.note(group, *slot, SlotEventKind::Accepted(*ballot)),
+            Write::Chosen { slot, .. } => self.note(group, *slot, SlotEventKind::Learnt),
+            Write::Promised(_) | Write::ChosenEnd(_) | Write::Installed(_) => {}
+        }
+    }
+
+    pub(crate) fn on_applied(&mut self, group: GroupId, slot: Slot) {
+        self.note(group, slot, SlotEventKind::Applied);
+    }
+
+    fn note(&mut self, group: GroupId, slot: Slot, kind: SlotEventKind) {
+        self.slots.record(group, slot, kind, self.env.unix_us());
+    }
+
     fn is_wanted(&self) -> bool {
         self.keeps_step || self.shared.trace.is_read()
     }
 
     fn report(
         &mut self,
-        hosted: &GroupReplica<impl StateMachine>,
+        hosted: &GroupReplica<impl NodeMachine>,
         topic: Topic,
         event: impl Fn(&Writer<'_, Payload>) -> Event,
     ) {
-        let GroupReplica { instance, machine, .. } = hosted;
-        let batch = |batch: &Payload| machine.describe(&batch.0).unwrap_or_else(|| batch.summary());
+        let instance = hosted.instance;
+        let batch = |batch: &Payload| hosted.state().describe(&batch.0).unwrap_or_else(|| batch.summary());
         if self.keeps_step && topic == Topic::Other {
             let event = event(&Writer(&batch));
             let text = format!("{} {} {event}", instance.0, self.node);

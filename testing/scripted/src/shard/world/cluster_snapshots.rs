@@ -9,6 +9,7 @@ use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::query::{Answer, Query, WatchedKeys};
 use kvstore::store::Store;
 use paxos::ids::{LogTime, Sequence};
+use paxos::rsm::concerns::Replies;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use shardmaster::ids::GroupRef;
 
