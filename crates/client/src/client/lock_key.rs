@@ -38,7 +38,7 @@ impl LockKey {
     /// Sets the key if it is absent. Returns the token.
     pub(super) async fn take(&self, value: &[u8]) -> Result<u64, Error> {
         Error::check_size(value, VALUE_BYTES_MAX, "the value")?;
-        match self.write(0, Op::Claim { key: &self.name, value, ttl_ms: millis(self.ttl)? }).await? {
+        match self.write(None, Op::Claim { key: &self.name, value, ttl_ms: millis(self.ttl)? }).await? {
             Reply::Mismatch { version } => Err(taken(version)),
             reply => Ok(written(reply)?.version),
         }
@@ -46,7 +46,7 @@ impl LockKey {
 
     /// Whether the key still has the version `token`. A cluster that has replaced this client's doesn't know the claim.
     pub(super) async fn check(&self, token: u64) -> Result<bool, Error> {
-        let lock = Some(Box::new(LockCall { token, write: None }));
+        let lock = Some(Box::new(LockCall { token: Some(token), write: None }));
         match call::get(self.client.shared(), self.shard, &self.name, Consistency::Linearizable, lock).await {
             Ok(found) => Ok(found.is_some_and(|(_, version)| version == token)),
             Err(error) if error.is_another_cluster() => Ok(false),
@@ -69,13 +69,13 @@ impl LockKey {
     /// Runs the operations if the key has the version `token`.
     async fn transact(&self, token: u64, operations: Transaction) -> Result<bool, Error> {
         let (txn, _) = operations.when_version(&self.name, token).build()?;
-        match self.write(token, Op::Txn(Box::new(txn))).await? {
+        match self.write(Some(token), Op::Txn(Box::new(txn))).await? {
             Reply::Txn(reply) => Ok(reply.held),
             other => Err(failed(&other)),
         }
     }
 
-    async fn write(&self, token: u64, op: Op<&[u8]>) -> Result<Reply, Error> {
+    async fn write(&self, token: Option<u64>, op: Op<&[u8]>) -> Result<Reply, Error> {
         let mut session = self.session.lock().await;
         let lock = Box::new(LockCall { token, write: Some(*session) });
         let (_, next) = &mut *session;

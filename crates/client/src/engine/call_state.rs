@@ -12,7 +12,6 @@
 //!
 //! A call can end in any phase, because its deadline passes or its caller drops it. It never returns to `Waiting`.
 
-use std::num::NonZeroU64;
 use std::task::Waker;
 
 use base::ids::{ClientId, GroupId, Sequence};
@@ -98,9 +97,9 @@ pub(crate) enum Kind {
 /// The additional fields of a call for a lock or an election.
 #[derive(Debug)]
 pub(crate) struct LockCall {
-    /// The token of the holder, or 0 for the call that takes the lock. No limit of this client and no rate of a tenant
+    /// The token of the holder, or `None` for the call that takes the lock. No limit of this client and no rate of a tenant
     /// delays the calls of a holder (P13).
-    pub(crate) token: u64,
+    pub(crate) token: Option<u64>,
     /// For a write: the lock's own session, and the sequence number in it.
     pub(crate) write: Option<(ClientId, Sequence)>,
 }
@@ -168,8 +167,8 @@ impl Call {
     }
 
     /// The token of the lock that the caller holds.
-    fn holder_token(&self) -> Option<NonZeroU64> {
-        NonZeroU64::new(self.lock.as_ref()?.token)
+    fn holder_token(&self) -> Option<u64> {
+        self.lock.as_ref()?.token
     }
 
     /// For a write in the session of a lock, the session's id and the sequence number.
@@ -210,7 +209,7 @@ impl Call {
             Kind::Write => encode_call(id, Consistency::Linearizable, v1::call::Kind::Write(body)),
             Kind::Read(consistency) => encode_call(id, consistency, v1::call::Kind::Read(body)),
         };
-        message.lock_token = self.holder_token().map_or(0, NonZeroU64::get);
+        message.lock_token = self.holder_token().unwrap_or_default();
         message.timeout_ms = self.timeout_ms(now);
         message
     }

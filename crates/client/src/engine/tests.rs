@@ -148,8 +148,8 @@ fn a_full_window_and_the_limit_on_calls_in_flight_dont_delay_the_holder_of_a_loc
     let read = Kind::Read(Consistency::Linearizable);
     let write = Some((ClientId(8), Sequence(1)));
     assert!(!is_granted(&mut engine, read, None));
-    assert!(is_granted(&mut engine, read, Some(LockCall { token: 5, write: None })));
-    assert!(is_granted(&mut engine, Kind::Write, Some(LockCall { token: 5, write })));
+    assert!(is_granted(&mut engine, read, Some(LockCall { token: Some(5), write: None })));
+    assert!(is_granted(&mut engine, Kind::Write, Some(LockCall { token: Some(5), write })));
 }
 
 fn error_of_put_with_ttl(engine: &mut Engine, answer: impl FnOnce(u64) -> Vec<(u64, Response)>) -> Error {

@@ -80,8 +80,8 @@ fn any_other_refusal_of_a_node_counts_only_for_the_current_attempt() {
     let put = call(Kind::Write, None);
     let get = call(READ, None);
     let stale_get = call(Kind::Read(Consistency::Stale), None);
-    let renewal = call(Kind::Write, Some(LockCall { token: 5, write: None }));
-    let lock_check = call(READ, Some(LockCall { token: 5, write: None }));
+    let renewal = call(Kind::Write, Some(LockCall { token: Some(5), write: None }));
+    let lock_check = call(READ, Some(LockCall { token: Some(5), write: None }));
     let full_tenant = Cause::QuotaExceeded { tenant: "shop".to_owned(), limit: Some(StorageLimit::Keys) };
     let wait_for_rate = || Retry(Setback::Throttled(why(), Duration::from_millis(30)));
     for (refused, call, expected) in [
