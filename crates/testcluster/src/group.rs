@@ -81,17 +81,19 @@ impl fmt::Debug for GroupError {
     }
 }
 
-/// Replicas of a state machine `S`. Dropping this ends all nodes and removes their files.
+/// Replicas of a state machine `S`, which run with the defaults of all [concerns](paxos::rsm::concerns). Dropping this ends
+/// all nodes and removes their files.
 ///
 /// ```no_run
 /// # mod synod { pub use testcluster as testing; pub use testcluster::client::*; }
 /// # use paxos::ids::{ClientId, Sequence};
 /// # use paxos::rsm::state_machine::{RequestId, StateMachine};
 /// # async fn example<S: StateMachine<Query = ()> + Default>() -> Result<(), testcluster::GroupError> {
-/// use synod::testing::TestGroup;
+/// # let encode = |_: RequestId, text: &'static str| bytes::Bytes::from(text);
+/// use synod::testing::TestGroup; // or testcluster::TestGroup
 /// let mut group = TestGroup::start(3, S::default).await?;
 /// let id = RequestId { client: ClientId(1), sequence: Sequence(1) };
-/// let reply = group.propose(id, "one".into()).await?;
+/// let reply = group.propose(id, encode(id, "one")).await?; // your encoding, with the id
 /// let leader = group.leader().await?;
 /// group.crash(leader)?;
 /// let answer = group.read(()).await?; // from the next leader
@@ -294,7 +296,8 @@ impl<S: StateMachine> TestGroup<S> {
             let mut ends = replicas.iter().map(|(_, replica)| (replica.chosen_end, replica.applied_end));
             let first = ends.next();
             let is_at_rest = first.is_some_and(|(chosen, applied)| chosen == applied);
-            if is_at_rest && ends.all(|other| Some(other) == first) {
+            let have_all_answered = replicas.len() == self.running().count();
+            if have_all_answered && is_at_rest && ends.all(|other| Some(other) == first) {
                 return Ok(());
             }
             self.pause(began, "not all replicas have applied the same").await?;
@@ -375,7 +378,7 @@ impl<S: StateMachine> TestGroup<S> {
         members.filter_map(|(node, member)| Some((node.id.0, &member.as_ref()?.1)))
     }
 
-    /// The state of all running replicas.
+    /// The state of the running replicas that answer in time.
     async fn replicas(&self) -> Vec<(u32, ReplicaStatus)> {
         let mut statuses = Vec::new();
         for (node, handle) in self.running() {

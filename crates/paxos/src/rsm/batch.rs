@@ -1,5 +1,7 @@
 //! The encoding of a batch of requests in a log entry. The leader encodes a batch once.
 //!
+//! A state machine needs only [`BatchView`], and always gets whole requests.
+//!
 //! The format is `version: u8 | log time: u64 | (length: u32 | request bytes)*`, with little-endian integers.
 //! A batch that begins with a piece of a long request has an even version, and `round: u64 | node: u32 |
 //! slot: u64 | request length: u32 | offset: u32 | piece length: u32 | piece` before its requests.

@@ -2,14 +2,15 @@
 //! Services Using the State Machine Approach", 1990). Equal logs must result in equal states, so `apply` uses
 //! nothing but its arguments and the state.
 //!
-//! `examples/queue.rs` implements it, and runs it on three replicas. The [concerns](crate::rsm::concerns) are optional.
+//! `testcluster::TestGroup` runs an implementation on several replicas, as `examples/queue.rs` shows. The identifiers are
+//! defined in `base::ids`. The [concerns](crate::rsm::concerns) are optional.
 
 use crate::ids::{LogTime, Slot};
 
 pub use base::ids::RequestId;
 
-/// A deterministic state machine. Clones share their structure and are cheap, so that checkpoints, snapshots
-/// and scans can use a clone while the original changes.
+/// A deterministic state machine. Checkpoints, snapshots and long queries use a clone while the original changes.
+/// A deep copy is correct, but stalls the node if the state is large.
 pub trait StateMachine: Clone + Send + Sync + 'static {
     /// The reply to a request.
     type Reply: Clone + Send + 'static;
@@ -20,18 +21,20 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
     /// A [task for the leader](crate::rsm::concerns::Duties::due). Use `()` if there are none.
     type Due: Send + 'static;
 
-    /// Applies the requests of one batch, which [`BatchView`](crate::rsm::batch::BatchView) reads. Any bytes must give
-    /// the same result on every replica. Pushes one reply per request, with the id that the request contains. The
-    /// reply may come with a later batch. A retry is a second request in the log, which the state must recognize.
+    /// Applies one batch, whose time and requests a [`BatchView`](crate::rsm::batch::BatchView) reads. It may be empty, and
+    /// slots without a batch are left out. All replicas must treat it alike, even if it is malformed.
+    ///
+    /// Requests are your own bytes, and must contain their ids. Push each reply with that id, now or in a later batch. A
+    /// retry is a second request in the log, and may come after newer ones. So store the replies of each client.
     fn apply(&mut self, slot: Slot, batch: &[u8], replies: &mut Vec<(RequestId, Self::Reply)>);
 
     /// Answers a query from the current state.
     fn query(&self, query: &Self::Query) -> Self::Answer;
 
-    /// The highest log time of the applied batches. It is part of the state.
+    /// The highest `BatchView::time` so far, by which leaders continue the log's clock. It is part of the state.
     fn log_time(&self) -> LogTime;
 
-    /// A hash of the whole state. Replicas have equal hashes at equal slots (P5). It is called often.
+    /// A hash of the whole state, equal in all builds. Replicas compare it several times a second, to notice if they differ (P5).
     fn state_hash(&self) -> u128;
 
     /// Approximate size of the state in memory, in bytes.
@@ -40,14 +43,14 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
     /// A snapshot: the whole state as pages in ascending key order. Called for a clone, on another thread.
     fn pages(&self) -> Box<dyn Iterator<Item = Page> + '_>;
 
-    /// Restores the state from `pages`. `self` is a new state machine with the same replicated limits.
+    /// Restores the state from `pages`. `self` is the group's initial state.
     ///
     /// # Errors
     /// [`RestoreError`] if the pages are malformed. The state is then lost.
     fn restore(self, pages: &mut dyn Iterator<Item = Page>) -> Result<Self, RestoreError>;
 }
 
-/// A part of a snapshot: neighbouring records of about 4 KiB in total, or one larger record.
+/// A part of a snapshot: one or more neighbouring records. Pages of about 4 KiB are fastest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
     /// The key of the page, 1 byte to 1 KiB. Keys are unique and ascending within a snapshot.

@@ -101,7 +101,7 @@ fn step_down<S: NodeMachine>(driver: &mut Driver<S>, index: usize, now: Monotoni
 /// can't count it (P12).
 fn hand_over<S: NodeMachine>(driver: &mut Driver<S>, index: usize, to: Option<NodeId>) {
     if driver.hosted.is_voting()
-        && driver.hosted[index].wakes_at().is_some()
+        && driver.hosted[index].empty_batch_at().is_some()
         && write_path::may_propose(driver, index)
     {
         write_path::propose_batch(driver, index, 0, driver.env().now());

@@ -44,7 +44,7 @@ pub(super) struct Checkpoints<S: NodeMachine> {
 }
 
 impl<S: NodeMachine> Checkpoints<S> {
-    /// Data that is in the log at the start counts. Otherwise a node that restarts often would never write a
+    /// Nothing counts as covered at the start. Otherwise a node that restarts often would never write a
     /// checkpoint.
     pub(super) fn new(inbox: Arc<Inbox<S>>, oldest: SegmentNo) -> Self {
         Checkpoints {
@@ -63,7 +63,7 @@ impl<S: NodeMachine> Checkpoints<S> {
     }
 
     /// Starts a checkpoint if the live log has become too large for the size of the state.
-    pub(super) fn trim_log(&mut self, driver: &mut Driver<S>) {
+    pub(super) fn begin_if_due(&mut self, driver: &mut Driver<S>) {
         // A checkpoint writes the whole state, so a larger state waits for more log.
         let live = self.live_bytes(&driver.storage);
         let bounds = &driver.options.bounds;
@@ -250,7 +250,7 @@ fn write_again<S: NodeMachine>(driver: &mut Driver<S>) {
         for write in copied_writes(hosted.replica.log(), hosted.positions.durable_end) {
             driver.storage.append(instance, slot_of(&write), &LogRecord::Write(write), false);
         }
-        driver.commit();
+        driver.submit_to_log();
         driver.storage.log.reappended(instance.0, instance.1, pinned.since);
     }
 }

@@ -145,7 +145,7 @@ impl<S: NodeMachine> Driver<S> {
         // These messages don't wait for the disk, so the followers store a proposal while the leader does.
         self.send(index, sends);
         let instance = self.hosted[index].instance;
-        // The records only enter a buffer here. The next `commit` hands them to the log thread.
+        // The records only enter a buffer here. The next `submit_to_log` hands them to the log thread.
         for write in writes {
             self.tracer.on_write(instance.0, &write);
             self.storage.write(instance, write);
@@ -210,7 +210,7 @@ impl<S: NodeMachine> Driver<S> {
     }
 
     /// Hands the records since the last commit to the log. Returns the frame that contains them.
-    pub(super) fn commit(&mut self) -> FrameNo {
+    pub(super) fn submit_to_log(&mut self) -> FrameNo {
         self.storage.commit(&self.hosted)
     }
 

@@ -65,7 +65,7 @@ impl Lifecycle {
             driver.storage.append(instance, None, &LogRecord::Hosted { voters: spec.voters.clone() }, false);
             driver.storage.instances.host(instance, spec.voters);
         }
-        let frame = driver.commit();
+        let frame = driver.submit_to_log();
         self.pending.push_back(PendingChange { frame, begins: Some(instance), answer });
     }
 
@@ -90,7 +90,7 @@ impl Lifecycle {
             driver.storage.append(instance, None, &LogRecord::Joined(joining.clone()), false);
             driver.storage.instances.join(instance, joining);
         }
-        let frame = driver.commit();
+        let frame = driver.submit_to_log();
         self.pending.push_back(PendingChange { frame, begins: Some(instance), answer });
     }
 
@@ -125,14 +125,14 @@ impl Lifecycle {
             driver.storage.instances.leave(instance, departure);
             remove_replica(driver, checkpoints, index);
             driver.options.observe(|observer, me| observer.left(me, instance, since));
-            driver.commit();
+            driver.submit_to_log();
             driver.storage.log.forget(group, generation);
         } else if driver.storage.instances.is_hosted(instance) {
             // The replica is about to begin.
             let _gone = answer.send(Err(HostError::StillNeeded { group }));
             return;
         }
-        let frame = driver.commit();
+        let frame = driver.submit_to_log();
         self.pending.push_back(PendingChange { frame, begins: None, answer });
     }
 
@@ -159,7 +159,7 @@ impl Lifecycle {
                 driver.storage.log.release(group, generation, Slot(u64::MAX));
             }
         }
-        let frame = driver.commit();
+        let frame = driver.submit_to_log();
         self.pending.push_back(PendingChange { frame, begins: None, answer });
     }
 

@@ -230,7 +230,7 @@ impl<S: NodeMachine> GroupReplica<S> {
 
     /// When this leader must propose an empty batch, unless requests arrive before. `None` if it needn't, or
     /// if other batches are on their way.
-    pub(crate) fn wakes_at(&self) -> Option<MonotonicTime> {
+    pub(crate) fn empty_batch_at(&self) -> Option<MonotonicTime> {
         let ballot = self.replica.leading()?;
         let ends_in_ms = self.state().wakes_in_ms()?;
         let is_idle =
@@ -598,7 +598,7 @@ mod tests {
         }
         let Times { log_time, led, .. } = hosted.machine.machine();
         assert_eq!((log_time.0, led.ms), (2_000, 2_000));
-        assert_eq!(hosted.wakes_at(), Some(at(3_000)), "an idle group has a batch each second");
+        assert_eq!(hosted.empty_batch_at(), Some(at(3_000)), "an idle group has a batch each second");
     }
 
     #[test]
@@ -613,7 +613,7 @@ mod tests {
     fn the_first_tick_waits_until_everything_below_is_applied() {
         let mut hosted = leader::<Times>();
         let lost = Arc::new(Lost::default());
-        assert_eq!(hosted.wakes_at(), None, "nothing ends by itself");
+        assert_eq!(hosted.empty_batch_at(), None, "nothing ends by itself");
         queue(&mut hosted, &lost, 1, Formats::BASE);
         assert!(hosted.may_read_clock());
         let now = MonotonicTime(0);

@@ -1,20 +1,28 @@
 //! A node: the replicas of one process with their log, peer connections and checkpoints. One thread runs it, in turns.
 //!
 //! Read `Node::turn` first. It passes messages, calls and timers to the `driver`, which steps the replicas and carries out
-//! their output. Each part owns its state, and imports only parts that come later in this table. ARCHITECTURE.md lists the
-//! properties that comments name, from P0 on.
+//! their output. No turn waits for the network or for the log, so a put takes several:
+//!
+//! 1. In one turn, the leader queues the put, proposes it, sends the Accepts, and submits its own vote to the log.
+//! 2. Each follower votes in a turn of its own. When its log has synced the vote, its next turn sends Accepted.
+//! 3. A later turn of the leader counts the vote that completes a quorum. That step applies the put, and answers it.
+//!
+//! Each part owns its state, and calls only parts of its own row or of later ones. All use the types of [`api`], and background
+//! work reports to the node through its inbox. ARCHITECTURE.md lists the properties that comments name, from P0 on.
 //!
 //! | modules | job |
 //! |---|---|
-//! | [`api`], `startup`, `reporting` | the interface for other threads |
+//! | [`api::Handle`], `startup`, `reporting` | the interface for other threads |
 //! | `intake` | answers, queues or refuses each call |
-//! | `flow_control`, `admin`, `divergence` | slow writers down, move leaders, and stop a replica whose state differs |
+//! | `flow_control`, `admin` | slow writers down, and move leaders and members |
+//! | `divergence` | compares state hashes: replicas that differ have a *dispute*, until a majority's *verdict* stops one |
 //! | `write_path` | admits a write, and proposes it |
 //! | `group_lifecycle`, `installing`, `checkpointing` | add and remove replicas, replace their states, and save them |
 //! | `driver` | steps a replica: sends, writes and applies |
 //! | `following`, `fetching`, `capacity`, `peer_knowledge`, `trace` | follower reads, snapshots, room, the peers' records, and traces |
-//! | `storage`, `marking`, `links` | the log, the data directory, and the connections |
-//! | `replicas`, `group_replica` | the replicas, each with its `calls`, `overload`, `catch_up`, `digests`, `clock` and `timers` |
+//! | `storage`, `marking`, `verdicts`, `disputes` | the log, and the small files of the data directory |
+//! | `replicas`, `group_replica` | the replicas, each with its `calls`, `overload`, `catch_up`, `digests`, `succession`, `clock` and `timers` |
+//! | `links` | the connections to peers |
 
 mod admin;
 pub mod api;
@@ -79,7 +87,7 @@ use crate::peers::memory::DurableVotes;
 use crate::record::GroupInstance;
 
 /// How long a node waits before it tries again to propose an empty batch, in µs. Timers have no finer resolution.
-const WAKE_RETRY_US: u64 = 1_000;
+const EMPTY_BATCH_RETRY_US: u64 = 1_000;
 /// Maximum time between two turns, in µs. Even an idle node measures its disk once a second.
 const IDLE_US: u64 = 1_000_000;
 /// The same while the node stops, in µs. No message announces that a stop has reached its time limit.
@@ -115,7 +123,7 @@ impl<S: NodeMachine> Node<S> {
             }
             let mut woken = pin!(inbox.wake.notified());
             if woken.as_mut().enable() || timer.is_elapsed() {
-                // The next turn is already due. Streams build their frames first, and calls that arrive meanwhile
+                // The next turn is already due. Connections send their replies first, and calls that arrive meanwhile
                 // are handled in that turn, too. Yielding costs a system call, so a node that waits anyway doesn't.
                 tokio::task::yield_now().await;
                 // Their notifications needn't cause another turn.
@@ -135,10 +143,11 @@ impl<S: NodeMachine> Node<S> {
         self.end();
     }
 
-    /// Runs one turn. It waits for the disk only to save Genesis, a dispute, a verdict or the state of an upgrade.
+    /// Runs one turn. It waits for the disk only on rare events, such as the cluster's creation or an upgrade.
     fn turn(&mut self) {
         Counters::add(&self.driver.shared.counters.turns, 1);
-        self.inbox.0.skips_sync.swap(false, Ordering::AcqRel);
+        // From now on, the end of a sync causes a turn again.
+        self.inbox.0.skips_wake_after_sync.swap(false, Ordering::AcqRel);
         // First comes the work that other threads have left, such as the end of a checkpoint.
         self.run_tasks();
         if let Err(error) = self.driver.storage.directory.save_upgrade() {
@@ -146,13 +155,15 @@ impl<S: NodeMachine> Node<S> {
             tracing::debug!(%error, "failed to save the state of the upgrade");
         }
         // Check whether peers have shown that this node has lost votes, or that the state of a replica differs.
-        check_for_copy(&mut self.driver);
+        stop_if_disk_is_old_copy(&mut self.driver);
         self.compare_states();
 
-        // Handle the messages of peers, and send those that have waited for the disk.
+        // Handle the messages of peers, and send those that have waited for the disk. A vote that completes a quorum
+        // applies its entry and answers the callers.
         let driver = &mut self.driver;
         take_arrivals(driver);
         driver.send_durable();
+        // Start the new replicas whose log records are durable now.
         self.lifecycle.complete(driver);
         // Measure memory, disk and lag, which decide how many writes the node admits.
         flow_control::check_room(driver, &mut self.checkpoints);
@@ -162,20 +173,20 @@ impl<S: NodeMachine> Node<S> {
         write_path::shed(driver);
         // Start new work: heartbeats and elections, a round for the queued reads, a batch of the queued writes.
         fire_timers(driver);
-        begin_rounds(driver);
+        begin_read_rounds(driver);
         if write_path::propose(driver) {
             // No message may arrive to cause the next turn.
             self.inbox.0.wake.notify_one();
         }
         if self.lifecycle.is_idle() && awaits_only_own_vote(driver) {
-            self.inbox.0.skips_sync.store(true, Ordering::Release);
+            self.inbox.0.skips_wake_after_sync.store(true, Ordering::Release);
         }
         // Hand all records of this turn to the log thread together.
-        driver.commit();
+        driver.submit_to_log();
 
         // Last, report new votes and leaders, and start a checkpoint if one is due.
         driver.peer_knowledge.report_votes(&driver.links);
-        self.checkpoints.trim_log(driver);
+        self.checkpoints.begin_if_due(driver);
         let identity = &driver.storage.directory.identity;
         driver.peer_knowledge.write_peer_memory(&driver.options, identity, driver.shared.started);
         reporting::publish_leaders(driver);
@@ -191,14 +202,14 @@ impl<S: NodeMachine> Node<S> {
         let now = driver.env().now();
         let timers = driver.hosted.iter().filter_map(|h| h.timers.next());
         // If a batch can't be proposed when it is due, the next turn tries again soon.
-        let soon = now.plus(WAKE_RETRY_US);
-        let wakes = driver.hosted.iter().filter_map(|h| h.wakes_at()).map(|at| at.max(soon));
+        let soon = now.plus(EMPTY_BATCH_RETRY_US);
+        let empty_batches = driver.hosted.iter().filter_map(|h| h.empty_batch_at()).map(|at| at.max(soon));
         let pauses = driver.hosted.iter().filter_map(|h| h.overload.next_due(h.writes.queue.len()));
-        let wakes = wakes.filter(|_| write_path::may_wake(driver));
-        let questions = driver.hosted.iter().filter_map(|h| h.follower_reads.deadline());
+        let empty_batches = empty_batches.filter(|_| write_path::may_propose_empty(driver));
+        let follower_reads = driver.hosted.iter().filter_map(|h| h.follower_reads.deadline());
         let must_compare = divergence::is_urgent(driver, now) || self.intake.has_delayed_calls();
         let comparison = must_compare.then_some(self.comparisons.due);
-        let due = timers.chain(questions).chain(pauses).chain(wakes).chain(comparison).min();
+        let due = timers.chain(follower_reads).chain(pauses).chain(empty_batches).chain(comparison).min();
         let idle = if driver.stop_deadline.is_some() { STOPPING_IDLE_US } else { IDLE_US };
         driver.env().until(due.map_or(idle, |due| due.0.saturating_sub(now.0).min(idle)))
     }
@@ -345,11 +356,11 @@ fn on_remembered_votes<S: NodeMachine>(
             peer_knowledge::proof_of_copy(&driver.storage.instances, instance, replica, from, claim)
     {
         driver.network.report_copy(&proof);
-        check_for_copy(driver);
+        stop_if_disk_is_old_copy(driver);
     }
 }
 
-fn check_for_copy<S: NodeMachine>(driver: &mut Driver<S>) {
+fn stop_if_disk_is_old_copy<S: NodeMachine>(driver: &mut Driver<S>) {
     let forgot = driver.network.forgot.lock().take();
     if let Some(reason) = forgot.filter(|_| driver.hosted.is_voting()) {
         driver.hosted.stop_voting(reason);
@@ -379,7 +390,7 @@ fn fire_timers<S: NodeMachine>(driver: &mut Driver<S>) {
     }
 }
 
-fn begin_rounds<S: NodeMachine>(driver: &mut Driver<S>) {
+fn begin_read_rounds<S: NodeMachine>(driver: &mut Driver<S>) {
     for index in 0..driver.hosted.len() {
         if let Some(id) = driver.hosted[index].begin_round() {
             driver.step(index, Input::Read(id));

@@ -1,7 +1,8 @@
 //! Tests [`testcluster::TestGroup`] with custom state machines: the example runs, all replicas recover from
 //! their disks, and a state machine that isn't deterministic is detected.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use paxos::ids::{ClientId, LogTime, Sequence, Slot};
@@ -51,10 +52,12 @@ async fn survives(mode: Mode) {
 }
 
 /// A queue that isn't deterministic: its state hash depends on a number that isn't in the log.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct Nondeterministic {
     inner: Queue,
     salt: u64,
+    /// Stalls node 3 while it is set.
+    stalls: Arc<AtomicBool>,
 }
 
 static REPLICAS: AtomicU64 = AtomicU64::new(0);
@@ -84,6 +87,9 @@ impl StateMachine for Nondeterministic {
     }
 
     fn state_bytes(&self) -> u64 {
+        while self.stalls.load(Ordering::Relaxed) && std::thread::current().name() == Some("node 3") {
+            std::thread::sleep(Duration::from_millis(1));
+        }
         self.inner.state_bytes()
     }
 
@@ -92,16 +98,29 @@ impl StateMachine for Nondeterministic {
     }
 
     fn restore(self, pages: &mut dyn Iterator<Item = Page>) -> Result<Nondeterministic, RestoreError> {
-        Ok(Nondeterministic { inner: self.inner.restore(pages)?, salt: self.salt })
+        Ok(Nondeterministic { inner: self.inner.restore(pages)?, ..self })
     }
 }
 
 #[tokio::test]
 async fn p5_a_state_machine_that_isnt_deterministic_is_found() {
     let machine =
-        || Nondeterministic { inner: Queue::default(), salt: REPLICAS.fetch_add(1, Ordering::Relaxed) };
+        || Nondeterministic { salt: REPLICAS.fetch_add(1, Ordering::Relaxed), ..Default::default() };
     let group = TestGroup::start(3, machine).await.unwrap();
     group.propose(id(1), request(id(1), "a")).await.unwrap();
     let error = group.agree().await.unwrap_err();
     assert!(matches!(error, GroupError::Diverged { .. }), "{error}");
+}
+
+#[tokio::test]
+async fn replicas_dont_agree_while_one_of_them_is_silent() {
+    let machine = Nondeterministic::default();
+    let stalls = machine.stalls.clone();
+    let mut group = TestGroup::start(3, move || machine.clone()).await.unwrap();
+    group.agree().await.unwrap();
+    stalls.store(true, Ordering::Relaxed);
+    group.set_timeout(Duration::from_secs(1));
+    let outcome = group.agree().await;
+    stalls.store(false, Ordering::Relaxed);
+    assert!(matches!(outcome, Err(GroupError::TimedOut { .. })), "{outcome:?}");
 }

@@ -2,7 +2,7 @@
 
 use crate::rsm::state_machine::StateMachine;
 
-/// Says which queries must wait, and which take long. `runtime::node::calls::reads` asks.
+/// Says which queries must wait, and which take long.
 pub trait Queries: StateMachine {
     /// Whether this query must wait for a later batch, because its data is locked. If `waits_already` is set,
     /// the query was already waiting before the latest batch, and locks taken by that batch are ignored. This
@@ -35,7 +35,7 @@ pub trait Queries: StateMachine {
     fn age(_answer: &mut Self::Answer, _idle_ms: u64) {}
 }
 
-/// Lets replies leave earlier or later than their batch is applied. `runtime::node::calls::writes` asks.
+/// Lets replies leave earlier or later than their batch is applied.
 pub trait Replies: StateMachine {
     /// Whether this reply must not be sent yet. The leader keeps it, and asks again after each batch.
     fn withholds(&self, _reply: &Self::Reply) -> bool {

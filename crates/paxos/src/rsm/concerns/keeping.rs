@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use crate::rsm::state_machine::{Page, StateMachine};
 
-/// Checks and writes the pages of a clone. `runtime::checkpoint` and `runtime::peers::snapshot` use it.
+/// Checks and writes the pages of a clone.
 pub trait Snapshots: StateMachine {
     /// Checks that [`StateMachine::restore`] would accept the pages of this state. Called for a clone, on another
     /// thread, before each checkpoint and snapshot. Only a state that may hold values of any shape needs this.
@@ -23,7 +23,7 @@ pub trait Snapshots: StateMachine {
     }
 }
 
-/// Says that a state is unusable, and which calls repair a group (P5). `runtime::node::divergence` asks.
+/// Says that a state is unusable, and which calls repair a group (P5).
 pub trait Integrity: StateMachine {
     /// Why this release can't continue with this state, for example because it couldn't read a log entry. The
     /// replica then stops with this reason, instead of diverging from the others.

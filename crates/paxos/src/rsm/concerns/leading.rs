@@ -2,7 +2,7 @@
 
 use crate::rsm::state_machine::StateMachine;
 
-/// The work that a state has for its leader. `runtime::node::write_path` proposes the batches.
+/// The work that a state has for its leader.
 pub trait Duties: StateMachine {
     /// Returns the tasks that arose since the last call. Called after each apply. The leader carries out the
     /// tasks, and all other replicas drop them. This only avoids delays: the tasks can be derived from the
@@ -24,7 +24,7 @@ pub trait Duties: StateMachine {
     }
 }
 
-/// Says when a state needs the leader's clock. `runtime::node::clock` reads it.
+/// Says when a state needs the leader's clock.
 pub trait Time: StateMachine {
     /// When the state needs the next batch, because something in it is over by then: a time in ms of
     /// [led time](crate::rsm::led_time), counted from the last batch. `None` if nothing ends by itself. The

@@ -1,6 +1,6 @@
 //! The questions that a node's policies ask a state machine. Consensus needs none of them, and each has a default.
 //!
-//! Each concern is a small trait for one policy of the package `runtime`. The traits are here, because a pure state machine
+//! Each concern is a small trait, which the package `runtime` calls. The traits are here, because a pure state machine
 //! can't depend on that package. [`Plain`] takes all defaults.
 
 mod calls;

@@ -4,7 +4,7 @@ use crate::rsm::room::{Room, Shortage};
 use crate::rsm::state_machine::StateMachine;
 use crate::rsm::work::ValueUse;
 
-/// Describes the memory of a state, and gives some of it up. `runtime::node::capacity` asks.
+/// Describes the memory of a state, and gives some of it up.
 pub trait Memory: StateMachine {
     /// The part of [`StateMachine::state_bytes`] that the program drops when memory or disk space is scarce, such as
     /// recent changes. No write is refused because of it.
@@ -47,7 +47,7 @@ pub trait Memory: StateMachine {
     }
 }
 
-/// Keeps a state within the [`Room`] of its replicas (P19). `runtime::node::write_path::growth` asks.
+/// Keeps a state within the [`Room`] of its replicas (P19).
 pub trait Growth: StateMachine {
     /// Whether `apply` checks the growth of the state against the [`Room`] of a batch.
     fn checks_room(&self) -> bool {
@@ -77,7 +77,7 @@ pub trait Growth: StateMachine {
     }
 }
 
-/// Estimates the [work](crate::rsm::work) of requests, so that no batch takes too long. `runtime::node::calls::work` asks.
+/// Estimates the [work](crate::rsm::work) of requests, so that no batch takes too long.
 pub trait Work: StateMachine {
     /// Whether some value is so large that requests on it take long.
     fn has_large_values(&self) -> bool {

@@ -31,7 +31,7 @@ pub(crate) struct Inbox<S: NodeMachine> {
     pub(crate) tasks: Mutex<Option<VecDeque<Task<S>>>>,
     pub(crate) wake: Notify,
     /// Whether the end of the next sync needs no turn. Both threads swap it, so a turn that clears it sees a skipped sync.
-    pub(crate) skips_sync: AtomicBool,
+    pub(crate) skips_wake_after_sync: AtomicBool,
     /// Size of the calls since the last turn, in bytes. It changes only under the lock of `calls`.
     new_bytes: AtomicUsize,
 }
@@ -64,14 +64,14 @@ impl<S: NodeMachine> Inbox<S> {
             calls: Mutex::new(Some(VecDeque::new())),
             tasks: Mutex::new(Some(VecDeque::new())),
             wake: Notify::new(),
-            skips_sync: AtomicBool::new(false),
+            skips_wake_after_sync: AtomicBool::new(false),
             new_bytes: AtomicUsize::new(0),
         }
     }
 
     /// The log calls this when a frame has become durable.
     pub(crate) fn on_sync(&self) {
-        if !self.skips_sync.swap(false, Ordering::AcqRel) {
+        if !self.skips_wake_after_sync.swap(false, Ordering::AcqRel) {
             self.wake.notify_one();
         }
     }

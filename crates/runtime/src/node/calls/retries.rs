@@ -1,7 +1,7 @@
 //! Recognizes the retries of a write that a leader has queued or proposed. They get the answer of the first attempt,
 //! and take no place in the queue or the log.
 //!
-//! This only saves work. The session table keeps P9, also for retries that reach another leader.
+//! This only saves work. The state machine must still recognize retries (P9), because they may reach another leader.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};

@@ -1,5 +1,5 @@
 //! The progress of a replica that lags. It waits for its turn, fetches a snapshot, and replays the entries that were
-//! chosen meanwhile. `fetching` does the work, and `laggards` is the side of the other replicas.
+//! chosen meanwhile. `fetching` and `installing` do the work, and `laggards` is the side of the other replicas.
 
 use std::sync::Arc;
 

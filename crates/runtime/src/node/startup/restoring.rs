@@ -61,7 +61,7 @@ pub(super) fn start_replicas<S: NodeMachine>(
     if restarted {
         node.comparisons.restore_verdicts(driver);
     }
-    driver.commit();
+    driver.submit_to_log();
     node.checkpoints.loaded_at = driver.env().now();
     // Connect to the peers last. The replicas then catch up on what was chosen while the node was down.
     for link in driver.links.all.iter().take(links) {

@@ -132,11 +132,11 @@ pub(super) fn propose<S: NodeMachine>(driver: &mut Driver<S>) -> bool {
         let queue = &hosted.writes.queue;
         // An idle leader proposes empty batches, because time passes in the state machine only with a batch.
         let is_due = || {
-            hosted.wakes_at().is_some_and(|at| at <= now)
+            hosted.empty_batch_at().is_some_and(|at| at <= now)
                 || hosted.must_log_time(now)
                 || backlog::needs_batch(hosted, now)
         };
-        let needs_batch = !queue.is_empty() || (may_wake(driver) && is_due());
+        let needs_batch = !queue.is_empty() || (may_propose_empty(driver) && is_due());
         if !needs_batch || !may_propose(driver, index) {
             continue;
         }
@@ -157,7 +157,7 @@ pub(super) fn may_propose<S: NodeMachine>(driver: &Driver<S>, index: usize) -> b
 }
 
 /// Whether this node proposes batches although no requests wait.
-pub(super) fn may_wake<S: NodeMachine>(driver: &Driver<S>) -> bool {
+pub(super) fn may_propose_empty<S: NodeMachine>(driver: &Driver<S>) -> bool {
     driver.hosted.is_voting() && driver.stop_deadline.is_none()
 }
 
