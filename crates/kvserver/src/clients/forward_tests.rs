@@ -18,10 +18,10 @@ use wire::v1;
 use wire::v1::groups_server::GroupsServer;
 use wire::v1::kv_server::Kv;
 
-use super::large::LargeAnswers;
-use super::rate_limit::Large;
 use super::unary::Unary;
 use crate::fake::FakeNode;
+use crate::node::large::LargeAnswers;
+use crate::node::rate_limit::Large;
 use crate::peer_service::InterGroupService;
 use crate::stats::Stats;
 

@@ -20,5 +20,3 @@ pub(crate) mod stream;
 pub(crate) mod ticket;
 pub(crate) mod unary;
 pub(crate) mod unary_txn;
-
-use crate::node::{large, rate_limit};

@@ -46,8 +46,6 @@ use crate::clients::admission::{admit_query, admit_write, check_ranges, check_tx
 use crate::clients::cluster_time;
 use crate::clients::faults;
 use crate::clients::forward::{CallBudget, Destination, Forwarder, GroupAnswer};
-use crate::clients::large::{LargeAnswers, bytes_of, with_room};
-use crate::clients::rate_limit::Large;
 use crate::clients::reply_status::{status_no_sent_at, status_of_reply, status_of_session, with_log_time};
 use crate::clients::results::Results;
 use crate::clients::sessions::{LENT_FOR, Lender, Lent, PendingRequest, Sessions, random_client};
@@ -56,6 +54,8 @@ use crate::extensions::{
     Feeds, RefusalReason, Responses, begin_watch, check_watch_cursor, check_write, require,
 };
 use crate::node::context::NodeContext;
+use crate::node::large::{LargeAnswers, bytes_of, with_room};
+use crate::node::rate_limit::Large;
 use crate::stats::Stats;
 use crate::stats::cost::Cost;
 use crate::stats::counters::count;
