@@ -438,6 +438,58 @@ mod tests {
         }
     }
 
+    /// One attempt's use of one key.
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Use {
+        None,
+        Read,
+        Write,
+        InRange,
+    }
+
+    /// The keys and ranges of a Prepare that uses the keys 0, 1 and 2 in these ways.
+    fn keys_of(uses: [Use; 3]) -> Vec<(Vec<u8>, Access)> {
+        let range = |key| LockedRange { range: KeyRange::of_prefix(&[key]), pin: None };
+        let entries = (0..).zip(uses).filter_map(|(key, used)| match used {
+            Use::None => None,
+            Use::Read => Some((vec![key], READ)),
+            Use::Write => Some((vec![key], WRITE)),
+            Use::InRange => Some((paxos::codec::encode(&range(key)), Access::RANGE)),
+        });
+        entries.collect()
+    }
+
+    /// The table's own assertions use its own rule, and in searches, a conflict on one key hides a missed one on another.
+    #[test]
+    fn p17_two_attempts_conflict_exactly_if_one_writes_a_key_that_the_other_uses() {
+        const USES: [Use; 4] = [Use::None, Use::Read, Use::Write, Use::InRange];
+        let all = || (0..64).map(|code: usize| [code % 4, code / 4 % 4, code / 16].map(|at| USES[at]));
+        let prepare = |table: &mut Table, age, mut keys: Vec<(Vec<u8>, Access)>| {
+            keys.sort_by_key(|(key, access)| (access.is_range, key.clone()));
+            table.locks.prepare(SHARD, age, attempt(age, age), keys, LogTime(0), &mut table.digest).0
+        };
+        for (older, younger) in all().flat_map(|older| all().map(move |younger| (older, younger))) {
+            let clash = |(a, b)| a != Use::None && b != Use::None && [a, b].contains(&Use::Write);
+            let conflicts = older.into_iter().zip(younger).any(clash);
+            let expected = if conflicts { Prepared::Refused(Conflict::Older) } else { Prepared::Granted(2) };
+
+            let mut table = Table::new();
+            prepare(&mut table, 1, keys_of(older));
+            assert_eq!(prepare(&mut table, 2, keys_of(younger)), expected, "{younger:?} meets {older:?}");
+
+            // The older one waits for a further key.
+            let mut table = Table::new();
+            let further = vec![(vec![9], WRITE)];
+            prepare(&mut table, 3, further.clone());
+            assert_eq!(prepare(&mut table, 1, [keys_of(older), further].concat()), Prepared::Waiting);
+            assert_eq!(
+                prepare(&mut table, 2, keys_of(younger)),
+                expected,
+                "{younger:?} meets the waiting {older:?}"
+            );
+        }
+    }
+
     #[test]
     fn the_older_one_waits_and_the_younger_one_gives_up() {
         let mut table = Table::new();

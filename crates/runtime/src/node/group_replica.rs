@@ -647,6 +647,38 @@ mod tests {
         assert_eq!(hosted.read_handler().serve_unblocked(), 0);
     }
 
+    /// Records for each answer whether it has a result.
+    #[derive(Default)]
+    struct Found(Mutex<Vec<bool>>);
+
+    impl Sink<Times> for Found {
+        fn answer(&self, _call: u64, result: CallResult<Times>, _log_time: u64) {
+            self.0.lock().push(matches!(result, CallResult::Found(())));
+        }
+    }
+
+    /// A lock may arrive after a read was admitted, so each way checks the state from which it would answer.
+    #[test]
+    fn p17_no_way_answers_a_linearizable_read_of_a_locked_key() {
+        for is_locked in [false, true] {
+            let mut hosted = leader::<Times>();
+            let sink = Arc::new(Found::default());
+            let read = || PendingRead { query: (), caller: Caller { sink: sink.clone(), number: 1 } };
+            assert!(hosted.reads.push(read(), 1).is_ok());
+            let round = hosted.begin_round().unwrap();
+            hosted.read_handler().end_round(round, Slot(0));
+            hosted.machine.machine_mut().is_locked = is_locked;
+
+            let has_found = || sink.0.lock().drain(..).any(|found| found);
+            hosted.read_handler().serve_confirmed(1, &Default::default());
+            assert_eq!(has_found(), !is_locked, "after a round");
+            hosted.read_handler().serve_at_follower(vec![read()]);
+            assert_eq!(has_found(), !is_locked, "at a follower");
+            let _unanswered = hosted.read_handler().serve_by_lease(read());
+            assert_eq!(has_found(), !is_locked, "under a lease");
+        }
+    }
+
     /// Counts the answers that one thread gives.
     struct AnswersOf(std::thread::ThreadId, Mutex<usize>);
 

@@ -200,7 +200,7 @@ impl<S: NodeMachine> ReadHandler<'_, S> {
         for read in ready {
             if !self.machine.is_blocked(&read.query, false) {
                 Counters::add(counter, 1);
-                self.answer_one_of_many(read, &mut tries_left);
+                self.answer_one_of_many(read, false, &mut tries_left);
             } else if self.reads.blocked.len() < blocked_max {
                 self.reads.blocked.push(read);
             } else {
@@ -220,7 +220,7 @@ impl<S: NodeMachine> ReadHandler<'_, S> {
                 read.caller.refuse(refused, self.machine.log_time());
             } else {
                 answered += 1;
-                self.answer_one_of_many(read, &mut tries_left);
+                self.answer_one_of_many(read, false, &mut tries_left);
             }
         }
         answered
@@ -236,7 +236,7 @@ impl<S: NodeMachine> ReadHandler<'_, S> {
         let answered = free.len() as u64;
         let mut tries_left = SHORT_TRIES_MAX;
         for read in free {
-            self.answer_one_of_many(read, &mut tries_left);
+            self.answer_one_of_many(read, true, &mut tries_left);
         }
         answered
     }
@@ -250,7 +250,9 @@ impl<S: NodeMachine> ReadHandler<'_, S> {
     }
 
     /// Like [`ReadHandler::answer`], but a long query is tried on this thread only while tries are left.
-    fn answer_one_of_many(&self, read: PendingRead<S>, tries_left: &mut usize) {
+    fn answer_one_of_many(&self, read: PendingRead<S>, waits_already: bool, tries_left: &mut usize) {
+        // A wrong answer would need a rare order of events, but a read meets a lock in most simulations.
+        debug_assert!(!self.machine.is_blocked(&read.query, waits_already), "P17: no read passes a lock");
         if S::is_long(&read.query) {
             if *tries_left == 0 {
                 return self.answer_from_clone(read);
