@@ -136,7 +136,7 @@ def install(now: State, n: Node, end: Slot) -> Step:
 
 @action
 def trim(now: State, n: Node, end: Slot) -> Step:
-    """A node deletes votes from its memory or its disk."""
+    """A node deletes votes from its disk. Those that it drops only from memory return with a restart."""
     guards = {"the slots are chosen": forall(lambda s: implies(below(s, end), now.reached(n, s)))}
     trimmed = now.trimmed.add(n, where=lambda c, b, s, e: below(s, end) & now.voted(n, c, b, s, e))
     return Step(guards, replace(now, trimmed=trimmed))

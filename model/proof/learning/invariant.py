@@ -1,6 +1,7 @@
 """The goals, and the clauses that imply them together with those of `members`.
 
-The goals justify the guards of `members` and `reads` that read the state of the whole group.
+The goals justify the guards of `members` and `reads` that read the state of the whole group. For the slots that a
+promise doesn't cover, `agreement` proves that with fixed members, and walks check it across changes.
 """
 
 from logic import Entry, Slot, Term, below, forall, implies

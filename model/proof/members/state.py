@@ -1,6 +1,6 @@
 """The state of one group whose members change.
 
-It has no disks and no crashes, which `agreement` covers: a promise or vote happens here when it becomes durable.
+It has no disks and no crashes, which `agreement` covers: only the promises and votes that become durable happen here.
 It doesn't store a node's `chosen_end` either. A node may have any part of the log that some node has passed.
 `learning` adds commit notices, catch-ups and snapshots, and proves that they give a node nothing else.
 """
