@@ -251,7 +251,7 @@ impl<S: NodeMachine> ReadHandler<'_, S> {
 
     /// Like [`ReadHandler::answer`], but a long query is tried on this thread only while tries are left.
     fn answer_one_of_many(&self, read: PendingRead<S>, waits_already: bool, tries_left: &mut usize) {
-        // A wrong answer would need a rare order of events, but a read meets a lock in most simulations.
+        // This fails sooner than the check of a history, which needs the transaction to be acknowledged already.
         debug_assert!(!self.machine.is_blocked(&read.query, waits_already), "P17: no read passes a lock");
         if S::is_long(&read.query) {
             if *tries_left == 0 {
