@@ -50,7 +50,7 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
     fn restore(self, pages: &mut dyn Iterator<Item = Page>) -> Result<Self, RestoreError>;
 }
 
-/// A part of a snapshot: one or more neighbouring records. Pages of about 4 KiB are fastest.
+/// A part of a snapshot: one or more neighbouring records. The store fills about 4 KiB.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
     /// The key of the page, 1 byte to 1 KiB. Keys are unique and ascending within a snapshot.

@@ -45,7 +45,7 @@ pub(crate) const WATCHERS_MAX: usize = 16_384;
 const SHARED_BYTES_MAX: usize = CHANGES_BYTES_MAX;
 /// Memory that a shared change takes besides its key and value, in bytes.
 const CHANGE_OVERHEAD: usize = 128;
-/// How often leaders are checked, and how often changes are read if nothing announces them.
+/// Interval at which the node checks the leaders, and polls for changes without a notification.
 pub(crate) const TICK: Duration = Duration::from_millis(200);
 /// Time after which the command to watch a shard is repeated while it has watchers. Its effect lasts more than twice
 /// as long, because a frozen shard ignores the command, and may serve again later.

@@ -37,7 +37,7 @@ pub trait Queries: StateMachine {
 
 /// Lets replies leave earlier or later than their batch is applied.
 pub trait Replies: StateMachine {
-    /// Whether this reply must not be sent yet. The leader keeps it, and asks again after each batch.
+    /// Whether the leader must withhold this reply. It then checks again after each batch.
     fn withholds(&self, _reply: &Self::Reply) -> bool {
         false
     }
